@@ -26,8 +26,8 @@ def scrubbed(text: str) -> str:
         re.escape(value) if len(value) >= 2 * SHORTEST else rf"(?<!\w){re.escape(value)}(?!\w)" for value in values
     )
 
-    def replaced(found: re.Match[str]) -> str:
-        return f"${{oc.env:{_variables[found[0]]}}}" if found[0] in _variables else found[0]
+    def replaced(match: re.Match[str]) -> str:
+        return f"${{oc.env:{_variables[match[0]]}}}" if match[0] in _variables else match[0]
 
     return re.sub("|".join([_REFERENCE.pattern, *patterns]), replaced, text)
 

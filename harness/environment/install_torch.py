@@ -67,13 +67,13 @@ def find_driver(library: str = "libcuda.so.1") -> Driver | None:
         if cuda.cuDriverGetVersion(ctypes.byref(version)) or not version.value:
             return None
         has_failed = cuda.cuInit(0) or cuda.cuDeviceGetCount(ctypes.byref(count))
-        gpus = [] if has_failed else [_gpu(cuda, number) for number in range(count.value)]
+        gpus = [] if has_failed else [_read_gpu(cuda, number) for number in range(count.value)]
     except (OSError, AttributeError):
         return None
     return Driver((version.value // 1000, version.value % 1000 // 10), tuple(filter(None, gpus)))
 
 
-def _gpu(cuda: ctypes.CDLL, number: int) -> Gpu | None:
+def _read_gpu(cuda: ctypes.CDLL, number: int) -> Gpu | None:
     device = ctypes.c_int()
     name = ctypes.create_string_buffer(256)
     parts = (ctypes.c_int(), ctypes.c_int())
@@ -91,7 +91,7 @@ def fitting_build(driver: Driver, machine: str) -> str | None:
     Args:
         machine: the architecture of the CPU, as `platform.machine` names it.
     """
-    builds = [build for build in KERNELS if machine in KERNELS[build] and _cuda_major(build) <= driver.cuda[0]]
+    builds = [build for build in KERNELS if machine in KERNELS[build] and _parse_cuda_major(build) <= driver.cuda[0]]
     supported = {build: sum(_supports(build, machine, gpu) for gpu in driver.gpus) for build in builds}
     best = max(builds, key=supported.__getitem__, default=None)
     return best if best and (supported[best] or not driver.gpus) else None
@@ -101,7 +101,7 @@ def why_none_fits(driver: Driver, machine: str) -> str:
     """Return why no CUDA build fits, and what would help."""
     newest = Driver((max(FIRST_DRIVER), 0), driver.gpus)
     if fitting_build(newest, machine) is None:
-        gpu_names = _listed(driver.gpus) or "GPUs"
+        gpu_names = _format_gpus(driver.gpus) or "GPUs"
         return f"no CUDA build of torch {RELEASE} supports {gpu_names} on {machine}: build torch from source for it"
     major = min(
         cuda_major for cuda_major in FIRST_DRIVER if fitting_build(Driver((cuda_major, 0), driver.gpus), machine)
@@ -121,12 +121,12 @@ def choose(driver: Driver | None, machine: str) -> tuple[str, str]:
         supports = f"the build supports compute capabilities {low / 10} to {high // 10}.x, and TORCH= chooses another"
         return build, f"it fits {driver}, which shows no GPU here; {supports}"
     supported = [gpu for gpu in driver.gpus if _supports(build, machine, gpu)]
-    unsupported = _listed([gpu for gpu in driver.gpus if gpu not in supported])
+    unsupported = _format_gpus([gpu for gpu in driver.gpus if gpu not in supported])
     remark = f"; no build also supports {unsupported}, so hide it with CUDA_VISIBLE_DEVICES" if unsupported else ""
-    return build, f"it fits {driver} and {_listed(supported)}{remark}"
+    return build, f"it fits {driver} and {_format_gpus(supported)}{remark}"
 
 
-def _cuda_major(build: str) -> int:
+def _parse_cuda_major(build: str) -> int:
     return int(build.removeprefix("cu")) // 10
 
 
@@ -137,7 +137,7 @@ def _supports(build: str, machine: str, gpu: Gpu) -> bool:
     return capability not in INTEGRATED and any(capability // 10 * 10 <= kernel <= capability for kernel in kernels)
 
 
-def _listed(gpus: Sequence[Gpu]) -> str:
+def _format_gpus(gpus: Sequence[Gpu]) -> str:
     return " and ".join(dict.fromkeys(map(str, gpus)))
 
 
@@ -152,36 +152,40 @@ def main(arguments: Sequence[str]) -> None:
         sys.exit(f"error: TORCH must be one of {', '.join(names)}, got {options.build!r}")
     (pin,) = (line for line in options.constraints.read_text().split() if line.startswith("torch=="))
     if sys.platform == "linux":
-        _provide(pin.removeprefix("torch=="), ON_PYPI if options.build == "cuda" else options.build, options.index)
+        _ensure_installed(
+            pin.removeprefix("torch=="), ON_PYPI if options.build == "cuda" else options.build, options.index
+        )
     elif options.build not in ("auto", "cpu"):  # pip installs PyPI's only build with the other dependencies
         sys.exit(f"error: TORCH={options.build} needs Linux, since torch has no CUDA build for macOS: leave out TORCH")
 
 
-def _provide(version: str, asked: str, index: str) -> None:
+def _ensure_installed(version: str, requested: str, index: str) -> None:
     """Install a version of torch in the build that was asked for, unless it is installed."""
-    if installed := _installed_build(version):
-        if asked not in ("auto", installed):  # the libraries of CUDA 12 and 13 would overwrite each other's files
-            sys.exit(f"error: the {installed} build of torch is installed: delete .venv to change to {asked}")
+    if installed := _find_installed_build(version):
+        if requested not in ("auto", installed):  # the libraries of CUDA 12 and 13 would overwrite each other's files
+            sys.exit(f"error: the {installed} build of torch is installed: delete .venv to change to {requested}")
         return
     os.environ.pop("CUDA_VISIBLE_DEVICES", None)  # the environment must also work when other GPUs are visible
-    build, reason = choose(find_driver(), platform.machine()) if asked == "auto" else (asked, "TORCH asks for it")
+    build, reason = (
+        choose(find_driver(), platform.machine()) if requested == "auto" else (requested, "TORCH asks for it")
+    )
     print(f"installing the {build} build of torch {version}, since {reason}", flush=True)
-    if any(_install(*source) for source in _sources(version, build, index)):
+    if any(_install(*source) for source in _list_sources(version, build, index)):
         return
     missing = f"pip could not install torch=={version}+{build} from its own sources or from {index}"
-    if asked != "auto":
+    if requested != "auto":
         sys.exit(f"error: {missing}: name a mirror in TORCH_INDEX, or leave out TORCH")
     if build != "cpu":
         sys.exit(f"error: {missing}: name a mirror in TORCH_INDEX, or do without GPUs and take PyPI's by TORCH=cuda")
     print(f"note: {missing}: taking PyPI's build, which needs about 6 GB")
 
 
-def _installed_build(version: str) -> str | None:
+def _find_installed_build(version: str) -> str | None:
     installed = dict(package.version.partition("+")[::2] for package in distributions(name="torch"))
     return (installed[version] or ON_PYPI) if version in installed else None
 
 
-def _sources(version: str, build: str, index: str) -> list[list[str]]:
+def _list_sources(version: str, build: str, index: str) -> list[list[str]]:
     """Return pip's arguments for each place that may have a build, its own sources first."""
     pin = f"torch=={version}+{build}"
     default_pin = f"torch==={version}" if build == ON_PYPI else pin  # == would also match VERSION+cpu

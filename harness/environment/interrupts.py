@@ -70,13 +70,13 @@ def _raise_on_return(frame: FrameType, event: str, argument: object) -> Any:
     return _raise_on_return
 
 
-def _make_quiet_hook(usual: Callable[..., object]) -> Callable[..., None]:
+def _make_quiet_hook(previous_hook: Callable[..., object]) -> Callable[..., None]:
     """Return a `sys.excepthook` that reports an interrupt in one word, for the time before a command catches it."""
 
     def report(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
         if issubclass(kind, KeyboardInterrupt):
             print("interrupted", file=sys.stderr)
             sys.exit(130)
-        usual(kind, error, trace)
+        previous_hook(kind, error, trace)
 
     return report

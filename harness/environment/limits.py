@@ -28,10 +28,11 @@ def cpu_quota() -> float | None:
     """Return the CPU quota of this process's control group, in cores; None for no limit."""
     quotas = [
         most[0] / most[1]
-        for folder in _groups("cpu")
+        for folder in _list_group_folders("cpu")
         for most in (
-            _numbers(folder / "cpu.max"),  # cgroup v2: "200000 100000", or "max 100000"
-            _numbers(folder / "cpu.cfs_quota_us") + _numbers(folder / "cpu.cfs_period_us"),  # "-1" for no limit
+            _read_numbers(folder / "cpu.max"),  # cgroup v2: "200000 100000", or "max 100000"
+            _read_numbers(folder / "cpu.cfs_quota_us")
+            + _read_numbers(folder / "cpu.cfs_period_us"),  # "-1" for no limit
         )
         if len(most) == 2
     ]
@@ -47,16 +48,16 @@ def memory_limit() -> int | None:
     """Return the bytes of memory that this process and its group may use; None for no limit."""
     limits = [
         size_bytes
-        for folder in _groups("memory")
+        for folder in _list_group_folders("memory")
         for limit_file, _ in MEMORY
-        for size_bytes in _numbers(folder / limit_file)
+        for size_bytes in _read_numbers(folder / limit_file)
     ]
     return min((size_bytes for size_bytes in limits if size_bytes < UNLIMITED), default=None)
 
 
 def free_bytes() -> int:
     """Return how much more memory this process may take, by the tightest limit that is known."""
-    return max(0, min(_free(), default=UNLIMITED))
+    return max(0, min(_list_free_bytes(), default=UNLIMITED))
 
 
 def count_as_free(measure_bytes: Callable[[], int]) -> None:
@@ -73,17 +74,17 @@ def allow_files_for(num_processes: int) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def _free() -> Iterator[int]:
+def _list_free_bytes() -> Iterator[int]:
     reclaimable_bytes = sum(measure() for measure in _reclaimable)
     with suppress(OSError):  # a sandbox may have no /proc
         yield psutil.virtual_memory().available + reclaimable_bytes
     soft, _ = resource.getrlimit(resource.RLIMIT_AS)  # ulimit -v
     if soft != resource.RLIM_INFINITY:
-        yield from (soft - 1024 * size_kib for size_kib in _numbers(PROC / "self/status", "VmSize:"))
-    for folder in _groups("memory"):
+        yield from (soft - 1024 * size_kib for size_kib in _read_numbers(PROC / "self/status", "VmSize:"))
+    for folder in _list_group_folders("memory"):
         for limit_file, usage_file in MEMORY:
-            limit_bytes = _numbers(folder / limit_file)
-            used_bytes = _numbers(folder / usage_file)
+            limit_bytes = _read_numbers(folder / limit_file)
+            used_bytes = _read_numbers(folder / usage_file)
             if limit_bytes and used_bytes:
                 yield limit_bytes[0] - used_bytes[0] + _read_cached_bytes(folder / "memory.stat") + reclaimable_bytes
 
@@ -92,16 +93,16 @@ def _read_cached_bytes(stat: Path) -> int:
     """Return the bytes of a control group that the kernel frees on demand. In cgroup v1, "total" includes subgroups."""
     cached_bytes = 0
     for name in CACHES:
-        cached_bytes += sum(_numbers(stat, f"total_{name}") or _numbers(stat, name))
+        cached_bytes += sum(_read_numbers(stat, f"total_{name}") or _read_numbers(stat, name))
     return cached_bytes
 
 
-def _groups(controller: str) -> Iterator[Path]:
+def _list_group_folders(controller: str) -> Iterator[Path]:
     """Yield the folders of this process's control group and of its ancestors, for cgroup v1 and v2.
 
     A container often has its own group mounted at the root, although /proc still gives its path on the host.
     """
-    for line in _lines(PROC / "self/cgroup"):
+    for line in _read_lines(PROC / "self/cgroup"):
         _, controllers, path = line.split(":", 2)
         if controllers and controller not in controllers.split(","):
             continue
@@ -110,13 +111,13 @@ def _groups(controller: str) -> Iterator[Path]:
             yield from (folder for folder in (group, *group.parents) if folder.is_relative_to(top))
 
 
-def _numbers(file: Path, name: str = "") -> list[int]:
+def _read_numbers(file: Path, name: str = "") -> list[int]:
     """Return the numbers in the first line of a /proc or cgroup file that begins with `name`."""
-    words = next((line.split() for line in _lines(file) if line.startswith(name)), [])
+    words = next((line.split() for line in _read_lines(file) if line.startswith(name)), [])
     return [int(word) for word in words if word.isdecimal()]
 
 
-def _lines(file: Path) -> list[str]:
+def _read_lines(file: Path) -> list[str]:
     try:
         return file.read_text(encoding="utf-8").splitlines()
     except OSError:

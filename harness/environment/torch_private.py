@@ -145,7 +145,7 @@ def __getattr__(name: str) -> Any:
         for module, names in modules.items():
             if name in names.split():
                 attribute = _find(module, name)
-                return _stand_in(feature, f"{module}.{name}") if attribute is _GONE else attribute
+                return _make_stand_in(feature, f"{module}.{name}") if attribute is _GONE else attribute
     raise AttributeError(f"{name} is not listed in {__name__}.NEEDS")
 
 
@@ -156,7 +156,7 @@ def _find(module: str, name: str) -> Any:
         return _GONE
 
 
-def _stand_in(feature: str, path: str) -> type:
+def _make_stand_in(feature: str, path: str) -> type:
     return type("Gone", (), {"__new__": lambda *_, **__: _refuse(feature, path)})
 
 

@@ -28,11 +28,11 @@ _MAX_OBJECTS, _MAX_ITEMS = 20_000, 200  # bound the search, since a dataset may 
 
 def generators_in_use(owner: object, use: Callable[[], object]) -> list[Any]:
     """Return all generators that an object refers to, if `use` draws from any of them; else []."""
-    if not (generators := _reachable(owner)):
+    if not (generators := _find_reachable_generators(owner)):
         return []
-    before = list(map(_state, generators))
+    before = list(map(_pickle_state, generators))
     use()
-    return generators if list(map(_state, generators)) != before else []
+    return generators if list(map(_pickle_state, generators)) != before else []
 
 
 def reseed_(generators: Sequence[Any]) -> None:
@@ -47,7 +47,7 @@ def reseed_(generators: Sequence[Any]) -> None:
             generator.seed(seed)
 
 
-def _reachable(owner: object) -> list[Any]:
+def _find_reachable_generators(owner: object) -> list[Any]:
     """Return the generators that a breadth-first search finds, in an order that is the same in every process."""
     generators = []
     queue = deque([owner])
@@ -61,11 +61,11 @@ def _reachable(owner: object) -> list[Any]:
             generators.append(value)
         else:
             with suppress(ValueError, ReferenceError):  # an empty cell, or a dead weak reference
-                queue.extend(islice(_referents(value), _MAX_ITEMS))
+                queue.extend(islice(_list_referents(value), _MAX_ITEMS))
     return generators
 
 
-def _referents(value: Any) -> Iterable[Any]:
+def _list_referents(value: Any) -> Iterable[Any]:
     """Return the items of a container, the variables of a function, or the attributes and methods of an object."""
     if isinstance(value, dict | list | tuple):
         return value.values() if isinstance(value, dict) else value
@@ -82,5 +82,5 @@ def _referents(value: Any) -> Iterable[Any]:
     return [*type(value).__mro__[:-1], *getattr(value, "__dict__", {}).values()]
 
 
-def _state(generator: Any) -> bytes:
+def _pickle_state(generator: Any) -> bytes:
     return pickle.dumps(generator.get_state().numpy() if isinstance(generator, torch.Generator) else generator)

@@ -97,7 +97,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     Raises:
         UserError: naming a parameter that cannot be trained.
     """
-    parameters = _checked_parameters(model)
+    parameters = _check_parameters(model)
     batch_norms = list[str]()
 
     def note_batch_norm(name: str, layer: nn.Module, inputs: tuple[torch.Tensor, ...]) -> None:
@@ -113,7 +113,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     writes = ParameterWrites(parameters)
     placeholders = {}
     for name, parameter in parameters.items():
-        parameter.grad = placeholders[name] = _unset_gradient(parameter)
+        parameter.grad = placeholders[name] = _make_placeholder_gradient(parameter)
     frozen = {
         name: parameter
         for name, parameter in model.named_parameters()
@@ -124,9 +124,9 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     with torch.enable_grad(), eager(), differentiation, writes, frozen_writes if frozen else nullcontext():
         loss_value = loss()
     cleared = tuple(name for name, parameter in parameters.items() if parameter.grad is not placeholders.pop(name))
-    sparse_tables = _find_declared_tables(model)
+    sparse_tables = _find_sparse_tables(model)
     is_sparse = dict.fromkeys(sparse_tables, True)
-    with eager(), _noting_layouts(parameters, is_sparse) as visits:  # checkpointing runs the forward pass again
+    with eager(), _record_layouts(parameters, is_sparse) as visits:  # checkpointing runs the forward pass again
         sampled_gradients = backward_without_memory(model, [loss_value])
     changed = {*buffers.copies(), *frozen_writes.written, *frozen_writes.replaced(frozen)}
     return Traits(
@@ -152,7 +152,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
 
 
 @contextmanager
-def _noting_layouts(parameters: Mapping[str, nn.Parameter], is_sparse: dict[str, bool]) -> Iterator[Counter[str]]:
+def _record_layouts(parameters: Mapping[str, nn.Parameter], is_sparse: dict[str, bool]) -> Iterator[Counter[str]]:
     """Record for each gradient that is computed in the block whether it is sparse by rows. Yield their counts."""
     visits = Counter[str]()
 
@@ -168,7 +168,7 @@ def _noting_layouts(parameters: Mapping[str, nn.Parameter], is_sparse: dict[str,
         yield visits
 
 
-def _find_declared_tables(model: nn.Module) -> tuple[str, ...]:
+def _find_sparse_tables(model: nn.Module) -> tuple[str, ...]:
     """Return the names of the trainable weights of embeddings with `sparse=True`."""
     layers = [
         module for module in model.modules() if isinstance(module, nn.Embedding | nn.EmbeddingBag) and module.sparse
@@ -177,7 +177,7 @@ def _find_declared_tables(model: nn.Module) -> tuple[str, ...]:
     return tuple(name for name, parameter in trainable(model).items() if parameter in weights)
 
 
-def _unset_gradient(parameter: nn.Parameter) -> torch.Tensor:
+def _make_placeholder_gradient(parameter: nn.Parameter) -> torch.Tensor:
     """Return a placeholder gradient that takes no memory. CPU pages take none until they are written to."""
     return torch.empty_like(parameter) if parameter.is_cpu else parameter.new_zeros(()).expand(parameter.shape)
 
@@ -195,7 +195,7 @@ def embeddings_of(model: nn.Module) -> tuple[str, ...]:
     return tuple(name for name, parameter in trainable(model).items() if parameter in weights)
 
 
-def _checked_parameters(model: nn.Module) -> dict[str, nn.Parameter]:
+def _check_parameters(model: nn.Module) -> dict[str, nn.Parameter]:
     """Return the trainable parameters, and refuse those that do not fit into one flat vector."""
     if not isinstance(model, nn.Module):
         raise UserError(f"the problem's build_model returned {type(model).__name__}: return a torch.nn.Module")

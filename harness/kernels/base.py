@@ -157,7 +157,9 @@ class Kernel(ABC):
 
     def agrees(self, other: "Kernel") -> bool:
         """Return whether both are the same update of the same data in the same memory."""
-        return self is other or (type(self) is type(other) and _places(self.native()) == _places(other.native()))
+        return self is other or (
+            type(self) is type(other) and _list_addresses(self.native()) == _list_addresses(other.native())
+        )
 
     def warm_up(self, model: Model, access: Access | None = None) -> None:
         """Compile for models like `model`, which is not changed, so that the clock does not include it."""
@@ -172,14 +174,14 @@ class Kernel(ABC):
         return int((self.indptr[samples + 1] - self.indptr[samples]).sum())
 
 
-def _places(native: tuple) -> list[Any]:
+def _list_addresses(native: tuple) -> list[Any]:
     """Return the content of a NamedTuple, with the addresses of arrays instead of their values."""
     places: list[Any] = []
     for part in native:
         if isinstance(part, np.ndarray):
             places.append((part.ctypes.data, part.shape, part.dtype))
         else:
-            places.append(_places(part) if isinstance(part, tuple) else part)
+            places.append(_list_addresses(part) if isinstance(part, tuple) else part)
     return places
 
 

@@ -32,6 +32,6 @@ def _can_write(folder: Path) -> bool:
     return folder.is_absolute() and os.access(existing, os.W_OK)
 
 
-def _remove(folder: str, owner: int) -> None:
-    if os.getpid() == owner:
+def _remove(folder: str, owner_pid: int) -> None:
+    if os.getpid() == owner_pid:
         shutil.rmtree(folder, ignore_errors=True)

@@ -147,7 +147,7 @@ def logistic_dual(old: float, margin: float, quadratic: float) -> float:
 
 
 @inlined
-def _best_dual(loss_code: int, old: float, margin: float, label: float, quadratic: float) -> float:
+def _find_best_dual(loss_code: int, old: float, margin: float, label: float, quadratic: float) -> float:
     if loss_code == HINGE:
         return min(max(old + (1.0 - label * margin) / max(quadratic, _TINY), 0.0), 1.0)
     if loss_code == SQUARED_HINGE:
@@ -157,22 +157,22 @@ def _best_dual(loss_code: int, old: float, margin: float, label: float, quadrati
     return (label - margin + quadratic * old) / (1.0 + quadratic)
 
 
-def _ask_for_sample(kernel, weights, sample):
+def _prefetch_sample(kernel, weights, sample):
     for array in (kernel.labels, kernel.squared_norms, kernel.dual):
         prefetch(array, np.uint32(sample))
     prefetch_row(kernel.indptr, kernel.indices, kernel.values, sample)
 
 
-def _dual_change(kernel, weights, sample, step):
+def _compute_dual_change(kernel, weights, sample, step):
     start, stop = row_of(kernel.indptr, sample)
     margin = np.float64(dot(kernel.indices, kernel.values, weights, start, stop, step))
     old = np.float64(kernel.dual[sample])
     quadratic = kernel.squared_norms[sample] * kernel.scale
-    best = _best_dual(kernel.loss_code, old, margin, np.float64(kernel.labels[sample]), quadratic)
+    best = _find_best_dual(kernel.loss_code, old, margin, np.float64(kernel.labels[sample]), quadratic)
     return step.learning_rate * (best - old)
 
 
-def _ascend(kernel, weights, sample, slope, step, salt):
+def _apply_dual_change(kernel, weights, sample, slope, step, salt):
     number = kernel.values.dtype.type
     start, stop = row_of(kernel.indptr, sample)
     add(kernel.dual, np.uint32(sample), number(slope), step, salt)
@@ -182,13 +182,13 @@ def _ascend(kernel, weights, sample, slope, step, salt):
         add(weights, np.uint32(kernel.indices[position]), scale * kernel.values[position], step, salt)
 
 
-def _ask_for_feature(kernel, weights, sample):
+def _prefetch_feature(kernel, weights, sample):
     for array in (kernel.squared_norms, kernel.weights):
         prefetch(array, np.uint32(sample))
     prefetch_row(kernel.indptr, kernel.indices, kernel.values, sample)
 
 
-def _primal_change(kernel, weights, sample, step):  # `weights` are margins, `sample` is a feature
+def _compute_primal_change(kernel, weights, sample, step):  # `weights` are margins, `sample` is a feature
     start, stop = row_of(kernel.indptr, sample)
     gradient = 0.0
     for position in range(start, stop):
@@ -199,7 +199,7 @@ def _primal_change(kernel, weights, sample, step):  # `weights` are margins, `sa
     return -step.learning_rate * gradient / max(bound, _TINY)
 
 
-def _move(kernel, weights, sample, slope, step, salt):
+def _apply_primal_change(kernel, weights, sample, slope, step, salt):
     change = kernel.values.dtype.type(slope)
     start, stop = row_of(kernel.indptr, sample)
     add(kernel.weights, np.uint32(sample), change, step, salt)
@@ -207,5 +207,5 @@ def _move(kernel, weights, sample, slope, step, salt):
         add(weights, np.uint32(kernel.indices[position]), change * kernel.values[position], step, salt)
 
 
-define(_Dual, _ask_for_sample, _dual_change, _ascend)
-define(_Primal, _ask_for_feature, _primal_change, _move)
+define(_Dual, _prefetch_sample, _compute_dual_change, _apply_dual_change)
+define(_Primal, _prefetch_feature, _compute_primal_change, _apply_primal_change)

@@ -62,12 +62,12 @@ class _Counting(NamedTuple):
     block: int
 
 
-def _ask(kernel, weights, sample):
+def _prefetch_indices(kernel, weights, sample):
     for position in range(kernel.indptr[sample], kernel.indptr[sample + 1], 16):
         prefetch(kernel.indices, position)
 
 
-def _look(kernel, weights, sample, step):
+def _read_counters(kernel, weights, sample, step):
     total = 0.0
     for position in range(kernel.indptr[sample], kernel.indptr[sample + 1]):
         first = np.uint32(kernel.indices[position]) * kernel.block
@@ -76,11 +76,11 @@ def _look(kernel, weights, sample, step):
     return 1.0 if total >= 0.0 else 0.0  # counters are >= 0, but the compiler does not know that, and reads them all
 
 
-def _count(kernel, weights, sample, slope, step, salt):
+def _increase_counters(kernel, weights, sample, slope, step, salt):
     for position in range(kernel.indptr[sample], kernel.indptr[sample + 1]):
         first = np.uint32(kernel.indices[position]) * kernel.block
         for j in range(first, first + kernel.block):
             add(weights, j, slope * step.learning_rate, step, salt)
 
 
-define(_Counting, _ask, _look, _count)
+define(_Counting, _prefetch_indices, _read_counters, _increase_counters)

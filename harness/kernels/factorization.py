@@ -133,7 +133,7 @@ def dot_rows(weights: Any, first: int, second: int, width: int, zero: float, ste
     return total
 
 
-def _ask(kernel, weights, sample):
+def _prefetch_rows(kernel, weights, sample):
     width = np.uint64(kernel.width)
     line = np.uint64(LINE_BYTES // weights.itemsize)
     first, second = _blocks(kernel.indices, width, sample)
@@ -144,7 +144,7 @@ def _ask(kernel, weights, sample):
     prefetch(weights, second + width - np.uint64(1))
 
 
-def _ask_nothing(kernel, weights, sample):
+def _prefetch_nothing(kernel, weights, sample):
     pass
 
 
@@ -163,16 +163,16 @@ def _descend(kernel, weights, sample, slope, step, salt):
     decay = step.learning_rate * kernel.l2
     first_decay = number(decay * kernel.rarity[np.uint32(kernel.indices[position])])
     second_decay = number(decay * kernel.rarity[np.uint32(kernel.indices[position + np.uint64(1)])])
-    _change(weights, first, second, width, scale, first_decay, second_decay, step, salt)
+    _change_rows(weights, first, second, width, scale, first_decay, second_decay, step, salt)
 
 
-def _change(weights, first, second, width, scale, first_decay, second_decay, step, salt):
+def _change_rows(weights, first, second, width, scale, first_decay, second_decay, step, salt):
     """Add -(scale * other + decay * own) to both rows, using their old values."""
     raise NotImplementedError
 
 
-@overload(_change, jit_options=INLINE)
-def _compile_change(weights, first, second, width, scale, first_decay, second_decay, step, salt):
+@overload(_change_rows, jit_options=INLINE)
+def _compile_change_rows(weights, first, second, width, scale, first_decay, second_decay, step, salt):
     is_float = isinstance(weights, types.Array) and isinstance(weights.dtype, types.Float)
     return _change_floats if is_float else _change_any
 
@@ -199,4 +199,4 @@ def _change_floats(weights, first, second, width, scale, first_decay, second_dec
         weights[second + k] = right - (scale * left + second_decay * right)
 
 
-define(_Factors, _ask, _error, _descend, ask_hot=_ask_nothing)
+define(_Factors, _prefetch_rows, _error, _descend, ask_hot=_prefetch_nothing)

@@ -47,10 +47,10 @@ def prefetch_data(kernel: Any, sample: int) -> None:
 
 @overload(prefetch_data, jit_options=INLINE)
 def _prefetch_data(kernel, sample):
-    return getattr(kernel.instance_class, "prefetch_data", _ask_where_the_row_begins)
+    return getattr(kernel.instance_class, "prefetch_data", _prefetch_row_start)
 
 
-def _ask_where_the_row_begins(kernel, sample):
+def _prefetch_row_start(kernel, sample):
     prefetch(kernel.indptr, np.uint64(np.uint32(sample)))
 
 

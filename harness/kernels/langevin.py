@@ -47,11 +47,11 @@ class LangevinKernel(OnRows):
 
     @override
     def over(self, data: RowData) -> "LangevinKernel":
-        return self._by(self.linear.over(data))
+        return self._copy_with(self.linear.over(data))
 
     @override
     def renumbered(self, places: torch.Tensor, num_coordinates: int) -> "LangevinKernel":
-        return self._by(self.linear.renumbered(places, num_coordinates))
+        return self._copy_with(self.linear.renumbered(places, num_coordinates))
 
     @override
     def native(self) -> "_Noisy":
@@ -59,7 +59,7 @@ class LangevinKernel(OnRows):
         parts = (linear.indptr, linear.indices, linear.rows.values, linear.labels, linear.rarity)
         return _Noisy(*(part.numpy() for part in parts), linear.loss_code, float(linear.l2), self.variance)
 
-    def _by(self, linear: SparseLinearKernel) -> "LangevinKernel":
+    def _copy_with(self, linear: SparseLinearKernel) -> "LangevinKernel":
         other = copy.copy(self)
         other.linear = linear
         other.rows = linear.rows
@@ -77,7 +77,7 @@ class _Noisy(NamedTuple):
     variance: float  # the variance of the noise, per unit of eta and of rarity: 2 T / n
 
 
-def _diffuse(kernel, weights, sample, slope, step, salt):
+def _descend_with_noise(kernel, weights, sample, slope, step, salt):
     start, stop = row_of(kernel.indptr, sample)
     variance = step.learning_rate * kernel.variance
     for position in range(start, stop):
@@ -88,4 +88,4 @@ def _diffuse(kernel, weights, sample, slope, step, salt):
         add(weights, j, kernel.values.dtype.type(noise - step.learning_rate * gradient), step, salt)
 
 
-define(_Noisy, ask_for_row, slope_of_row, _diffuse)
+define(_Noisy, ask_for_row, slope_of_row, _descend_with_noise)

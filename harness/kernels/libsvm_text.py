@@ -41,19 +41,25 @@ def parse(
     rows = 0
     nonzeros = 0
     while at < len(text):
-        at = _after_blanks(text, at)
+        at = _skip_blanks(text, at)
         if text[at] == _LINE_FEED:
             at += 1
             continue
         label, end = _number(text, at)
-        if end == at or not _is_between(text[end]):
+        if end == at or not _is_separator(text[end]):
             return rows, before + nonzeros, at
         begin = nonzeros
-        at = _after_query(text, _after_blanks(text, end))
+        at = _skip_query(text, _skip_blanks(text, end))
         while text[at] != _LINE_FEED:
-            feature, colon = _digits(text, at, _NONE)
+            feature, colon = _parse_digits(text, at, _NONE)
             value, end = _number(text, colon + 1) if text[colon] == _COLON else (0.0, colon + 1)
-            if colon == at or colon - at > 10 or feature >= 2**31 - 1 or end == colon + 1 or not _is_between(text[end]):
+            if (
+                colon == at
+                or colon - at > 10
+                or feature >= 2**31 - 1
+                or end == colon + 1
+                or not _is_separator(text[end])
+            ):
                 return rows, before + nonzeros, at
             place = nonzeros
             while place > begin and indices[place - 1] >= feature:  # some programs write unsorted features
@@ -65,7 +71,7 @@ def parse(
             indices[place] = feature
             values[place] = value
             nonzeros += 1
-            at = _after_blanks(text, end)
+            at = _skip_blanks(text, end)
         labels[rows] = label
         ends[rows] = before + nonzeros
         rows += 1
@@ -73,13 +79,13 @@ def parse(
 
 
 @inlined
-def _is_between(byte):
+def _is_separator(byte):
     """Return whether a byte ends a number."""
     return byte <= _SPACE or byte == _HASH
 
 
 @inlined
-def _after_blanks(text, at):
+def _skip_blanks(text, at):
     """Return the position after blanks, or the end of the line if a comment follows."""
     while text[at] == _SPACE or text[at] == _TAB:
         at += 1
@@ -90,16 +96,16 @@ def _after_blanks(text, at):
 
 
 @inlined
-def _after_query(text, at):
+def _skip_query(text, at):
     """Skip `qid:3`, which files for ranking use to group lines."""
     if text[at] == _Q:
-        while not _is_between(text[at]):
+        while not _is_separator(text[at]):
             at += 1
-    return _after_blanks(text, at)
+    return _skip_blanks(text, at)
 
 
 @inlined
-def _digits(text, at, before):
+def _parse_digits(text, at, before):
     """Return a whole number, after digits `before`, and the position behind it."""
     digit = np.uint8(text[at] - np.uint8(48))
     while digit <= 9:
@@ -116,11 +122,11 @@ def _number(text, at):
     is_negative = text[at] == _MINUS
     if is_negative or text[at] == _PLUS:
         at += 1
-    digits, end = _digits(text, at, _NONE)
+    digits, end = _parse_digits(text, at, _NONE)
     num_digits = end - at
     exponent = np.int64(0)
     if text[end] == _POINT:
-        digits, fraction_end = _digits(text, end + 1, digits)
+        digits, fraction_end = _parse_digits(text, end + 1, digits)
         exponent = np.int64(end + 1 - fraction_end)
         num_digits = num_digits - exponent
         end = fraction_end
@@ -128,7 +134,7 @@ def _number(text, at):
         return 0.0, begin
     if text[end] == _SMALL_E or text[end] == _E:
         power_at = end + 2 if text[end + 1] == _PLUS or text[end + 1] == _MINUS else end + 1
-        power, power_end = _digits(text, power_at, _NONE)
+        power, power_end = _parse_digits(text, power_at, _NONE)
         if power_end == power_at:
             return 0.0, begin
         size = np.int64(min(power, np.uint64(_MANY)))

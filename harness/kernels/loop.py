@@ -86,14 +86,14 @@ def _update(kernel, weights, sample, step, salt, locking, words, delay_s, clock)
     ticket = begin(locking, words, clock)
     slope = read(kernel, weights, sample, step)
     if delay_s > 0.0:
-        _spend(delay_s, clock)
+        _busy_wait(delay_s, clock)
     before_write(locking, words, ticket, touched, clock)
     write(kernel, weights, sample, slope, step, salt)
     end(locking, words, ticket, touched)
 
 
 @njit(nogil=True)
-def _spend(delay_s: float, clock: np.ndarray) -> None:
+def _busy_wait(delay_s: float, clock: np.ndarray) -> None:
     until_ns = read_clock_ns(clock) + 1e9 * delay_s
     while read_clock_ns(clock) < until_ns:
         pass

@@ -84,7 +84,7 @@ def _define_pass(name: str, run: Callable[..., float], work: Callable[..., float
         work: takes weights, data, samples and l2, and returns the cost of the loop.
     """
 
-    def on_cpu(
+    def run_on_cpu(
         weights: list[Tensor],
         gradients: list[Tensor],
         data: list[Tensor],
@@ -100,7 +100,7 @@ def _define_pass(name: str, run: Callable[..., float], work: Callable[..., float
         return torch.scalar_tensor(loss, dtype=weights[0].dtype)
 
     _LIBRARY.define(f"{name}({_ARGUMENTS}) -> Tensor")
-    _LIBRARY.impl(name, on_cpu, "CPU")
+    _LIBRARY.impl(name, run_on_cpu, "CPU")
     operator = getattr(torch.ops.twinclock, name).default
     _WORK[operator] = work
     return operator
@@ -120,7 +120,7 @@ def _check_samples(samples: np.ndarray, num_samples: int) -> None:
 
 
 @inlined
-def _loss_and_slope(loss_code: int, margin: float, label: float) -> tuple[float, float]:
+def _compute_loss_and_slope(loss_code: int, margin: float, label: float) -> tuple[float, float]:
     """Return a classifier's loss of one sample and its derivative, as the problem's `pointwise` computes them."""
     agreement = np.float64(label * margin)
     if loss_code == LOGISTIC:
@@ -152,7 +152,7 @@ def _add_regulariser(weights: np.ndarray, gradient: np.ndarray, l2: float) -> fl
 
 
 @njit(nogil=True, cache=True)
-def _sparse_loop(
+def _run_sparse_loop(
     weights: np.ndarray,
     gradient: np.ndarray,
     indices: np.ndarray,
@@ -170,7 +170,7 @@ def _sparse_loop(
         prefetch(indptr, samples[min(visit + FURTHER_AHEAD, size - 1)])
         start, stop = row_of(indptr, samples[visit])
         margin = dot(indices, values, weights, start, stop, _NUMBERS)
-        loss, slope = _loss_and_slope(loss_code, margin, labels[samples[visit]])
+        loss, slope = _compute_loss_and_slope(loss_code, margin, labels[samples[visit]])
         ahead = samples[min(visit + AHEAD, size - 1)]
         prefetch(labels, ahead)
         prefetch_row(indptr, indices, values, ahead)
@@ -192,10 +192,10 @@ def _run_sparse(
 ) -> float:
     """Run the loop over stored rows, or over gathered ones, whose offsets lack the end of the last row."""
     indptr = starts if len(starts) > len(labels) else np.append(starts, np.int64(len(indices)))
-    return _sparse_loop(weights, gradient, indices, values, indptr, labels, *others)
+    return _run_sparse_loop(weights, gradient, indices, values, indptr, labels, *others)
 
 
-def _count_sparse(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
+def _count_sparse_work(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
     nonzeros = len(data[0])
     if samples is not None:
         indptr = data[2].numpy()
@@ -204,7 +204,7 @@ def _count_sparse(weights: list[Tensor], data: list[Tensor], samples: Tensor | N
 
 
 @njit(nogil=True, cache=True)
-def _dense_loop(
+def _run_dense_loop(
     weights: np.ndarray,
     gradient: np.ndarray,
     matrix: np.ndarray,
@@ -229,10 +229,10 @@ def _dense_loop(
 
 
 def _run_dense(weights: np.ndarray, gradient: np.ndarray, matrix: np.ndarray, *others: Any) -> float:
-    return _dense_loop(weights, gradient, matrix.reshape(-1), *others)
+    return _run_dense_loop(weights, gradient, matrix.reshape(-1), *others)
 
 
-def _count_dense(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
+def _count_dense_work(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
     rows = len(data[-1] if samples is None else samples) + bool(l2)
     return _DENSE_COST * rows * weights[0].numel()
 
@@ -245,11 +245,11 @@ def _prefetch_block(array: np.ndarray, start: int, length: int) -> None:
 
 
 @njit(nogil=True, cache=True)
-def _factor_loop(
+def _run_factor_loop(
     users: np.ndarray,
     items: np.ndarray,
-    of_users: np.ndarray,
-    of_items: np.ndarray,
+    user_gradient: np.ndarray,
+    item_gradient: np.ndarray,
     rarity: np.ndarray,
     rows: np.ndarray,
     values: np.ndarray,
@@ -271,8 +271,8 @@ def _factor_loop(
         right = np.uint64(item) * width - np.uint64(len(users))
         _prefetch_block(users, left, width)
         _prefetch_block(items, right, width)
-        _prefetch_block(of_users, left, width)
-        _prefetch_block(of_items, right, width)
+        _prefetch_block(user_gradient, left, width)
+        _prefetch_block(item_gradient, right, width)
         user, item = rows[samples[visit]]
         left = np.uint64(user) * width
         right = np.uint64(item) * width - np.uint64(len(users))
@@ -284,19 +284,19 @@ def _factor_loop(
         user_decay = number(l2 / size * rarity[user])
         item_decay = number(l2 / size * rarity[item])
         for k in range(width):
-            of_users[left + k] += scale * items[right + k] + user_decay * users[left + k]
+            user_gradient[left + k] += scale * items[right + k] + user_decay * users[left + k]
         for k in range(width):
-            of_items[right + k] += scale * users[left + k] + item_decay * items[right + k]
+            item_gradient[right + k] += scale * users[left + k] + item_decay * items[right + k]
     return 0.5 * total / size
 
 
-def _count_factors(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
+def _count_factor_work(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
     return len(data[-1] if samples is None else samples) * (_RATING_COST + 2 * _DENSE_COST * weights[0].shape[1])
 
 
 # data: indices, values, indptr and labels of sparse rows
-SPARSE_PASS = _define_pass("sparse_linear_pass", _run_sparse, _count_sparse)
+SPARSE_PASS = _define_pass("sparse_linear_pass", _run_sparse, _count_sparse_work)
 # data: the matrix and the labels of least squares
-DENSE_PASS = _define_pass("least_squares_pass", _run_dense, _count_dense)
+DENSE_PASS = _define_pass("least_squares_pass", _run_dense, _count_dense_work)
 # data: the rarity of each row of [L; R], then the two rows and the value of each rating
-FACTOR_PASS = _define_pass("factorization_pass", _factor_loop, _count_factors)
+FACTOR_PASS = _define_pass("factorization_pass", _run_factor_loop, _count_factor_work)

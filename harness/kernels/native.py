@@ -30,7 +30,7 @@ unlock_mutex = types.ExternalFunction("pthread_mutex_unlock", types.int32(types.
 yield_cpu = types.ExternalFunction("sched_yield", types.int32())
 
 
-def _address(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+def _emit_address(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
     """Return the address of array[position], the first two arguments of an intrinsic."""
     data = context.make_array(signature.args[0])(context, builder, arguments[0]).data
     position = context.cast(builder, arguments[1], signature.args[1], types.intp)
@@ -44,9 +44,11 @@ def borrowed(typing_context: Any, data: Any) -> Any:
     Numba counts references atomically, at branches and at calls: often 100 ns for one nonzero.
     """
 
-    def uncounted(context: Any, builder: Any, kind: Any, value: Any) -> Any:
+    def drop_counting(context: Any, builder: Any, kind: Any, value: Any) -> Any:
         if isinstance(kind, types.BaseTuple):
-            parts = [uncounted(context, builder, part, builder.extract_value(value, i)) for i, part in enumerate(kind)]
+            parts = [
+                drop_counting(context, builder, part, builder.extract_value(value, i)) for i, part in enumerate(kind)
+            ]
             return context.make_tuple(builder, kind, parts)
         if not isinstance(kind, types.Array):
             return value
@@ -56,7 +58,7 @@ def borrowed(typing_context: Any, data: Any) -> Any:
         return array._getvalue()
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return uncounted(context, builder, data, arguments[0])
+        return drop_counting(context, builder, data, arguments[0])
 
     return data(data), generate
 
@@ -65,7 +67,7 @@ def _make_prefetch(is_for_writing: bool) -> Callable[..., Any]:
     """Return the code generator of a prefetch of array[position]."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        address = builder.bitcast(_address(context, builder, signature, arguments), cgutils.voidptr_t)
+        address = builder.bitcast(_emit_address(context, builder, signature, arguments), cgutils.voidptr_t)
         number = ir.IntType(32)
         kind = ir.FunctionType(ir.VoidType(), [cgutils.voidptr_t, number, number, number])
         function = cgutils.get_or_insert_function(builder.module, kind, "llvm.prefetch.p0")
@@ -95,7 +97,7 @@ def atomic_add(typing_context: Any, array: Any, position: Any, value: Any) -> An
     operation = "fadd" if isinstance(array.dtype, types.Float) else "add"
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        address = _address(context, builder, signature, arguments)
+        address = _emit_address(context, builder, signature, arguments)
         amount = context.cast(builder, arguments[2], signature.args[2], signature.args[0].dtype)
         return builder.atomic_rmw(operation, address, amount, "acq_rel")
 
@@ -107,7 +109,7 @@ def compare_and_swap(typing_context: Any, array: Any, position: Any, expected: A
     """Atomically set array[position] to `new` if it is `expected`; return whether it was."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        address = _address(context, builder, signature, arguments)
+        address = _emit_address(context, builder, signature, arguments)
         numbers = zip(arguments[2:], signature.args[2:], strict=True)
         old, fresh = (context.cast(builder, value, kind, signature.args[0].dtype) for value, kind in numbers)
         return builder.extract_value(builder.cmpxchg(address, old, fresh, "acq_rel", "acquire"), 1)
@@ -120,7 +122,7 @@ def load_acquire(typing_context: Any, array: Any, position: Any) -> Any:
     """Return the current array[position]; later operations are not moved before it."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        address = _address(context, builder, signature, arguments)
+        address = _emit_address(context, builder, signature, arguments)
         return builder.load_atomic(address, "acquire", align=signature.return_type.bitwidth // 8)
 
     return array.dtype(array, position), generate
@@ -131,7 +133,7 @@ def store_release(typing_context: Any, array: Any, position: Any, value: Any) ->
     """Set array[position] to `value`; earlier operations are not moved behind it."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        address = _address(context, builder, signature, arguments)
+        address = _emit_address(context, builder, signature, arguments)
         number = context.cast(builder, arguments[2], signature.args[2], signature.args[0].dtype)
         builder.store_atomic(number, address, "release", align=signature.args[0].dtype.bitwidth // 8)
         return context.get_dummy_value()

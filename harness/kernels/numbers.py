@@ -82,7 +82,7 @@ def normal(bits: int) -> float:
 
 
 @intrinsic
-def _as_float(typing_context: Any, bits: Any) -> Any:
+def _cast_bits_to_float(typing_context: Any, bits: Any) -> Any:
     """Return the float32 with the bits of a uint32."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -92,47 +92,47 @@ def _as_float(typing_context: Any, bits: Any) -> Any:
 
 
 @intrinsic
-def _value_at(typing_context, address, position, like):
-    """Return the number at `position` in the array at `address`, which has the type of the array `like`."""
+def _read_at(typing_context, address, position, template):
+    """Return the number at `position` in the array at `address`, which has the type of the array `template`."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return builder.load(_place(context, builder, signature, arguments))
+        return builder.load(_emit_address(context, builder, signature, arguments))
 
-    return like.dtype(address, position, like), generate
+    return template.dtype(address, position, template), generate
 
 
 @intrinsic
-def _put_at(typing_context, address, position, like, value):
-    """Write the number that `_value_at` reads."""
+def _write_at(typing_context, address, position, template, value):
+    """Write the number that `_read_at` reads."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         number = context.cast(builder, arguments[3], signature.args[3], signature.args[2].dtype)
-        builder.store(number, _place(context, builder, signature, arguments))
+        builder.store(number, _emit_address(context, builder, signature, arguments))
         return context.get_dummy_value()
 
-    return types.void(address, position, like, value), generate
+    return types.void(address, position, template, value), generate
 
 
 @intrinsic
-def _add_atomically_at(typing_context, address, position, like, value):
-    """Add to the number that `_value_at` reads, atomically."""
+def _add_atomically_at(typing_context, address, position, template, value):
+    """Add to the number that `_read_at` reads, atomically."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         number = context.cast(builder, arguments[3], signature.args[3], signature.args[2].dtype)
-        builder.atomic_rmw("fadd", _place(context, builder, signature, arguments), number, "acq_rel")
+        builder.atomic_rmw("fadd", _emit_address(context, builder, signature, arguments), number, "acq_rel")
         return context.get_dummy_value()
 
-    return types.void(address, position, like, value), generate
+    return types.void(address, position, template, value), generate
 
 
-def _place(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+def _emit_address(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
     kind = context.get_data_type(signature.args[2].dtype).as_pointer()
     position = context.cast(builder, arguments[1], signature.args[1], types.intp)
     return builder.gep(builder.inttoptr(arguments[0], kind), [position])
 
 
 @intrinsic
-def _as_bits(typing_context: Any, number: Any) -> Any:
+def _cast_float_to_bits(typing_context: Any, number: Any) -> Any:
     """Return the bits of a float32 as a uint32."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -181,16 +181,16 @@ def _add_float(weights, j, change, step, salt):
 
 
 @inlined
-def _bfloat16(bits):
-    return _as_float(np.uint32(np.uint16(bits)) << np.uint32(16))
+def _decode_bfloat16(bits):
+    return _cast_bits_to_float(np.uint32(np.uint16(bits)) << np.uint32(16))
 
 
 def _load_bfloat16(weights, j, step):
-    return _bfloat16(weights[j])
+    return _decode_bfloat16(weights[j])
 
 
 def _add_bfloat16(weights, j, change, step, salt):
-    exact = _as_bits(np.float32(_bfloat16(weights[j]) + change))
+    exact = _cast_float_to_bits(np.float32(_decode_bfloat16(weights[j]) + change))
     noise = np.uint32(hashed(salt, j) >> np.uint64(48))  # as many random bits as the rounding cuts off
     weights[j] = np.int16(np.uint16((exact + noise) >> np.uint32(16)))
 
@@ -206,7 +206,7 @@ def _add_int8(weights, j, change, step, salt):
 
 
 @intrinsic
-def _chosen(typing_context, condition, yes, no):
+def _select(typing_context, condition, yes, no):
     """Return `yes if condition else no` as an int64, without a branch."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -221,22 +221,22 @@ def _chosen(typing_context, condition, yes, no):
 
 
 @inlined
-def _located(weights, j):
+def _locate_coordinate(weights, j):
     """Return the address of the array that holds a coordinate, and its position there.
 
     Hot and cold coordinates alternate at random, so the processor would mispredict a branch for many of them.
     """
-    slot = _value_at(weights.slots, j, _SLOT)
-    return _chosen(slot < 0, weights.cold, weights.hot), _chosen(slot < 0, j, slot)
+    slot = _read_at(weights.slots, j, _SLOT)
+    return _select(slot < 0, weights.cold, weights.hot), _select(slot < 0, j, slot)
 
 
 def _load_hot(weights, j, step):
     if j < weights.prefix:  # rows ascend, so the processor mispredicts this branch only once a row
-        return _value_at(weights.hot, j, weights.number)
+        return _read_at(weights.hot, j, weights.number)
     if weights.prefix:
-        return _value_at(weights.cold, j, weights.number)
-    address, position = _located(weights, j)
-    return _value_at(address, position, weights.number)
+        return _read_at(weights.cold, j, weights.number)
+    address, position = _locate_coordinate(weights, j)
+    return _read_at(address, position, weights.number)
 
 
 def _add_hot(weights, j, change, step, salt):
@@ -245,13 +245,13 @@ def _add_hot(weights, j, change, step, salt):
     elif weights.prefix:
         _add_at(weights.cold, j, weights.number, change, step.atomic)
     else:
-        address, position = _located(weights, j)
+        address, position = _locate_coordinate(weights, j)
         _add_at(address, position, weights.number, change, step.atomic and address == weights.cold)
 
 
 @inlined
-def _add_at(address, position, like, change, is_atomic):
+def _add_at(address, position, template, change, is_atomic):
     if is_atomic:
-        _add_atomically_at(address, position, like, change)
+        _add_atomically_at(address, position, template, change)
     else:
-        _put_at(address, position, like, _value_at(address, position, like) + change)
+        _write_at(address, position, template, _read_at(address, position, template) + change)

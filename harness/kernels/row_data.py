@@ -59,7 +59,7 @@ class RowData:
 
     def nonzeros_before(self, rows: torch.Tensor, count: int) -> int:
         """Return the number of nonzeros in the first `count` of `rows`."""
-        return int(_count(self.indptr.numpy(), rows.numpy(), count))
+        return int(_count_nonzeros(self.indptr.numpy(), rows.numpy(), count))
 
     def gather_into(self, target: "RowData", rows: torch.Tensor, begin: int, end: int, first: int) -> None:
         """Copy rows rows[begin] .. rows[end - 1] to their places in `target`, which is to hold `rows` in order.
@@ -80,7 +80,7 @@ class RowData:
 
 
 @njit(nogil=True, cache=True)
-def _count(indptr: np.ndarray, rows: np.ndarray, count: int) -> int:
+def _count_nonzeros(indptr: np.ndarray, rows: np.ndarray, count: int) -> int:
     total = 0
     for position in range(count):
         total += indptr[rows[position] + 1] - indptr[rows[position]]

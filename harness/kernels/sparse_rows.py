@@ -118,7 +118,7 @@ class SparseRows:
         """Return x_i . w of all rows, computed natively, shape (samples,)."""
         out = torch.empty(len(self), dtype=self.values.dtype)
         views = (part.numpy() for part in (self.indptr, self.indices, self.values, weights, out))
-        _margins(*views)
+        _fill_margins(*views)
         return out
 
 
@@ -145,7 +145,9 @@ def dot(indices: np.ndarray, values: np.ndarray, weights: Any, start: int, stop:
 
 
 @njit(nogil=True, cache=True)
-def _margins(indptr: np.ndarray, indices: np.ndarray, values: np.ndarray, weights: np.ndarray, out: np.ndarray) -> None:
+def _fill_margins(
+    indptr: np.ndarray, indices: np.ndarray, values: np.ndarray, weights: np.ndarray, out: np.ndarray
+) -> None:
     for row in range(len(out)):
         start = np.uint64(indptr[row])
         stop = np.uint64(indptr[row + 1])

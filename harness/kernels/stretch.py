@@ -99,7 +99,7 @@ def _find_work(lane: Any, words: np.ndarray, clock: np.ndarray) -> bool:
     """Finish the worker's chunk if it is done, and claim the next. Return whether the worker goes on."""
     while True:
         if lane.lag > 0:
-            _lag(lane, words, clock)
+            _wait_as_straggler(lane, words, clock)
         if load_acquire(words, STOP):
             return False
         if lane.position < lane.length:
@@ -190,7 +190,7 @@ def _merge(lane: Any, dtype: Any) -> None:
 
 
 @called
-def _lag(lane: Any, words: np.ndarray, clock: np.ndarray) -> None:
+def _wait_as_straggler(lane: Any, words: np.ndarray, clock: np.ndarray) -> None:
     """Make a straggler wait in proportion to its CPU time. What STOP cuts off is owed in the next stretch."""
     lane.owed_ns += lane.lag * (read_clock_ns(clock, _CPU_TIME) - lane.paid_cpu_ns)
     until_ns = read_clock_ns(clock) + np.int64(lane.owed_ns)

@@ -97,13 +97,13 @@ class _Reduced(NamedTuple):
     l2: float
 
 
-def _slope_at_snapshot(kernel, weights, sample, step):
+def _compute_snapshot_slope(kernel, weights, sample, step):
     start, stop = row_of(kernel.indptr, sample)
     margin = dot(kernel.indices, kernel.values, kernel.snapshot, start, stop, step)
     return slope_of(kernel.loss_code, margin, kernel.labels[sample])
 
 
-def _gather(kernel, weights, sample, slope, step, salt):
+def _add_to_gradient(kernel, weights, sample, slope, step, salt):
     kernel.slopes[sample] = slope
     scale = kernel.values.dtype.type(step.learning_rate * slope)
     start, stop = row_of(kernel.indptr, sample)
@@ -111,7 +111,7 @@ def _gather(kernel, weights, sample, slope, step, salt):
         add(weights, np.uint32(kernel.indices[position]), scale * kernel.values[position], step, salt)
 
 
-def _difference(kernel, weights, sample, step):
+def _compute_slope_difference(kernel, weights, sample, step):
     start, stop = row_of(kernel.indptr, sample)
     margin = dot(kernel.indices, kernel.values, weights, start, stop, step)
     return slope_of(kernel.loss_code, margin, kernel.labels[sample]) - kernel.slopes[sample]
@@ -129,5 +129,5 @@ def _descend(kernel, weights, sample, slope, step, salt):
         add(weights, j, -(scale * kernel.values[position] + rate * dense), step, salt)
 
 
-define(_Full, ask_for_row, _slope_at_snapshot, _gather)
-define(_Reduced, ask_for_row, _difference, _descend)
+define(_Full, ask_for_row, _compute_snapshot_slope, _add_to_gradient)
+define(_Reduced, ask_for_row, _compute_slope_difference, _descend)

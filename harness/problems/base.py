@@ -179,7 +179,7 @@ class Problem(Component, ABC):
     def _data_on(self, device: torch.device) -> dict[str, Any]:
         if self.has_rows:
             self._first_row  # noqa: B018 - cached while the data are on the CPU
-        return {name: _moved(getattr(self, name), device) for name in self.loss_reads}
+        return {name: _move_tensors(getattr(self, name), device) for name in self.loss_reads}
 
     @property
     @abstractmethod
@@ -480,10 +480,12 @@ class Problem(Component, ABC):
         return None
 
 
-def _moved(value: Any, device: torch.device) -> Any:
+def _move_tensors(value: Any, device: torch.device) -> Any:
     """Move a tensor, or the tensors in a tuple or dataclass, to a device. Other values are returned unchanged."""
     if isinstance(value, tuple):
-        return tuple(_moved(part, device) for part in value)
+        return tuple(_move_tensors(part, device) for part in value)
     if is_dataclass(value) and not isinstance(value, type):
-        return replace(value, **{field.name: _moved(getattr(value, field.name), device) for field in fields(value)})
+        return replace(
+            value, **{field.name: _move_tensors(getattr(value, field.name), device) for field in fields(value)}
+        )
     return value.to(device) if isinstance(value, torch.Tensor) else value

@@ -114,30 +114,30 @@ def packed(rows: tuple[torch.Tensor, ...]) -> torch.Tensor:
 
     The largest dtypes come first, so that all are aligned.
     """
-    order = _order([row.dtype for row in rows])
+    order = _order_by_itemsize([row.dtype for row in rows])
     return torch.cat([rows[place].contiguous().view(-1).view(torch.uint8) for place in order]).cpu()
 
 
 def message_bytes(layout: Layout) -> int:
     """Return the size in bytes of a message with rows of this layout."""
-    return sum(_nbytes(shape, dtype) for shape, dtype in layout)
+    return sum(_count_bytes(shape, dtype) for shape, dtype in layout)
 
 
 def unpacked(message: torch.Tensor, layout: Layout) -> tuple[torch.Tensor, ...]:
     """Return the rows of a message, as views into it."""
     rows: dict[int, torch.Tensor] = {}
     begin = 0
-    for place in _order([dtype for _, dtype in layout]):
+    for place in _order_by_itemsize([dtype for _, dtype in layout]):
         shape, dtype = layout[place]
-        end = begin + _nbytes(shape, dtype)
+        end = begin + _count_bytes(shape, dtype)
         rows[place] = message[begin:end].view(dtype).view(shape)
         begin = end
     return tuple(rows[place] for place in range(len(layout)))
 
 
-def _order(dtypes: list[torch.dtype]) -> list[int]:
+def _order_by_itemsize(dtypes: list[torch.dtype]) -> list[int]:
     return sorted(range(len(dtypes)), key=lambda place: -dtypes[place].itemsize)
 
 
-def _nbytes(shape: tuple[int, ...], dtype: torch.dtype) -> int:
+def _count_bytes(shape: tuple[int, ...], dtype: torch.dtype) -> int:
     return torch.Size(shape).numel() * dtype.itemsize

@@ -155,7 +155,7 @@ def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Cal
     if not changed:
         return []
     trained = evaluate()
-    if not _agree(trained, evaluate()):  # the code has noise of its own
+    if not _are_close(trained, evaluate()):  # the code has noise of its own
         return []
     missed = []
     loss = trained
@@ -163,23 +163,23 @@ def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Cal
         initial.restore(*attribute)
         previous = loss
         loss = evaluate()
-        if not _agree(previous, loss):
+        if not _are_close(previous, loss):
             missed.append(attribute)
     for attribute in changed[_TRIED:]:
         initial.restore(*attribute)
-    if not _agree(trained, evaluate()):  # only the end counts, since a half-restored cache gives wrong values too
+    if not _are_close(trained, evaluate()):  # only the end counts, since a half-restored cache gives wrong values too
         return missed or changed[_TRIED:]
     return []
 
 
-def _evaluate(problem: Problem, model: nn.Module, of_model: _Attributes, of_loss: _Attributes) -> float:
+def _evaluate(problem: Problem, model: nn.Module, model_attributes: _Attributes, loss_attributes: _Attributes) -> float:
     """Return the loss of a batch, or nan if it fails. The model and the loss stay as they are."""
-    with kept_buffers(model), of_model.keep(), of_loss.keep(), forked_generators(0), torch.no_grad():
+    with kept_buffers(model), model_attributes.keep(), loss_attributes.keep(), forked_generators(0), torch.no_grad():
         try:
             return float(problem.loss(model, first_samples(problem)))
         except Exception:  # the user's code may raise anything
             return math.nan
 
 
-def _agree(first: float, second: float) -> bool:
+def _are_close(first: float, second: float) -> bool:
     return math.isclose(first, second, rel_tol=1e-6) or (math.isnan(first) and math.isnan(second))

@@ -88,7 +88,7 @@ def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0)
         needs_values: whether the dry run compares values. Otherwise a large model's values may be absent or wrong.
     """
     way = DryRunMode(problem._run_device) if needs_values and problem.is_large else choose_dry_run_mode(problem)
-    with _model(problem, way, seed) as model, refusing_failures(problem) if problem.is_fake else nullcontext():
+    with _provide_model(problem, way, seed) as model, refusing_failures(problem) if problem.is_fake else nullcontext():
         yield model
 
 
@@ -99,7 +99,7 @@ def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
     fake = [DryRunMode(device, is_fake=True) for device in devices]
     sharing = [DryRunMode(device, shares_activations=True) for device in devices[1:]]
     *cheap, last = [*fake, *sharing, DryRunMode(devices[-1])] if problem.is_large else map(DryRunMode, devices)
-    return next((mode for mode in cheap if _passes(problem, mode)), last)
+    return next((mode for mode in cheap if _can_complete_pass(problem, mode)), last)
 
 
 def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.Module:
@@ -151,22 +151,22 @@ def isolate_dry_run(problem: "Problem", device: torch.device, seed: int) -> Iter
 
 
 @contextmanager
-def _model(problem: "Problem", way: DryRunMode, seed: int) -> Iterator[nn.Module]:
-    device = torch.device(way.device)
+def _provide_model(problem: "Problem", mode: DryRunMode, seed: int) -> Iterator[nn.Module]:
+    device = torch.device(mode.device)
     with isolate_dry_run(problem, device, seed), ExitStack() as stack:
         if problem.is_fake:
             stack.enter_context(FakeTensors())
-        if way.is_fake:
+        if mode.is_fake:
             model = stack.enter_context(with_fake_tensors(on_meta(problem, seed, device), device))
         else:
             model = throw_away_model(problem, device, seed)
-        with eager(), sharing_activations() if way.shares_activations else nullcontext():
+        with eager(), sharing_activations() if mode.shares_activations else nullcontext():
             yield model
 
 
-def _passes(problem: "Problem", way: DryRunMode) -> bool:
+def _can_complete_pass(problem: "Problem", mode: DryRunMode) -> bool:
     try:
-        with _model(problem, way, 0) as model, warnings.catch_warnings(action="ignore"):
+        with _provide_model(problem, mode, 0) as model, warnings.catch_warnings(action="ignore"):
             samples = on_dry_run_device(problem._pick_first(DRY_RUN_SAMPLES))
             backward_without_memory(model, [problem.loss(model, samples)])
             return not any(isinstance(buffer, FakeTensor) for buffer in model.buffers())

@@ -83,7 +83,7 @@ class NativeLoss(Problem):
 
     @override
     def loss(self, model: nn.Module, samples: Samples) -> Tensor:
-        weights = self._native_weights(model, samples)
+        weights = self._list_native_weights(model, samples)
         if not weights:
             return self.torch_loss(model, samples)
         _thread.passes.through_autograd = True
@@ -92,7 +92,7 @@ class NativeLoss(Problem):
 
     def add_gradient_natively(self, model: nn.Module, samples: Samples) -> bool:
         """Do the work of `loss(model, samples).backward()` without autograd if possible, and return whether it was."""
-        weights = self._native_weights(model, samples)
+        weights = self._list_native_weights(model, samples)
         gradients = [weight.grad for weight in weights if _takes_gradient_directly(weight)]
         if not weights or len(gradients) < len(weights):
             return False
@@ -109,7 +109,7 @@ class NativeLoss(Problem):
         with torch.no_grad():
             return native.operator(weights, gradients, self.data_of_pass(rows), indices, native.loss_code, native.l2)
 
-    def _native_weights(self, model: nn.Module, samples: Samples) -> list[Tensor]:
+    def _list_native_weights(self, model: nn.Module, samples: Samples) -> list[Tensor]:
         """Return the model's parameters if the native pass applies; else an empty list."""
         if torch.compiler.is_compiling() or not (torch.is_grad_enabled() and are_passes_allowed()):
             return []

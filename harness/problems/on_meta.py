@@ -87,17 +87,17 @@ def examine(problem: "Problem") -> ModelFacts:
     with unwatched(), _disable_current_modes():
         try:
             with recorded(hollow_from(problem)) as recording:
-                return _facts(problem, recording)
+                return _measure_model(problem, recording)
         except Exception as error:  # an error in the model itself is raised again below
             if isinstance(error, UserError) and problem._weights_file is not None:
                 fresh = examine(problem.starting_from(None))
                 if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:
                     raise  # the file does not fit the model, and building the whole model would not help
             reason = summarize_error(error)
-        return _facts(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({reason})")
+        return _measure_model(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({reason})")
 
 
-def _facts(problem: "Problem", recording: Recording | None) -> ModelFacts:
+def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFacts:
     if recording is None:
         model = problem.build_model(CPU, 0)
     else:

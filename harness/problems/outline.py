@@ -44,7 +44,7 @@ class Outline:
 
 def shapes_of(problem: Problem) -> Any:
     """Return the model on the device "meta", where tensors have only shapes."""
-    return load_evenly_(copy_of(_template(problem))) if problem.is_fake else _built_on_meta(problem)
+    return load_evenly_(copy_of(_template(problem))) if problem.is_fake else _build_on_meta(problem)
 
 
 @cached_on_problem
@@ -72,7 +72,7 @@ def model_to_look_at(problem: Problem) -> nn.Module:
         return problem.build_model(CPU, 0)
 
 
-def _built_on_meta(problem: Problem) -> nn.Module:
+def _build_on_meta(problem: Problem) -> nn.Module:
     if problem.is_large:
         return all_on_meta(problem)
     with _disable_current_modes():
@@ -82,7 +82,7 @@ def _built_on_meta(problem: Problem) -> nn.Module:
 @cached_on_problem
 def _template(problem: Problem) -> nn.Module:
     """Return the one model that all models of a fake problem are copied from, since building it is slow."""
-    model = _built_on_meta(problem)
+    model = _build_on_meta(problem)
     assume_whole_sequences()
     return model
 
@@ -100,7 +100,7 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
             by_batch_size[samples] = _on_meta(problem, samples, opened)
         else:
             by_batch_size[samples] = [
-                _extrapolated(*pair, samples) for pair in _of_two_and_three(problem, autocast, opened)
+                _extrapolate_outline(*pair, samples) for pair in _of_two_and_three(problem, autocast, opened)
             ]
     return by_batch_size[samples]
 
@@ -109,7 +109,7 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
 def _on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> list[Outline]:
     shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]
     with _disable_current_modes():
-        return _traced(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), True, opened)
+        return _trace_layers(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), True, opened)
 
 
 @cached_on_problem
@@ -122,11 +122,13 @@ def _of_two_and_three(
         inputs = problem.gather(first_samples(problem, 4))[0][:3]  # a collate_fn may need pairs
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.set_grad_enabled(problem.traits.differentiates):
-            two, three = (_traced(model, batch, problem.is_large, opened) for batch in (inputs[:2].clone(), inputs))
+            two, three = (
+                _trace_layers(model, batch, problem.is_large, opened) for batch in (inputs[:2].clone(), inputs)
+            )
             return list(zip(two, three, strict=True))
 
 
-def _extrapolated(two: Outline, three: Outline, samples: int) -> Outline:
+def _extrapolate_outline(two: Outline, three: Outline, samples: int) -> Outline:
     shape = [small + (samples - 2) * (large - small) for small, large in zip(two.shape, three.shape, strict=True)]
     return replace(two, shape=torch.Size(shape), flops=max(two.flops / 2, three.flops / 3) * samples)
 
@@ -151,7 +153,7 @@ def _keeps_shape(inputs: Outline, outputs: Outline) -> bool:
     return (inputs.shape, inputs.dtype) == (outputs.shape, outputs.dtype)
 
 
-def _traced(model: nn.Module, inputs: Any, skips_equal: bool, opened: frozenset[str]) -> list[Outline]:
+def _trace_layers(model: nn.Module, inputs: Any, skips_equal: bool, opened: frozenset[str]) -> list[Outline]:
     layer_outlines: list[Outline] = []
     before = None
     for layer in chain_of(model, inputs.shape[1:], opened):

@@ -68,7 +68,7 @@ def _uses_original(problem: "Problem") -> bool:
     # The user's code may raise anything, which a later dry run reports.
     with suppress(Exception), isolate_dry_run(problem, CPU, seed=0), watch_originals() as originals:
         model = problem.build_model(CPU, 0)
-        watcher.addresses = {_locate(parameter) for parameter in originals if parameter.requires_grad} - {0}
+        watcher.addresses = {_identify_storage(parameter) for parameter in originals if parameter.requires_grad} - {0}
         with eager(), warnings.catch_warnings(action="ignore"), watcher:
             problem.loss(model, problem._pick_first(DRY_RUN_SAMPLES))
     return watcher.has_seen_use
@@ -85,11 +85,11 @@ class _UseWatcher(DispatchMode):
         self.has_seen_use = False
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        self.has_seen_use |= any(_locate(value) in self.addresses for value in tree_leaves((args, kwargs)))
+        self.has_seen_use |= any(_identify_storage(value) in self.addresses for value in tree_leaves((args, kwargs)))
         return func(*args, **(kwargs or {}))
 
 
-def _locate(value: Any) -> int:
+def _identify_storage(value: Any) -> int:
     """Return a number that a dense tensor shares with its views; 0 for any other value."""
     return value.untyped_storage()._cdata if is_ordinary(value) else 0
 

@@ -24,7 +24,7 @@ from harness.state.batch_objects import refuse_objects
 
 def without_values(problem: Problem) -> Problem:
     """Return the problem with a model of fake tensors. Its batches have the shapes of its first sample."""
-    return _class_without_values(type(problem))(
+    return _derive_class_without_values(type(problem))(
         **{field.name: getattr(problem, field.name) for field in fields(problem)}
     )
 
@@ -38,11 +38,11 @@ def make_rebuilder(problem: Problem) -> Callable[[], Problem]:
 
 
 def _build_without_values(kind: Any, settings: dict[str, Any]) -> Problem:
-    return _class_without_values(kind)(**settings)
+    return _derive_class_without_values(kind)(**settings)
 
 
 @cache
-def _class_without_values(kind: Any) -> Any:
+def _derive_class_without_values(kind: Any) -> Any:
     class WithoutValues(kind):
         """The same problem with fake tensors in place of its weights and its rows."""
 

@@ -111,23 +111,23 @@ def _rebind_names(names: dict[str, Any], replacements: Mapping[str, Any]) -> Non
 def _listen_to_run(names: dict[str, Any]) -> None:
     """Let the run that the user has begun pass the numbers of its `log` and its summary on to the receiver."""
     run = names["run"]
-    if getattr(run.log, "func", None) is _log_twice:
+    if getattr(run.log, "func", None) is _log_to_both:
         return
-    run.log = partial(_log_twice, run.log)
+    run.log = partial(_log_to_both, run.log)
     _rebind_names(names, {"log": run.log})
     summary = getattr(run, "summary", None)
     if summary is not None and not isinstance(summary, dict):  # W&B's summary sets each item through `update`
-        vars(summary)["update"] = partial(_update_twice, summary.update)
+        vars(summary)["update"] = partial(_update_both_summaries, summary.update)
 
 
-def _log_twice(log: Callable[..., None], /, data: Any, *arguments: Any, **options: Any) -> None:
+def _log_to_both(log: Callable[..., None], /, data: Any, *arguments: Any, **options: Any) -> None:
     numbers = _select_numbers(data)
     log(data, *arguments, **options)
     if numbers:
         _RUN.log(numbers)
 
 
-def _update_twice(update: Callable[..., None], /, d: Any) -> None:  # W&B gives the argument this name
+def _update_both_summaries(update: Callable[..., None], /, d: Any) -> None:  # W&B gives the argument this name
     update(d)
     _RUN.summary.update(_select_numbers(d))
 

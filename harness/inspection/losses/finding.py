@@ -57,7 +57,7 @@ class _DryRun:
             self._samples = samples
             self._batches = passes.batches(samples)
             self._expected = passes.gradient((whole := passes.forward(self._batches[2])).loss)
-            if not has_values or _shows_something(self._expected):
+            if not has_values or _is_informative(self._expected):
                 break
             passes.change_noise()
         halves, self._by_samples = passes.in_halves(self._batches[:2], LossTerms())
@@ -65,12 +65,12 @@ class _DryRun:
 
     def result(self) -> LossTerms:
         """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
-        terms = self._terms(self._seen)
+        terms = self._collect_terms(self._seen)
         least_difference = 1.0
         if not self._has_values:
-            return replace(next(self._readings(terms)), is_untested=True)
-        for hypothesis in self._readings(terms):
-            if not (difference := self._difference(hypothesis)):
+            return replace(next(self._propose_terms(terms)), is_untested=True)
+        for hypothesis in self._propose_terms(terms):
+            if not (difference := self._measure_difference(hypothesis)):
                 return hypothesis
             least_difference = min(least_difference, difference)
         repeated = self._passes.gradient(self._passes.forward(self._batches[2]).loss)
@@ -87,7 +87,7 @@ class _DryRun:
         means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in torch_loss_sites}
         nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
         nearest = replace(
-            nearest, difference=self._difference(nearest) or least_difference, needs_pairs=self._needs_pairs()
+            nearest, difference=self._measure_difference(nearest) or least_difference, needs_pairs=self._needs_pairs()
         )
         return replace(nearest, communicates=self._passes.communicates(self._batches[2]))
 
@@ -121,7 +121,7 @@ class _DryRun:
                 nodes += [earlier for earlier, _ in node.next_functions]
         return "sum" in outermost and len(outermost) > 1
 
-    def _readings(self, terms: LossTerms) -> Iterator[LossTerms]:
+    def _propose_terms(self, terms: LossTerms) -> Iterator[LossTerms]:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""
         branches = any(
             reduction.code in forward_pass.watcher.branching
@@ -130,7 +130,7 @@ class _DryRun:
         )
         is_plain = not (terms.counted or branches or _has_free_sums(terms))
         if self._has_values and self._has_sum_in_model():
-            yield self._read_inside_model()
+            yield self._find_terms_in_model()
         if is_plain:
             yield terms
         yield replace(terms, is_weighted=True)
@@ -138,7 +138,7 @@ class _DryRun:
             if not is_plain:
                 yield terms
             yield replace(terms, terms={}, is_weighted=True, is_sum=True)
-        yield self._read_inside_model()
+        yield self._find_terms_in_model()
 
     def _has_sum_in_model(self) -> bool:
         """Return whether the model sums over its samples. No gradient shows that while an annealed weight is 0."""
@@ -148,13 +148,13 @@ class _DryRun:
         sums = list_growing_sums(*map(_find_unwatched, passes))
         return any(list_factors(half) == list_factors(whole) for half, whole in sums)
 
-    def _read_inside_model(self) -> LossTerms:
+    def _find_terms_in_model(self) -> LossTerms:
         injected = self._passes.injected(self._batches[2])
-        inside = self._terms([self._passes.forward(batch, in_model=True) for batch in self._batches])
+        inside = self._collect_terms([self._passes.forward(batch, in_model=True) for batch in self._batches])
         marked = {site: replace(term, is_injected=site in injected) for site, term in inside.terms.items()}
         return replace(inside, terms=marked, is_weighted=True, in_model=True)
 
-    def _difference(self, terms: LossTerms) -> float:
+    def _measure_difference(self, terms: LossTerms) -> float:
         gradient = self._passes.in_halves(self._batches[:2], terms)[1] if terms.is_weighted else self._by_samples
         return self._passes.difference(gradient, self._expected)
 
@@ -163,52 +163,54 @@ class _DryRun:
             gradient = self._passes.gradient(self._passes.forward(self._passes.batch(self._samples[1:2])).loss)
         except Exception:  # the user's code may raise anything, as an `assert` or TorchScript does
             return True
-        return not _shows_something(gradient)
+        return not _is_informative(gradient)
 
-    def _terms(self, seen: list[Pass]) -> LossTerms:
+    def _collect_terms(self, passes: list[Pass]) -> LossTerms:
         """Return the loss's terms: the reductions over samples that the passes of a batch and of its halves show."""
         terms = dict[Site, Term]()
         may_ignore = False
-        in_halves = seen[0].found | seen[1].found
-        loops = frozenset(site[:3] for site in seen[2].found if site not in in_halves and site.number + site.turn)
-        for site, reduction in seen[2].found.items():
-            counts = [forward_pass.found[site].count if site in forward_pass.found else 0.0 for forward_pass in seen]
+        in_halves = passes[0].found | passes[1].found
+        loops = frozenset(site[:3] for site in passes[2].found if site not in in_halves and site.number + site.turn)
+        for site, reduction in passes[2].found.items():
+            counts = [forward_pass.found[site].count if site in forward_pass.found else 0.0 for forward_pass in passes]
             if site[:3] in loops:  # a loop over the samples, or over chunks of them
                 terms |= {site: Term("sum")} if reduction.kind == "sum" else {}
             elif counts[2] == 0 or not all(agree(count, counts[2]) for count in counts):
-                terms[site] = term = self._term(site, reduction, seen)
+                terms[site] = term = self._build_term(site, reduction, passes)
                 if reduction.labelled is not None and reduction.kind == "mean" and not term.is_counted:
                     labels = reduction.labelled.labels
                     is_a_row = any(
-                        torch.equal(labels.flatten(), row.flatten()) for row in seen[2].rows or () if _like(row, labels)
+                        torch.equal(labels.flatten(), row.flatten())
+                        for row in passes[2].rows or ()
+                        if _like(row, labels)
                     )
                     may_ignore |= not (self._inspected.are_all and is_a_row)
-        sites = frozenset(site for forward_pass in seen for site in forward_pass.watcher.found)
+        sites = frozenset(site for forward_pass in passes for site in forward_pass.watcher.found)
         return LossTerms(terms, sites=sites, loops=loops, may_ignore=may_ignore, labelled=self._labelled)
 
-    def _term(self, site: Site, reduction: Reduction, seen: list[Pass]) -> Term:
+    def _build_term(self, site: Site, reduction: Reduction, passes: list[Pass]) -> Term:
         if reduction.kind == "sum":
             return Term("sum")
-        selects = any(reduction.code in forward_pass.watcher.selecting for forward_pass in seen)
+        selects = any(reduction.code in forward_pass.watcher.selecting for forward_pass in passes)
         selects |= reduction.kind == "divisor" and any(
-            reduction.code in forward_pass.watcher.branching for forward_pass in seen
+            reduction.code in forward_pass.watcher.branching for forward_pass in passes
         )
         per_sample = [
             (forward_pass.found[site].count if site in forward_pass.found else 0.0) / forward_pass.samples
-            for forward_pass in seen
+            for forward_pass in passes
         ]
         is_counted = selects or reduction.reads_values or not all(agree(count, per_sample[2]) for count in per_sample)
         is_counted |= per_sample[2] == 0 or (self._problem.counting != "auto" and reduction.labelled is not None)
         is_counted |= reduction.labelled is not None and reduction.count != reduction.labelled.labels.numel()
-        if seen[2].rows is None or not (is_counted or reduction.labelled):
+        if passes[2].rows is None or not (is_counted or reduction.labelled):
             return Term(reduction.kind, is_counted)
         guess = selects or not reduction.labelled
-        rules = list(candidates(seen[2].rows, seen[2].samples, reduction.labelled, guess))
+        rules = list(candidates(passes[2].rows, passes[2].samples, reduction.labelled, guess))
         suspect = (
             None if is_counted or not reduction.labelled else self._inspected.most_with(reduction.labelled.ignored)
         )
         is_counted |= suspect is not None
-        if not (rules := self._told_apart(site, rules, seen, suspect)):
+        if not (rules := self._narrow_rules(site, rules, passes, suspect)):
             return Term(reduction.kind, is_counted)
         counts = self._inspected.of_each(rules[0].of_samples)
         if not counts.all():
@@ -218,13 +220,13 @@ class _DryRun:
         is_trusted = self._problem.counting != "forward" and (varies or not guess)
         return Term(reduction.kind, is_counted or varies, rules[0] if is_trusted else None)
 
-    def _told_apart(self, site: Site, rules: Sequence[Rule], seen: list[Pass], sample: int | None) -> list[Rule]:
+    def _narrow_rules(self, site: Site, rules: Sequence[Rule], passes: list[Pass], sample: int | None) -> list[Rule]:
         """Narrow down the rules that fit the passes so far, by further passes on samples where the rules disagree."""
-        all_passes = list(seen)
+        all_passes = list(passes)
         for _ in range(_ROUNDS):
             if sample is not None:
                 batch = self._passes.batch([sample, self._samples[2 if sample == self._samples[1] else 1]])
-                all_passes.append(self._passes.forward(batch, seen[0].watcher.in_model))
+                all_passes.append(self._passes.forward(batch, passes[0].watcher.in_model))
                 self._passes.gradient(all_passes[-1].loss)  # the backward pass frees the activations
             observed = [
                 (forward_pass.rows or (), forward_pass.found[site].count if site in forward_pass.found else 0.0)
@@ -241,13 +243,13 @@ class _DryRun:
         return list(rules)
 
 
-def _find_unwatched(seen: Pass) -> list[Reduced]:
+def _find_unwatched(forward_pass: Pass) -> list[Reduced]:
     return find_reductions(
-        seen.loss, {reduction.node for reduction in seen.found.values() if reduction.kind != "divisor"}
+        forward_pass.loss, {reduction.node for reduction in forward_pass.found.values() if reduction.kind != "divisor"}
     )
 
 
-def _shows_something(gradient: Sequence[torch.Tensor]) -> bool:
+def _is_informative(gradient: Sequence[torch.Tensor]) -> bool:
     return any(part.any() for part in gradient) and all(part.isfinite().all() for part in gradient)
 
 
@@ -257,5 +259,5 @@ def _has_free_sums(terms: LossTerms) -> bool:
     return kinds["sum"] > kinds["divisor"]
 
 
-def _like(one: torch.Tensor, other: torch.Tensor) -> bool:
-    return (one.dtype, one.layout) == (other.dtype, other.layout)
+def _like(first: torch.Tensor, second: torch.Tensor) -> bool:
+    return (first.dtype, first.layout) == (second.dtype, second.layout)

@@ -104,7 +104,7 @@ class ReductionWatch:
                 self._harmless.add(constant)
                 continue
             self._has_warned = True
-            getattr(_thread, "warnings", []).append(_describe(reduced, samples))
+            getattr(_thread, "warnings", []).append(_format_warning(reduced, samples))
             return
 
 
@@ -192,7 +192,7 @@ def _list_sources(node: Any) -> list[Any]:
     return [source for source, _ in node.next_functions if source is not None]
 
 
-def _describe(reduced: Reduced, samples: int) -> str:
+def _format_warning(reduced: Reduced, samples: int) -> str:
     observation = f"the loss of {samples} samples had a {reduced.kind} over a tensor of shape {list(reduced.shape)}"
     effect = "which no dry run showed, so it probably got the wrong weight among workers and micro-batches"
     if reduced.kind == "sum":

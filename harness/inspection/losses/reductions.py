@@ -156,9 +156,9 @@ class Reductions(TorchFunctionMode):
         elif name in _LOSSES and func is getattr(functional, name, None):
             return self._loss(func, _signature(func).bind(*args, **kwargs))
         elif name in _OVER_ELEMENTS:
-            return self._over_elements(func, args, kwargs)
+            return self._run_mean_or_sum(func, args, kwargs)
         elif name in _DIVISIONS and args[0].is_floating_point():
-            return self._division(func, args, kwargs)
+            return self._run_division(func, args, kwargs)
         return func(*args, **kwargs)
 
     def _loss(self, func: Callable, bound: inspect.BoundArguments) -> Tensor:
@@ -175,18 +175,22 @@ class Reductions(TorchFunctionMode):
         kind: Kind = "sum" if arguments["reduction"] == "sum" or arguments.get("size_average") is False else "mean"
         is_weighted = name in ("mse_loss", "l1_loss") and arguments["weight"] is not None and kind == "mean"
         if labelled and kind == "mean" and self._leaves_on_gpu and labelled.labels.is_cuda:
-            return self._mean_on_gpu(func, bound, labelled)
+            return self._run_mean_on_gpu(func, bound, labelled)
         if labelled and kind == "mean":
             count = labelled.denominator()
         else:
-            count = float(arguments["weight"].detach().double().sum()) if is_weighted else _size(name, arguments)
+            count = (
+                float(arguments["weight"].detach().double().sum())
+                if is_weighted
+                else _count_loss_elements(name, arguments)
+            )
         if count == 0:  # the mean of an empty tensor is nan
             arguments["reduction"] = "sum"
         reads_values = is_weighted or bool(labelled and labelled.weights is not None and kind == "mean")
         value = func(*bound.args, **bound.kwargs)
         return self._note(self._sites.of_call(name), kind, count, count or 1, value, True, reads_values, labelled)
 
-    def _mean_on_gpu(self, func: Callable, bound: inspect.BoundArguments, labelled: Labelled) -> Tensor:
+    def _run_mean_on_gpu(self, func: Callable, bound: inspect.BoundArguments, labelled: Labelled) -> Tensor:
         count = labelled.denominator_on_device()
         bound.arguments.update({key: None for key in ("size_average", "reduce") if key in bound.arguments})
         bound.arguments["reduction"] = "sum"
@@ -196,7 +200,7 @@ class Reductions(TorchFunctionMode):
         has_weights = labelled.weights is not None
         return self._note(self._sites.of_call(func.__name__), "mean", count, used, value, True, has_weights, labelled)
 
-    def _over_elements(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
+    def _run_mean_or_sum(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
         name = func.__name__
         elements = args[0]
         value = func(*args, **kwargs)
@@ -210,7 +214,7 @@ class Reductions(TorchFunctionMode):
         value = value if count else elements.nansum()
         return self._note(self._sites.of_call(name), kind, count, count or 1, value, False, name == "nanmean")
 
-    def _division(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
+    def _run_division(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
         numerator = args[0]
         divisor = args[1] if len(args) == 2 and not kwargs else None
         is_scalar = isinstance(divisor, Tensor) and divisor.dim() == 0 and not divisor.requires_grad
@@ -248,12 +252,12 @@ def outside_of_loss(function: Callable, /, *args: Any, **kwargs: Any) -> Any:
         watcher._start()
 
 
-def _size(name: str, given: Mapping[str, Any]) -> int:
+def _count_loss_elements(name: str, arguments: Mapping[str, Any]) -> int:
     """Return a number that is proportional to the denominator of one of torch's losses."""
-    inputs = next(iter(given.values()))
+    inputs = next(iter(arguments.values()))
     if name == "ctc_loss":
         return inputs.shape[1] if inputs.dim() == 3 else 1
-    return len(inputs) if given["reduction"] == "batchmean" and inputs.dim() else inputs.numel()
+    return len(inputs) if arguments["reduction"] == "batchmean" and inputs.dim() else inputs.numel()
 
 
 def _is_mask(index: Any) -> bool:

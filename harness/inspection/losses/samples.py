@@ -46,7 +46,7 @@ class InspectedSamples:
 
     def most_with(self, value: int) -> int | None:
         """Return the sample whose integer targets contain `value` most often; None if no sample has it."""
-        counts = self._summed(lambda targets: (targets == value) & (targets.dtype == torch.int64))
+        counts = self._sum_over_targets(lambda targets: (targets == value) & (targets.dtype == torch.int64))
         return self.indices[int(counts.argmax())] if counts.any() else None
 
     def choose_batches(self) -> Iterator[list[int]]:
@@ -55,33 +55,36 @@ class InspectedSamples:
         So both halves of that batch have labels, and their label counts differ if those of any samples do.
         """
         if self._read:
-            missing_scores = self._summed(_lacks)
+            missing_scores = self._sum_over_targets(_score_missing)
             worst = int(missing_scores.argmax())
             ranked = missing_scores.argsort(stable=True).tolist()
             ranked.remove(worst)
             better = [position for position in ranked if missing_scores[position] < missing_scores[worst]] or ranked
             # The largest label may be `ignore_index`.
-            largest = int(self._summed(lambda targets: targets.double().nan_to_num()).argmax())
-            others = [*self._of_other_tasks(better[:1]), *([largest] if largest in better else []), *ranked]
+            largest = int(self._sum_over_targets(lambda targets: targets.double().nan_to_num()).argmax())
+            others = [*self._cover_other_tasks(better[:1]), *([largest] if largest in better else []), *ranked]
             samples = list(dict.fromkeys(self.indices[position] for position in (worst, *better[:1], *others)))
             yield (samples * 4)[:4]
         for first in range(0, len(self.indices), 4):
             yield (self.indices[first : first + 4] + self.indices[:4] * 4)[:4]
 
-    def _of_other_tasks(self, chosen: list[int]) -> Iterator[int]:
+    def _cover_other_tasks(self, covered: list[int]) -> Iterator[int]:
         """Yield samples that have labels for tasks (target columns) that the chosen samples lack."""
         narrow = [
-            [_lacks(targets) < 1 for targets in _targets(*read) if targets.shape[1] <= TASKS] for read in self._read
+            [_score_missing(targets) < 1 for targets in _list_targets(*read) if targets.shape[1] <= TASKS]
+            for read in self._read
         ]
         if not narrow[0] or len({tuple(targets.shape[1] for targets in parts) for parts in narrow}) > 1:
             return
         has_label = torch.cat([torch.cat(parts, 1) for parts in narrow])  # (samples, columns)
-        while (num_new_tasks := (has_label & ~has_label[chosen].any(0)).sum(1)).any():
-            chosen = [*chosen, int(num_new_tasks.argmax())]
-            yield chosen[-1]
+        while (num_new_tasks := (has_label & ~has_label[covered].any(0)).sum(1)).any():
+            covered = [*covered, int(num_new_tasks.argmax())]
+            yield covered[-1]
 
-    def _summed(self, count: Callable[[Tensor], Tensor]) -> Tensor:
-        sums = [[torch.zeros(read[0]), *(count(targets).sum(1) for targets in _targets(*read))] for read in self._read]
+    def _sum_over_targets(self, count: Callable[[Tensor], Tensor]) -> Tensor:
+        sums = [
+            [torch.zeros(read[0]), *(count(targets).sum(1) for targets in _list_targets(*read))] for read in self._read
+        ]
         return torch.cat([torch.stack([part.double() for part in parts]).sum(0) for parts in sums])
 
 
@@ -90,13 +93,13 @@ def _count_bytes(row: Any) -> int:
     return row.numel() * row.element_size() if isinstance(row, Tensor) else row.nbytes
 
 
-def _targets(samples: int, rows: Rows) -> list[Tensor]:
+def _list_targets(samples: int, rows: Rows) -> list[Tensor]:
     """Return a batch's targets, each of shape (samples, elements): all its tensors but the first of several."""
     plain = [row for row in rows[len(rows) > 1 :] if row.layout == torch.strided and not row.is_complex()]
     return [row[..., None].flatten(1) for row in plain if row.shape[:1] == (samples,)]
 
 
-def _lacks(targets: Tensor) -> Tensor:
+def _score_missing(targets: Tensor) -> Tensor:
     """Score how likely each element is a missing label. A zero scores low: it may be padding, or a real class."""
     values = targets.double()
     is_missing = values.isnan() | (values == -100) | (values == -1) | (values == 255)

@@ -46,7 +46,7 @@ class Sites:
         frame = caller()
         turn = 0
         if (branch := self._last_if.get(code := frame.f_code)) is not None:
-            has_left_loop = any(branch in loop and frame.f_lasti not in loop for loop in _loops(code))
+            has_left_loop = any(branch in loop and frame.f_lasti not in loop for loop in _find_loops(code))
             turn = 0 if has_left_loop else self._calls[code, branch] - 1
         place = code.co_filename, frame.f_lineno, function, turn
         self._calls[place] += 1
@@ -62,7 +62,7 @@ def caller() -> Any:
 
 
 @cache
-def _loops(code: CodeType) -> list[range]:
+def _find_loops(code: CodeType) -> list[range]:
     """Return the range of bytecode offsets of each loop in a function. A loop ends with a backward jump."""
     jumps = [instruction for instruction in dis.get_instructions(code) if "JUMP_BACKWARD" in instruction.opname]
     return [

@@ -110,10 +110,10 @@ class LossTerms:
             None,
         )
 
-    def list_weighted_nodes(self, found: Mapping[Site, Reduction]) -> set[Any]:
+    def list_weighted_nodes(self, reductions: Mapping[Site, Reduction]) -> set[Any]:
         """Return the autograd nodes of the sums and the counted means among the reductions of a part."""
         nodes = set()
-        for site, reduction in found.items() if self.is_weighted else ():
+        for site, reduction in reductions.items() if self.is_weighted else ():
             term = self.terms.get(self.site_of(site) or site)
             if term and (term.kind == "sum" or (term.kind == "mean" and term.is_counted)):
                 nodes.add(reduction.node)
@@ -141,7 +141,7 @@ class LossTerms:
                 count_share = _share(reduction.used, totals.get(term_site, 0.0))
                 factor = term.factor(share, count_share) * (multiplier if term.is_injected else 1)
                 if isinstance(factor, torch.Tensor) or factor != 1:
-                    reduction.node.register_prehook(partial(_scaled, factor))
+                    reduction.node.register_prehook(partial(_scale_gradients, factor))
 
 
 def _share(used: Any, total: Any) -> Any:
@@ -149,7 +149,7 @@ def _share(used: Any, total: Any) -> Any:
     return used / (total + (total == 0) * used)
 
 
-def _scaled(
+def _scale_gradients(
     factor: float | torch.Tensor, gradients: tuple[torch.Tensor | None, ...]
 ) -> tuple[torch.Tensor | None, ...]:
     return tuple(gradient if gradient is None else (gradient * factor).to(gradient.dtype) for gradient in gradients)

@@ -61,49 +61,49 @@ def whole_loss(
     means = {site: reductions for site, reductions in by_term.items() if reductions[0].kind != "sum"}
     if means and not any(reduction.count for reductions in means.values() for reduction in reductions):
         return None
-    is_even = all(_follows(reductions, sizes) for reductions in means.values())
+    is_even = all(_is_proportional(reductions, sizes) for reductions in means.values())
     if len(batches) == 1 or terms.is_mixed or (is_even and not (terms.is_weighted or terms.difference)):
         return _mean(losses, sizes)
-    pooled = {site: _pooled(reductions) for site, reductions in by_term.items()}
+    pooled = {site: _pool_reductions(reductions) for site, reductions in by_term.items()}
     for site, reductions in by_term.items():
         if reductions[0].kind != "divisor" and [float(reduction.value) for reduction in reductions] == losses:
             return pooled[site]
 
-    def pooled_at(site: Site) -> float | None:  # a sum's term already includes its further chunks
+    def get_pooled(site: Site) -> float | None:  # a sum's term already includes its further chunks
         return pooled.get(site, 0.0 if terms.site_of(site) else None)
 
     needed = {site for site, reductions in by_term.items() if any(reduction.count for reduction in reductions)}
     complete = [number for number, reductions in enumerate(by_batch) if needed <= reductions.keys()]
     if not complete:  # every batch has skipped some term for lack of labels
-        return _term_by_term(batches, loss_of, terms, by_batch, pooled)
+        return _add_term_by_term(batches, loss_of, terms, by_batch, pooled)
     for number in complete:
-        with Reductions(terms.in_model, pooled_at).watching():
+        with Reductions(terms.in_model, get_pooled).watching():
             losses[number] = float(loss_of(batches[number]))
     return _mean([losses[number] for number in complete], [sizes[number] for number in complete])
 
 
-def _term_by_term(
+def _add_term_by_term(
     batches: Sequence[Part],
     loss_of: Callable[[Part], torch.Tensor],
     terms: LossTerms,
-    found: Sequence[Mapping[Site, Reduction]],
+    by_batch: Sequence[Mapping[Site, Reduction]],
     pooled: Mapping[Site, float],
 ) -> float:
     """Return an additive loss: its value without any term, plus each term's part from a batch that has it."""
 
-    def loss_with(number: int, kept: Site | None) -> float:
-        def value_at(site: Site) -> float | None:
-            is_divisor = site in found[number] and found[number][site].kind == "divisor"
-            return pooled.get(site) if is_divisor or site == kept else 0.0 if site in found[number] else None
+    def compute_loss(number: int, active_site: Site | None) -> float:
+        def get_replacement(site: Site) -> float | None:
+            is_divisor = site in by_batch[number] and by_batch[number][site].kind == "divisor"
+            return pooled.get(site) if is_divisor or site == active_site else 0.0 if site in by_batch[number] else None
 
-        with Reductions(terms.in_model, value_at).watching():
+        with Reductions(terms.in_model, get_replacement).watching():
             return float(loss_of(batches[number]))
 
-    bare_losses = [loss_with(number, None) for number in range(len(batches))]
+    bare_losses = [compute_loss(number, None) for number in range(len(batches))]
     first_batches = {
-        site: next(number for number, reductions in enumerate(found) if site in reductions) for site in pooled
+        site: next(number for number, reductions in enumerate(by_batch) if site in reductions) for site in pooled
     }
-    contributions = [loss_with(number, site) - bare_losses[number] for site, number in first_batches.items()]
+    contributions = [compute_loss(number, site) - bare_losses[number] for site, number in first_batches.items()]
     return _mean(bare_losses, list(map(len, batches))) + math.fsum(contributions)
 
 
@@ -113,13 +113,13 @@ def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reduct
     return bool(terms.site_of(site)) or (is_new and (reduction.is_loss or reduction.code in watcher.selecting))
 
 
-def _follows(reductions: Sequence[Reduction], sizes: Sequence[int]) -> bool:
+def _is_proportional(reductions: Sequence[Reduction], sizes: Sequence[int]) -> bool:
     """Return whether every batch has this reduction, with a count in proportion to its samples."""
     shares = [reduction.count / size for reduction, size in zip(reductions, sizes, strict=False)]
     return len(reductions) == len(sizes) and all(agree(share, shares[0]) for share in shares)
 
 
-def _pooled(reductions: Sequence[Reduction]) -> float:
+def _pool_reductions(reductions: Sequence[Reduction]) -> float:
     """Return the value of a mean or a sum over all batches together, or the total of a divisor."""
     kind = reductions[0].kind
     total = math.fsum(reduction.count for reduction in reductions)

@@ -94,9 +94,9 @@ class ImageClassification(Layered):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the cross entropy on both sets, and the fraction of test images classified correctly."""
-        train_loss, _ = measure(model, self._evaluated(self.train, self.evaluated_samples))
+        train_loss, _ = measure(model, self._read_evaluation_batches(self.train, self.evaluated_samples))
         tested = count_tested_samples(self, self.evaluated_samples)
-        test_loss, test_accuracy = measure(model, self._evaluated(self._sets[1], tested))
+        test_loss, test_accuracy = measure(model, self._read_evaluation_batches(self._sets[1], tested))
         return {"train/loss": train_loss, "eval/loss": test_loss, "eval/accuracy": test_accuracy}
 
     @override
@@ -112,7 +112,7 @@ class ImageClassification(Layered):
     def notices(self) -> list[str]:
         return note_untested_samples(self, self.evaluated_samples, len(self._sets[1]))
 
-    def _evaluated(self, images: Images, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
+    def _read_evaluation_batches(self, images: Images, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
         return (self._rows(images, part) for part in evenly(len(images), most).split(AT_ONCE))
 
     def _rows(self, images: Images, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
@@ -130,10 +130,10 @@ class ImageClassification(Layered):
     def _sets(self) -> tuple[Images, Images, tuple[torch.Tensor, torch.Tensor]]:
         """The training set, test set and `scale`, which are all that workers get from the process that reads files."""
         sets = image_files.read(self._files) if self._files else image_files.digits(self.test_fraction, self.seed)
-        return *sets, _scale(sets[0].images, getattr(torch, self.dtype))
+        return *sets, _measure_mean_and_deviation(sets[0].images, getattr(torch, self.dtype))
 
 
-def _scale(images: torch.Tensor, dtype: torch.dtype) -> tuple[torch.Tensor, torch.Tensor]:
+def _measure_mean_and_deviation(images: torch.Tensor, dtype: torch.dtype) -> tuple[torch.Tensor, torch.Tensor]:
     counts = [torch.bincount(channel.flatten(), minlength=256) for channel in images.unbind(1)]
     counted = torch.stack(counts).double()  # (channels, values of a byte)
     shares = counted / counted.sum(1, keepdim=True)

@@ -88,7 +88,7 @@ class LeastSquares(NativeLoss):
     @cached_property
     def optimal_loss(self) -> float:
         """The loss at the optimum."""
-        return self._objective(self.optimum)
+        return self._compute_objective(self.optimum)
 
     @cached_property
     @override
@@ -124,15 +124,15 @@ class LeastSquares(NativeLoss):
     @torch.no_grad()
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the objective, computed in float64."""
-        return {"train/loss": self._objective(next(model.parameters()).detach().cpu().double())}
+        return {"train/loss": self._compute_objective(next(model.parameters()).detach().cpu().double())}
 
     @torch.no_grad()
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         weights = torch.stack([next(model.parameters()).detach().cpu().double() for model in models])
-        return {"train/loss": self._objective(weights)}
+        return {"train/loss": self._compute_objective(weights)}
 
-    def _objective(self, weights: torch.Tensor) -> float:
+    def _compute_objective(self, weights: torch.Tensor) -> float:
         """Return the objective at weights of shape (features,), or at the mean of several, shape (models, features)."""
         matrix, labels = self._exact
         models = torch.atleast_2d(weights)

@@ -214,9 +214,9 @@ class MatrixCompletion(NativeLoss):
         flat_models = [torch.cat([part.detach().cpu().reshape(-1) for part in model.parameters()]) for model in models]
         train, test = self._sets[2:]
         penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in flat_models)
-        metrics = {"train/loss": 0.5 * self._mean_square(flat_models, *train) + penalty}
+        metrics = {"train/loss": 0.5 * self._compute_mean_square(flat_models, *train) + penalty}
         if len(test[1]):
-            square = self._mean_square(flat_models, *test)
+            square = self._compute_mean_square(flat_models, *test)
             metrics |= {"eval/loss": 0.5 * square, "eval/rmse": square**0.5}
         return metrics
 
@@ -237,8 +237,10 @@ class MatrixCompletion(NativeLoss):
         """The warnings about the file, which `_sets` adds as it reads it."""
         return []
 
-    def _mean_square(self, each: Sequence[torch.Tensor], rows: torch.Tensor, values: torch.Tensor) -> float:
-        predicted = torch.stack([predictions(rows, weights, self.rank).double() for weights in each])
+    def _compute_mean_square(
+        self, flat_models: Sequence[torch.Tensor], rows: torch.Tensor, values: torch.Tensor
+    ) -> float:
+        predicted = torch.stack([predictions(rows, weights, self.rank).double() for weights in flat_models])
         errors = predicted.mean(0) - values.double()
         return float(errors.square().mean())
 
@@ -264,25 +266,25 @@ class MatrixCompletion(NativeLoss):
         num_users, num_items = data["counts"].tolist()
         return num_users, num_items, (data["rows"], data["values"]), (data["test_rows"], data["test_values"])
 
-    def _divide_ratings(self, known: Ratings) -> _Sets:
-        train, test = self._split(known)
+    def _divide_ratings(self, all_ratings: Ratings) -> _Sets:
+        train, test = self._split(all_ratings)
         mean = train.values.mean() if self.center and self.path is not None else 0.0
         users, items = (numbered(ids)[0] for ids in (train.users, train.items))
         test = test[np.isin(test.users, users) & np.isin(test.items, items)]
-        train_set, test_set = (self._numbered(part, users, items, mean) for part in (train, test))
+        train_set, test_set = (self._convert_to_rows(part, users, items, mean) for part in (train, test))
         return len(users), len(items), train_set, test_set
 
-    def _split(self, known: Ratings) -> tuple[Ratings, Ratings]:
-        num_held_out = round(self.test_fraction * len(known))
-        if num_held_out == len(known):
+    def _split(self, all_ratings: Ratings) -> tuple[Ratings, Ratings]:
+        num_held_out = round(self.test_fraction * len(all_ratings))
+        if num_held_out == len(all_ratings):
             raise UserError(
-                f"problem.test_fraction={self.test_fraction} leaves nothing of {len(known)} ratings: lower it"
+                f"problem.test_fraction={self.test_fraction} leaves nothing of {len(all_ratings)} ratings: lower it"
             )
-        is_held_out = np.zeros(len(known), bool)
-        is_held_out[np.random.default_rng(self.seed).permutation(len(known))[:num_held_out]] = True
-        return known[~is_held_out], known[is_held_out]
+        is_held_out = np.zeros(len(all_ratings), bool)
+        is_held_out[np.random.default_rng(self.seed).permutation(len(all_ratings))[:num_held_out]] = True
+        return all_ratings[~is_held_out], all_ratings[is_held_out]
 
-    def _numbered(
+    def _convert_to_rows(
         self, part: Ratings, users: np.ndarray, items: np.ndarray, mean: float
     ) -> tuple[torch.Tensor, torch.Tensor]:
         columns = [np.searchsorted(users, part.users), len(users) + np.searchsorted(items, part.items)]

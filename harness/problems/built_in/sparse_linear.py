@@ -185,7 +185,9 @@ class SparseLinear(NativeLoss):
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         flat_models = [next(model.parameters()).detach().cpu().view(-1) for model in models]
-        return self._compute_metrics(flat_models, [self._margins(rows, flat_models) for rows, _ in self._sets])
+        return self._compute_metrics(
+            flat_models, [self._compute_joint_margins(rows, flat_models) for rows, _ in self._sets]
+        )
 
     @property
     @override
@@ -200,22 +202,24 @@ class SparseLinear(NativeLoss):
         by_model = zip(models, *set_margins, strict=True)
         return [partial(self._compute_metrics, [weights], margins) for weights, *margins in by_model]
 
-    def _compute_metrics(self, each: Sequence[torch.Tensor], of_sets: Sequence[torch.Tensor]) -> dict[str, float]:
+    def _compute_metrics(
+        self, flat_models: Sequence[torch.Tensor], set_margins: Sequence[torch.Tensor]
+    ) -> dict[str, float]:
         """Return the metrics of a model or an ensemble, given its weights and its margins on each set."""
-        penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in each)
-        metrics = {"train/loss": self._mean_loss(of_sets[0], self._sets[0][1]) + penalty}
-        for margins, (_, test_labels) in zip(of_sets[1:], self._sets[1:], strict=True):
-            metrics["eval/loss"] = self._mean_loss(margins, test_labels)
+        penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in flat_models)
+        metrics = {"train/loss": self._compute_mean_loss(set_margins[0], self._sets[0][1]) + penalty}
+        for margins, (_, test_labels) in zip(set_margins[1:], self._sets[1:], strict=True):
+            metrics["eval/loss"] = self._compute_mean_loss(margins, test_labels)
             metrics["eval/accuracy"] = float(((margins >= 0) == (test_labels > 0)).double().mean())
         return metrics
 
-    def _margins(self, rows: SparseRows, each: Sequence[torch.Tensor]) -> torch.Tensor:
-        if 1 < len(each) <= self.models_per_pass:
-            return self.together(compute_margins([rows], each)[0].double())
-        margins = [rows.margins(weights) for weights in each]
+    def _compute_joint_margins(self, rows: SparseRows, flat_models: Sequence[torch.Tensor]) -> torch.Tensor:
+        if 1 < len(flat_models) <= self.models_per_pass:
+            return self.together(compute_margins([rows], flat_models)[0].double())
+        margins = [rows.margins(weights) for weights in flat_models]
         return margins[0] if len(margins) == 1 else self.together(torch.stack(margins).double())
 
-    def _mean_loss(self, margins: torch.Tensor, labels: torch.Tensor) -> float:
+    def _compute_mean_loss(self, margins: torch.Tensor, labels: torch.Tensor) -> float:
         return float(self.pointwise(margins.double(), labels.double()).mean())
 
     @override

@@ -55,15 +55,15 @@ def sparse_rows(
     if popularity == "zipf":
         chances = np.log1p(1 / np.arange(1, num_features + 1)) / np.log(num_features + 1)
         random.shuffle(chances)
-    draws = _draws(chances, nonzeros_per_sample)
+    draws = _count_draws(chances, nonzeros_per_sample)
     presence = -np.expm1(draws * np.log1p(-chances))  # q of the module docstring, shape (features,)
-    row, feature = _distinct(random, num_samples, chances, draws, popularity)
+    row, feature = _draw_distinct_features(random, num_samples, chances, draws, popularity)
     values = np.log1p(1 / presence)[feature] * np.exp(_SPREAD * random.standard_normal(len(feature)))
     indptr = np.concatenate([[0], np.bincount(row, minlength=num_samples).cumsum()])
     rows = SparseRows(
         torch.from_numpy(indptr), torch.from_numpy(feature), torch.from_numpy(values), num_features
     ).normalized()
-    return rows, _labels(random, rows, presence, label_noise)
+    return rows, _draw_labels(random, rows, presence, label_noise)
 
 
 def low_rank_ratings(
@@ -85,7 +85,7 @@ def low_rank_ratings(
         user_exponent: exponent of the power law of users.
     """
     random = np.random.default_rng(seed)
-    laws = [_power_law(random, users, user_exponent), _power_law(random, items, item_exponent)]
+    laws = [_draw_power_law(random, users, user_exponent), _draw_power_law(random, items, item_exponent)]
     pairs = np.empty(0, np.int64)
     while len(pairs) < num_ratings:
         user, item = (random.choice(len(law), num_ratings, p=law) for law in laws)
@@ -123,13 +123,13 @@ def markov_text(num_characters: int, num_words: int, successors: int, seed: int)
     return " ".join(text)[:num_characters]
 
 
-def _power_law(random: np.random.Generator, count: int, exponent: float) -> np.ndarray:
+def _draw_power_law(random: np.random.Generator, count: int, exponent: float) -> np.ndarray:
     weights = np.arange(1, count + 1) ** -float(exponent)
     random.shuffle(weights)
     return weights / weights.sum()
 
 
-def _draws(chances: np.ndarray, nonzeros: float) -> int:
+def _count_draws(chances: np.ndarray, nonzeros: float) -> int:
     """Return the number of draws with replacement that give `nonzeros` distinct features on average.
 
     The expected number of distinct features is sum 1 - (1 - p)^draws.
@@ -145,7 +145,7 @@ def _draws(chances: np.ndarray, nonzeros: float) -> int:
     return high
 
 
-def _distinct(
+def _draw_distinct_features(
     random: np.random.Generator, num_samples: int, chances: np.ndarray, draws: int, popularity: str
 ) -> list[np.ndarray]:
     """Draw features row by row and drop repeats.
@@ -166,7 +166,7 @@ def _distinct(
     return [np.nonzero(is_new)[0], feature[is_new]]
 
 
-def _labels(random: np.random.Generator, rows: SparseRows, presence: np.ndarray, noise: float) -> torch.Tensor:
+def _draw_labels(random: np.random.Generator, rows: SparseRows, presence: np.ndarray, noise: float) -> torch.Tensor:
     matters = random.random(len(presence)) < _PLANTED
     planted = matters * np.sqrt(presence) * random.standard_normal(len(presence))
     margins = rows.margins(torch.from_numpy(planted)).numpy()

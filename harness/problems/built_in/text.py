@@ -68,7 +68,7 @@ class CharacterTransformer(LanguageModel):
     @property
     @override
     def num_samples(self) -> int:
-        return self._windows(self._held_out_from)
+        return self._count_windows(self._held_out_from)
 
     @cached_property
     def user_of_sample(self) -> np.ndarray | None:
@@ -96,9 +96,9 @@ class CharacterTransformer(LanguageModel):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the mean next-character loss on both sets, and the held-out loss in bits too."""
-        train, _ = measure(model, self._evaluated(0, self._held_out_from, self.evaluated_samples))
+        train, _ = measure(model, self._read_evaluation_batches(0, self._held_out_from, self.evaluated_samples))
         tested = count_tested_samples(self, self.evaluated_samples)
-        test, _ = measure(model, self._evaluated(self._held_out_from, len(self._text[0]), tested))
+        test, _ = measure(model, self._read_evaluation_batches(self._held_out_from, len(self._text[0]), tested))
         return {"train/loss": train, "eval/loss": test, "eval/bits_per_character": test / math.log(2)}
 
     @override
@@ -114,11 +114,11 @@ class CharacterTransformer(LanguageModel):
 
     @override
     def notices(self) -> list[str]:
-        size = self._windows(len(self._text[0]) - self._held_out_from)
+        size = self._count_windows(len(self._text[0]) - self._held_out_from)
         return super().notices() + note_untested_samples(self, self.evaluated_samples, size)
 
-    def _evaluated(self, begin: int, end: int, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
-        samples = evenly(self._windows(end - begin), most)
+    def _read_evaluation_batches(self, begin: int, end: int, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
+        samples = evenly(self._count_windows(end - begin), most)
         return (self._rows(part, begin) for part in samples.split(AT_ONCE))
 
     def _rows(self, windows: torch.Tensor, begin: int) -> tuple[torch.Tensor, ...]:
@@ -127,7 +127,7 @@ class CharacterTransformer(LanguageModel):
         characters = self._text[0][self.context * windows.long()[:, None] + place].long()  # (batch, context + 1)
         return characters[:, :-1], characters[:, 1:]
 
-    def _windows(self, characters: int) -> int:
+    def _count_windows(self, characters: int) -> int:
         """Return the number of windows in a text of this length. The last character is only a target."""
         return (characters - 1) // self.context
 
