@@ -193,14 +193,14 @@ class RealMachine(Hardware):
 
     @property
     def _crew(self) -> Crew:
-        anywhere = tuple(sorted({cpu for core in self.topology.cores for cpu in core.cpus}))
+        all_cpus = tuple(sorted({cpu for core in self.topology.cores for cpu in core.cpus}))
         sockets = sorted({seat.socket for seat in self._seats})  # sockets with workers
-        place = {socket: node for node, socket in enumerate(sockets)}
-        workers = self.workers_offered
+        node_by_socket = {socket: node for node, socket in enumerate(sockets)}
+        num_workers = self.workers_offered
         numa_nodes = self._numa_nodes
         return Crew(
-            cpus=[seat.cpus for seat in self._seats] if self._pins else [anywhere] * workers,
-            nodes=[place[seat.socket] for seat in self._seats] if self._pins else [0] * workers,
+            cpus=[seat.cpus for seat in self._seats] if self._pins else [all_cpus] * num_workers,
+            nodes=[node_by_socket[seat.socket] for seat in self._seats] if self._pins else [0] * num_workers,
             beneath=list(map(self.topology.nodes_beneath, sockets)) if self._pins else [tuple(numa_nodes)],
             virtual=self.topology.virtual,
             numa_nodes=numa_nodes,
@@ -216,10 +216,10 @@ class RealMachine(Hardware):
             return ""
         cores = self.topology.num_cores
         sockets = self.num_nodes
-        has = f"hardware.num_nodes={sockets}: this machine has {_count(len(self._numa_nodes), 'NUMA node')}"
+        opening = f"hardware.num_nodes={sockets}: this machine has {_count(len(self._numa_nodes), 'NUMA node')}"
         if cores >= len({core.socket for core in self.topology.cores}):
-            return f"{has}; its {cores} cores are split into {sockets} virtual sockets"
-        return f"{has} and {_count(cores, 'core')}, which {sockets} virtual sockets share"
+            return f"{opening}; its {cores} cores are split into {sockets} virtual sockets"
+        return f"{opening} and {_count(cores, 'core')}, which {sockets} virtual sockets share"
 
     def _note_slow_cores(self) -> list[str]:
         """Return a notice about the kinds of cores in use, unless there is one kind or fast cores are left over."""
@@ -228,14 +228,14 @@ class RealMachine(Hardware):
             return []
         num_fast = whole.choose_cores(0).num_cores
         num_slow = whole.num_cores - num_fast
-        has = f"this machine has {_count(num_fast, 'fast core')} and {_count(num_slow, 'slow one')}"
-        if used := self.topology.num_cores - num_fast:
-            return [f"{has}: the run needs {used} of the slow ones, which lowers its speedup per worker"]
+        opening = f"this machine has {_count(num_fast, 'fast core')} and {_count(num_slow, 'slow one')}"
+        if num_slow_used := self.topology.num_cores - num_fast:
+            return [f"{opening}: the run needs {num_slow_used} of the slow ones, which lowers its speedup per worker"]
         threads = self.intra_op_threads
         if self.workers_offered < self.topology.num_places(self.pin_policy) // threads:
             return []
-        most = whole.num_places(self.pin_policy) // threads
-        return [f"{has}: the run takes the fast ones (hardware.num_workers={most} takes all)"]
+        max_workers = whole.num_places(self.pin_policy) // threads
+        return [f"{opening}: the run takes the fast ones (hardware.num_workers={max_workers} takes all)"]
 
     def _unpinned_policy(self) -> str:
         if not is_linux() and (self.pinning or self.num_nodes not in (None, 1)):
@@ -252,11 +252,11 @@ class RealMachine(Hardware):
         places = self.topology.num_places(self.pin_policy)
         if workers * threads <= min(places, self._quota):
             return ""
-        each = f" with {threads} threads each" if threads > 1 else ""
+        with_threads = f" with {threads} threads each" if threads > 1 else ""
         noun = "hardware thread" if self.pin_policy == "siblings" else "core"
         quota = f"a quota of {self._quota:.3g} CPU" + ("s" if self._quota != 1 else "")
-        shared = _count(places, noun) if places <= self._quota else quota
-        return f"{crowd(workers, num_servers)}{each} share {shared}"
+        capacity = _count(places, noun) if places <= self._quota else quota
+        return f"{crowd(workers, num_servers)}{with_threads} share {capacity}"
 
     def _facts(self) -> dict[str, Any]:
         crew = self._crew
@@ -266,7 +266,10 @@ class RealMachine(Hardware):
             "oversubscribed": bool(self._oversubscription()),
             "pinning": [list(cpus) for cpus in crew.cpus] if self._pins else None,
             "nodes": [
-                {"numa_nodes": list(beneath), "workers": [rank for rank, at in enumerate(crew.nodes) if at == node]}
+                {
+                    "numa_nodes": list(beneath),
+                    "workers": [rank for rank, its_node in enumerate(crew.nodes) if its_node == node],
+                }
                 for node, beneath in enumerate(crew.beneath)
             ],
         }

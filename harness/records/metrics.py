@@ -170,11 +170,15 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
     Args:
         rows: all evaluations of the run. They are not needed if the summary already has this target.
     """
-    found = to_target(rows, target_loss)
-    is_own = bool(found) and all(
-        summary.get(key) == found[key] for key in ("target/value", "target/metric", "target/mode")
+    target_entries = to_target(rows, target_loss)
+    has_this_target = bool(target_entries) and all(
+        summary.get(key) == target_entries[key] for key in ("target/value", "target/metric", "target/mode")
     )
-    return summary if is_own else {key: value for key, value in summary.items() if key not in KEYS} | found
+    return (
+        summary
+        if has_this_target
+        else {key: value for key, value in summary.items() if key not in KEYS} | target_entries
+    )
 
 
 def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
@@ -262,25 +266,28 @@ def compare_at_common_value(
     for value, worse in pairwise([*values, math.inf]):
         if math.isclose(value, worse, rel_tol=1e-6):
             continue  # float32's rounding would decide which of two equal evaluations meets it
-        own, other = map(replace(target, value=value).summary, (rows, baseline))
-        if "target/samples_per_s" in own and "target/samples_per_s" in other:
+        at_value, baseline_at_value = map(replace(target, value=value).summary, (rows, baseline))
+        if "target/samples_per_s" in at_value and "target/samples_per_s" in baseline_at_value:
             return {
-                "speedup/time_to_common_value": other["target/time_s"] / own["target/time_s"],
-                "stat/efficiency_at_common_value": other["stat/epochs_to_target"] / own["stat/epochs_to_target"],
+                "speedup/time_to_common_value": baseline_at_value["target/time_s"] / at_value["target/time_s"],
+                "stat/efficiency_at_common_value": baseline_at_value["stat/epochs_to_target"]
+                / at_value["stat/epochs_to_target"],
                 "target/common_value": value,
-                "target/common_uncertainty_frac": max(each["target/uncertainty_frac"] for each in (own, other)),
+                "target/common_uncertainty_frac": max(
+                    each["target/uncertainty_frac"] for each in (at_value, baseline_at_value)
+                ),
             }
     return {}
 
 
 def baseline_entries(baseline: Mapping[str, Any]) -> Summary:
     """Return the summary entries that name a run's baseline, and say whether its time is disturbed or old."""
-    found: Summary = {f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind")}
+    entries: Summary = {f"speedup/baseline_{key}": baseline[f"run/{key}"] for key in ("id", "name", "kind")}
     if "perf/disturbed_frac" in baseline:
-        found["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
+        entries["speedup/baseline_disturbed_frac"] = baseline["perf/disturbed_frac"]
     if RECORD_AGE in baseline:
-        found["speedup/baseline_age_s"] = baseline[RECORD_AGE]
-    return found
+        entries["speedup/baseline_age_s"] = baseline[RECORD_AGE]
+    return entries
 
 
 def time_to_best(rows: Sequence[Row], baseline: Sequence[Row]) -> Summary:
@@ -359,15 +366,15 @@ def _traffic(workers: Iterable[WorkerReport], updates: int) -> Summary:
     sent_bytes = sum(worker.sent_bytes for worker in workers)
     if sent_bytes == 0:
         return {}
-    found: Summary = {"comm/bytes_total": sent_bytes}
+    entries: Summary = {"comm/bytes_total": sent_bytes}
     if updates > 0:
-        found["comm/bytes_per_update"] = sent_bytes / updates
-    return found
+        entries["comm/bytes_per_update"] = sent_bytes / updates
+    return entries
 
 
 def _memory(workers: Sequence[WorkerReport]) -> Summary:
-    found: Summary = {}
+    entries: Summary = {}
     for key, field in (("mem/worker_peak_bytes_max", "peak_bytes"), ("mem/device_peak_bytes_max", "device_peak_bytes")):
         peaks = [getattr(worker, field) for worker in workers if getattr(worker, field) is not None]
-        found |= {key: max(peaks)} if peaks else {}
-    return found
+        entries |= {key: max(peaks)} if peaks else {}
+    return entries

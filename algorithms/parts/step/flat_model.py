@@ -129,7 +129,7 @@ class FlatModel:
         self._is_guarded = True
         if self._dense._version == self._zeroed and len(self.unused.names()) == len(self._dense_layout):
             self.unused.mark()  # a guarded gradient begins with marks, so that torch's optimizers skip what is unused
-        parameters = [each for name, each in self._parameters.items() if name not in self._tables]
+        parameters = [parameter for name, parameter in self._parameters.items() if name not in self._tables]
         guard_parameters_(self.module, parameters, self._dense, self._dense_layout)
 
     def clip(self) -> None:

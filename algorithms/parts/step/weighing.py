@@ -66,7 +66,7 @@ class Weighing:
     def weighted(self, micro_batches: Sequence[Samples], loss_of: Loss) -> tuple[Sequence[Samples], Loss]:
         """Begin a batch. Return its micro-batches, and a loss function that must be called on them in order."""
         numbers = iter(range(len(micro_batches)))
-        return self.begin(micro_batches, loss_of), lambda each: self.loss(next(numbers), partial(loss_of, each))
+        return self.begin(micro_batches, loss_of), lambda batch: self.loss(next(numbers), partial(loss_of, batch))
 
     def begin(self, micro_batches: Sequence[Samples], loss_of: Callable[[Samples], Any]) -> Sequence[Samples]:
         """Count the labels of a batch, and return its micro-batches; as rows if counting has already read them.
@@ -79,7 +79,7 @@ class Weighing:
         if len(micro_batches) < 2 or not self.terms.counted:
             return micro_batches
         with nullcontext() if self.terms.takes_rows else previewing():
-            rows = [problem.rows_of(each) if problem.has_rows else () for each in micro_batches]
+            rows = [problem.rows_of(batch) if problem.has_rows else () for batch in micro_batches]
         if self.terms.takes_rows:
             micro_batches = [problem.as_batch(*each) for each in zip(rows, self._sizes, strict=True)]
         with ExitStack() as unchanged:
@@ -88,7 +88,10 @@ class Weighing:
                 unchanged.enter_context(previewing())
                 unchanged.enter_context(keep_rank_loss())
                 unchanged.enter_context(kept_buffers(self._model, problem.traits.rewritten))
-            counts = [self.counts(own, partial(loss_of, each)) for own, each in zip(rows, micro_batches, strict=True)]
+            counts = [
+                self.counts(its_rows, partial(loss_of, batch))
+                for its_rows, batch in zip(rows, micro_batches, strict=True)
+            ]
         self.add_up(counts, next(self._model.parameters()).device)
         return micro_batches
 
@@ -101,17 +104,17 @@ class Weighing:
         """Return the denominators of a micro-batch's loss terms, from its rows or from an extra forward pass."""
         if self.terms.has_rules:
             sums = {site: term.rule.of_samples(rows).sum() for site, term in self.terms.counted.items() if term.rule}
-            return {site: each if each.is_cuda else float(each) for site, each in sums.items()}
+            return {site: count if count.is_cuda else float(count) for site, count in sums.items()}
         with torch.no_grad(), Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
             loss()
         return self._counts_in(watcher.found)
 
     def add_up(self, counts: Sequence[Counts], device: torch.device) -> None:
         """Sum the counts of all micro-batches of all ranks."""
-        totals = [sum(each[site] for each in counts) for site in self.terms.counted]
+        totals = [sum(batch_counts[site] for batch_counts in counts) for site in self.terms.counted]
         if self._group is not None and device.type == "cuda":
             zero = torch.zeros((), dtype=torch.float64, device=device)
-            summed = torch.stack([zero + each for each in totals])
+            summed = torch.stack([zero + total for total in totals])
             dist.all_reduce(summed, group=self._group)
             totals = list(summed)
         elif self._group is not None:
@@ -148,8 +151,8 @@ class Weighing:
         self._weigh_(number, watcher.found, True)
 
     def _weigh_(self, number: int, found: Mapping[Site, Reduction], is_scaled: bool) -> None:
-        own = self._sizes[number] / sum(self._sizes)
-        self.terms.weigh_(found, own / self._ranks, self._totals, own if is_scaled else 1.0)
+        fraction = self._sizes[number] / sum(self._sizes)
+        self.terms.weigh_(found, fraction / self._ranks, self._totals, fraction if is_scaled else 1.0)
 
     def _counts_in(self, found: Mapping[Site, Reduction]) -> Counts:
         return {site: found[site].count if site in found else 0.0 for site in self.terms.counted}
@@ -159,16 +162,18 @@ class Weighing:
         assert self._counts is not None
         for site, count in self._counts_in(found).items():
             check_later(partial(self._refuse_other, site, loss.dtype), count, self._counts[number][site])
-        for site, each in found.items() if self._ranks * len(self._sizes) > 1 else ():
+        for site, reduction in found.items() if self._ranks * len(self._sizes) > 1 else ():
             term = self.terms.terms.get(site)
             size = self._sizes[number]
             is_new = site not in self.terms.sites and site[:3] not in self.terms.loops and not self.terms.site_of(site)
-            if is_new and each.node is not None and _needs_weight(each, size):
+            if is_new and reduction.node is not None and _needs_weight(reduction, size):
                 fix = "compute it without an `if`, since the mean of an empty tensor is 0 here"
                 unseen = f"the term of the loss in {_at(site)} was not computed in the dry runs, so it has no weight"
                 raise UserError(f"{unseen}: {fix}; or, to weight all terms by samples, {self._setting('never')}")
-            if term and term.kind == "mean" and not term.is_counted and each.labelled:
-                check_later(partial(self._refuse_fewer, torch.float64), each.count, each.labelled.labels.numel())
+            if term and term.kind == "mean" and not term.is_counted and reduction.labelled:
+                check_later(
+                    partial(self._refuse_fewer, torch.float64), reduction.count, reduction.labelled.labels.numel()
+                )
 
     def _refuse_other(self, site: Site, dtype: torch.dtype, count: float, expected: float) -> None:
         if not agree(count, expected, dtype):
@@ -189,8 +194,8 @@ class Weighing:
 
     def _refuse_fewer(self, dtype: torch.dtype, counted: float, labels: float) -> None:
         if not agree(counted, labels, dtype):
-            seen = "and the samples that were inspected before the run had none, so labels are not counted"
-            raise UserError(f"a batch has labels that the loss ignores, {seen}: {self._setting('always')}")
+            reason = "and the samples that were inspected before the run had none, so labels are not counted"
+            raise UserError(f"a batch has labels that the loss ignores, {reason}: {self._setting('always')}")
 
     def _setting(self, value: str) -> str:
         is_field = "counting" in vars(self._problem)

@@ -229,27 +229,31 @@ class MeteredGroup(dist.ProcessGroup):
         """Start the messages of `batch_isend_irecv`, and return their handles. The NCCL messages end together."""
         if self._shared is not None:
             return self._start_sends_first(operations)
-        direct = [each for each in operations if self._routes.is_direct(each.group_peer, each.tag)]
+        direct = [operation for operation in operations if self._routes.is_direct(operation.group_peer, operation.tag)]
         # Receives begin first. Otherwise gloo's notice of a receive waits behind the data of a send to the same peer.
         receives_first = sorted(operations, key=lambda operation: operation.op is dist.isend)
         works = {operation: routes.begin(operation) for operation in receives_first if operation not in direct}
         if direct:
             assert self.nccl is not None
-            messages = [(each.op is dist.irecv, _on_gpu(each.tensor), each.group_peer) for each in direct]
-            places = [self._start("recv" if gets else "send", [tensor], peer, 0) for gets, tensor, peer in messages]
+            messages = [
+                (operation.op is dist.irecv, _on_gpu(operation.tensor), operation.group_peer) for operation in direct
+            ]
+            places = [
+                self._start("recv" if receives else "send", [tensor], peer, 0) for receives, tensor, peer in messages
+            ]
             work = self.nccl.batch(messages)
-            for each, place in zip(direct, places, strict=True):
-                works[each] = MeteredWork(work, self._meter, self._meter.messages, place)
-        return [works[each] for each in operations]
+            for operation, place in zip(direct, places, strict=True):
+                works[operation] = MeteredWork(work, self._meter, self._meter.messages, place)
+        return [works[operation] for operation in operations]
 
     def _start_sends_first(self, operations: list[dist.P2POp]) -> list[dist.Work]:
         """Start a batch in shared memory, so that the peers can copy this rank's messages while it copies theirs."""
         works = {}
         for name, function in (("send", dist.isend), ("recv", dist.irecv)):
-            for each in operations:
-                if each.op is function:
-                    works[each] = self._message(name, [each.tensor], each.group_peer, each.tag)
-        return [works[each] for each in operations]
+            for operation in operations:
+                if operation.op is function:
+                    works[operation] = self._message(name, [operation.tensor], operation.group_peer, operation.tag)
+        return [works[operation] for operation in operations]
 
     def _message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
         tensors = unwrap_tensors(tensors)
@@ -278,9 +282,9 @@ class MeteredGroup(dist.ProcessGroup):
         if self._meter.get_untimed_block() is not None:
             raise UserError(NO_UNTIMED_MESSAGES)
         size_bytes = count_bytes(tensors)
-        other = ANYONE if peer is None else peer
+        peer_rank = ANYONE if peer is None else peer
         sends = name == "send"
-        route = (self._own_rank, other) if sends else (other, self._own_rank)
+        route = (self._own_rank, peer_rank) if sends else (peer_rank, self._own_rank)
         call = name, size_bytes, self._group, tag, *route
         return self._meter.start(self._meter.messages, size_bytes if sends else 0, call)
 
@@ -297,11 +301,11 @@ class MeteredGroup(dist.ProcessGroup):
         if work is not None:
             return work
         library = self._gloo if self.nccl is None or is_on_cpu(arguments) else self.nccl
-        if staged := self._on_gpu and library is self._gloo:
+        if is_staged := self._on_gpu and library is self._gloo:
             meter.count_host_bytes(0 if self._alone else size_bytes)
         call = library.collective(name)
-        work = staging.collective(call, *arguments, opts) if staged else call(*arguments, opts)
-        if opts.asyncOp and not staged:
+        work = staging.collective(call, *arguments, opts) if is_staged else call(*arguments, opts)
+        if opts.asyncOp and not is_staged:
             meter.leave_running(log, place, name)
             self._watch_end(work, place)
             return MeteredWork(work, meter, log, place)

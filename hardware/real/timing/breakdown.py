@@ -109,8 +109,8 @@ class Breakdown:
 
     def on_its_clock(self, observations: Sequence[Observation]) -> list[Observation]:
         """Return the snapshots with their times converted from each worker's clock to the run's clock."""
-        times_s = self.clock.at(np.array([each.host_s for each in observations]))
-        return [replace(each, time_s=float(time_s)) for each, time_s in zip(observations, times_s, strict=True)]
+        times_s = self.clock.at(np.array([snapshot.host_s for snapshot in observations]))
+        return [replace(snapshot, time_s=float(time_s)) for snapshot, time_s in zip(observations, times_s, strict=True)]
 
 
 def break_down(
@@ -128,18 +128,21 @@ def break_down(
     periods_s = [ledger.thinned.period_s for ledger in ledgers if ledger.thinned]
     end_s = max(ledger.finish_s for ledger in ledgers)
     windows = clock.at(list_windows(max(periods_s), start_s, end_s)) if periods_s else None
-    clocks = [Recorded(ledger, clock, windows) for ledger in ledgers]
-    groups = {name: _last_arrivals(clocks, name) for name in {key for each in clocks for key in each.collectives}}
-    calls_s = [recorded.messages[:, STARTED] for recorded in clocks]
+    recordings = [Recorded(ledger, clock, windows) for ledger in ledgers]
+    arrivals_by_group = {
+        name: _last_arrivals(recordings, name)
+        for name in {key for recorded in recordings for key in recorded.collectives}
+    }
+    calls_s = [recorded.messages[:, STARTED] for recorded in recordings]
     partners_s = find_partner_calls([ledger.routes for ledger in ledgers], calls_s)
-    exposed = total = 0.0
+    exposed_s = total_s = 0.0
     reports = []
-    for rank, recorded in enumerate(clocks):
-        arrivals = {name: groups[name][rank] for name in recorded.collectives}
-        exposed += recorded.split(arrivals)[1]
-        total += recorded.communication_s(arrivals)
+    for rank, recorded in enumerate(recordings):
+        arrivals = {name: arrivals_by_group[name][rank] for name in recorded.collectives}
+        exposed_s += recorded.split(arrivals)[1]
+        total_s += recorded.communication_s(arrivals)
         reports.append(recorded.report(rank, arrivals, partners_s[rank]))
-    return Breakdown(reports, float(np.clip(1 - exposed / total, 0.0, 1.0)) if total > 0 else None, clock)
+    return Breakdown(reports, float(np.clip(1 - exposed_s / total_s, 0.0, 1.0)) if total_s > 0 else None, clock)
 
 
 def shares_of(program: Program, num_ranks: int) -> list[float]:
@@ -223,11 +226,13 @@ class Recorded:
         """
         begin_s = table[:, BLOCKED].copy()
         end_s = table[:, RELEASED].copy()
-        unseen = np.isnan(end_s)
-        end_s[unseen] = np.where(np.isnan(table[unseen, COMPLETED]), table[unseen, STARTED], table[unseen, COMPLETED])
-        unseen = np.isnan(begin_s)
-        before = np.maximum(np.searchsorted(self.events, end_s[unseen]) - 1, 0)
-        begin_s[unseen] = np.maximum(self.events[before], table[unseen, STARTED])
+        is_unseen = np.isnan(end_s)
+        end_s[is_unseen] = np.where(
+            np.isnan(table[is_unseen, COMPLETED]), table[is_unseen, STARTED], table[is_unseen, COMPLETED]
+        )
+        is_unseen = np.isnan(begin_s)
+        before = np.maximum(np.searchsorted(self.events, end_s[is_unseen]) - 1, 0)
+        begin_s[is_unseen] = np.maximum(self.events[before], table[is_unseen, STARTED])
         return np.minimum(begin_s, end_s), end_s
 
     @cached_property
@@ -239,7 +244,7 @@ class Recorded:
     @cached_property
     def _in_collectives(self) -> np.ndarray:
         tables = self.collectives.values()
-        return _unite([*(np.column_stack(self.blocked(each)) for each in tables), *map(self._find_stalls, tables)])
+        return _unite([*(np.column_stack(self.blocked(table)) for table in tables), *map(self._find_stalls, tables)])
 
     def _find_transfers(self, partners_s: np.ndarray) -> np.ndarray:
         """Return `in_operations` without the waits for a message whose other side had not been called."""
@@ -306,10 +311,12 @@ def _last_arrivals(clocks: Sequence[Recorded], name: str) -> dict[int, np.ndarra
 
     A rank that has dropped a collective called it in the same gap as the next one that it has kept.
     """
-    numbers = {rank: each.list_numbers(name) for rank, each in enumerate(clocks) if name in each.collectives}
-    known = np.unique(np.concatenate(list(numbers.values())))
-    arrivals = np.full(len(known), -np.inf)
-    for rank, own in numbers.items():
+    numbers = {
+        rank: recorded.list_numbers(name) for rank, recorded in enumerate(clocks) if name in recorded.collectives
+    }
+    all_numbers = np.unique(np.concatenate(list(numbers.values())))
+    arrivals = np.full(len(all_numbers), -np.inf)
+    for rank, rank_numbers in numbers.items():
         starts = np.append(clocks[rank].collectives[name][:, STARTED], -np.inf)
-        arrivals = np.maximum(arrivals, starts[np.searchsorted(own, known)])
-    return {rank: arrivals[np.searchsorted(known, own)] for rank, own in numbers.items()}
+        arrivals = np.maximum(arrivals, starts[np.searchsorted(rank_numbers, all_numbers)])
+    return {rank: arrivals[np.searchsorted(all_numbers, rank_numbers)] for rank, rank_numbers in numbers.items()}

@@ -43,8 +43,8 @@ def all_reduce(board: Board, data: memoryview, reduction: Reduction) -> Steps:
         side = board.next_side
         slots = yield from board.exchange(label)
         if not takes_one_round(board.size, length):
-            step = round_up(-(-length // board.size), _ALIGNMENT)
-            part = slice(board.rank * step, min((board.rank + 1) * step, length))
+            part_bytes = round_up(-(-length // board.size), _ALIGNMENT)
+            part = slice(board.rank * part_bytes, min((board.rank + 1) * part_bytes, length))
             total = board.slots[board.next_side][0]
             reduction.reduce_rows(board.tables[side, :, part], total[part])
             yield from board.exchange(label)
@@ -73,13 +73,13 @@ def all_gather(board: Board, results: Sequence[memoryview], data: memoryview) ->
 def reduce_scatter(board: Board, result: memoryview, parts: Sequence[memoryview], reduction: Reduction) -> Steps:
     """Reduce all ranks' parts of this rank's index into the result. The parts have equal sizes."""
     label = make_label(f"reduce_scatter ({reduction.name}, {len(result)} bytes)")
-    step = SLOT_BYTES // board.size // _ALIGNMENT * _ALIGNMENT
-    for begin in range(0, len(result) or 1, step):
-        chunk = result[begin : begin + step]
+    chunk_bytes = SLOT_BYTES // board.size // _ALIGNMENT * _ALIGNMENT
+    for begin in range(0, len(result) or 1, chunk_bytes):
+        chunk = result[begin : begin + chunk_bytes]
         length = len(chunk)
-        own = board.get_next_slot()
+        slot = board.get_next_slot()
         for rank, part in enumerate(parts):
-            own[rank * length : (rank + 1) * length] = part[begin : begin + length]
+            slot[rank * length : (rank + 1) * length] = part[begin : begin + length]
         side = board.next_side
         yield from board.exchange(label)
         reduction.reduce_rows(board.tables[side, :, board.rank * length : (board.rank + 1) * length], chunk)
@@ -100,7 +100,7 @@ def broadcast(messages: Messages, channel: Channel, ranks: Sequence[int], place:
         if receive.error is not None or receive.copied_bytes != len(data):
             sizes = f"rank {ranks[place]} has {len(data)} bytes, and rank {receive.peer} has not"
             raise RuntimeError(f"ranks disagree on a broadcast: {sizes}; give all the same size and dtype")
-    children = [place + 2**each for each in range(level, len(ranks).bit_length())]
+    children = [place + 2**exponent for exponent in range(level, len(ranks).bit_length())]
     sends = [Message(data, ranks[child], channel) for child in children if child < len(ranks)]
     for send in sends:
         messages.send(send)

@@ -71,9 +71,9 @@ class SharedGroup:
             name, opts, arguments: the method of gloo's backend, its options, and its other arguments.
             blocks: whether to return only when the collective has ended.
         """
-        short = self._start_short_sum(arguments[0], opts, blocks) if name == "allreduce" else None
-        if short is not None:
-            return Handle(self._progress, short, arguments[0], self._members)
+        short_sum = self._start_short_sum(arguments[0], opts, blocks) if name == "allreduce" else None
+        if short_sum is not None:
+            return Handle(self._progress, short_sum, arguments[0], self._members)
         buffers = Buffers()
         plan = _PLANNERS[name](self, buffers, opts, *arguments) if name in _PLANNERS else None
         if plan is None:
@@ -102,11 +102,11 @@ class SharedGroup:
         tensor = tensors[0]
         if self._size == 1:  # the tensor is the result already
             return _DONE if find_reduction(opts.reduceOp.op, tensor.dtype) else None
-        short = self._find_short_sum(tensor.data_ptr(), tensor.nbytes, tensor.dtype, opts.reduceOp.op)
+        short_sum = self._find_short_sum(tensor.data_ptr(), tensor.nbytes, tensor.dtype, opts.reduceOp.op)
         with self._progress.lock:
-            if short is None or not self._progress.is_ready(self._number):
+            if short_sum is None or not self._progress.is_ready(self._number):
                 return None
-            steps = short.begin(self._progress, tensor)
+            steps = short_sum.begin(self._progress, tensor)
             return _DONE if steps is None else self._start_steps(steps, opts, blocks)
 
     def _start_steps(self, steps: Steps, opts: Any, blocks: bool) -> Collective:
@@ -116,8 +116,8 @@ class SharedGroup:
         return collective
 
     def _choose_timeout_s(self, opts: Any) -> float:
-        own_s = opts.timeout.total_seconds()  # negative unless the caller has set it
-        return own_s if own_s > 0 else self._timeout_s
+        caller_s = opts.timeout.total_seconds()  # negative unless the caller has set it
+        return caller_s if caller_s > 0 else self._timeout_s
 
     def _plan_barrier(self, buffers: Buffers, opts: Any) -> Plan:
         earlier = self._in_gloo.copy()
@@ -132,10 +132,10 @@ class SharedGroup:
         if len(tensors) != 1 or not _are_alike(tensors) or not 0 <= root < self._size:
             return None
         ranks = self._members[root:] + self._members[:root]
-        place = (self._rank - root) % self._size
-        data = buffers.open(tensors[0], is_written=place > 0)
+        position = (self._rank - root) % self._size
+        data = buffers.open(tensors[0], is_written=position > 0)
         channel = (self._number, BROADCAST_TAG)
-        return collectives.broadcast(self._progress.messages, channel, ranks, place, data), tensors
+        return collectives.broadcast(self._progress.messages, channel, ranks, position, data), tensors
 
     def _plan_all_reduce(self, buffers: Buffers, opts: Any, tensors: list[Tensor]) -> Plan:
         if len(tensors) != 1 or not _is_dense(tensors[0]):
@@ -148,7 +148,7 @@ class SharedGroup:
     def _plan_all_gather(self, buffers: Buffers, opts: Any, outputs: list[list[Tensor]], inputs: list[Tensor]) -> Plan:
         if not self._is_one_per_rank(outputs, inputs):
             return None
-        results = [buffers.open(each, is_written=True) for each in outputs[0]]
+        results = [buffers.open(output, is_written=True) for output in outputs[0]]
         return collectives.all_gather(self._board, results, buffers.open(inputs[0])), outputs[0]
 
     def _plan_all_gather_single(self, buffers: Buffers, opts: Any, output: Tensor, input: Tensor) -> Plan:
@@ -177,7 +177,7 @@ class SharedGroup:
         return collectives.reduce_scatter(self._board, result, parts, reduction), [output]
 
     def _plan_all_reduces(self, buffers: Buffers, opts: Any, tensors: list[Tensor]) -> Plan:
-        return _join([self._plan_all_reduce(buffers, opts, [each]) for each in tensors])
+        return _join([self._plan_all_reduce(buffers, opts, [tensor]) for tensor in tensors])
 
     def _plan_all_gathers(self, buffers: Buffers, opts: Any, outputs: list[Tensor], inputs: list[Tensor]) -> Plan:
         pairs = zip(outputs, inputs, strict=True)
@@ -191,7 +191,7 @@ class SharedGroup:
         """Return whether there is one own tensor, and one list that has a tensor like it for each rank."""
         if len(lists) != 1 or len(own) != 1 or len(lists[0]) != self._size:
             return False
-        return _are_alike([*own, *lists[0]]) and all(each.shape == own[0].shape for each in lists[0])
+        return _are_alike([*own, *lists[0]]) and all(tensor.shape == own[0].shape for tensor in lists[0])
 
     def _is_concatenation(self, whole: Tensor, part: Tensor) -> bool:
         return _are_alike([whole, part]) and whole.numel() == self._size * part.numel()
@@ -225,12 +225,12 @@ def _prepare_short_sum(
 
 def _allocate(progress: Progress, size_bytes: int) -> int:
     """Append memory to the run's segment, and return its offset. Other groups may be doing the same."""
-    own = progress.segment.reopen()
+    segment = progress.segment.reopen()
     try:
-        fcntl.flock(own.fd, fcntl.LOCK_EX)
-        return own.grow(size_bytes)
+        fcntl.flock(segment.fd, fcntl.LOCK_EX)
+        return segment.grow(size_bytes)
     finally:
-        own.close()
+        segment.close()
 
 
 def _is_dense(tensor: Tensor) -> bool:
@@ -244,15 +244,17 @@ def _is_one_block(tensors: list[Tensor]) -> bool:
 def _are_alike(tensors: Sequence[Tensor]) -> bool:
     """Return whether tensors are dense, and have one dtype that collectives support."""
     dtype = tensors[0].dtype
-    return dtype in DTYPES and all(_is_dense(each) and each.dtype is dtype for each in tensors)
+    return dtype in DTYPES and all(_is_dense(tensor) and tensor.dtype is dtype for tensor in tensors)
 
 
 def _join(plans: list[Plan]) -> Plan:
     """Return the plan that runs several in turn; None if any of them is left to gloo."""
-    found = [plan for plan in plans if plan is not None]
-    if not found or len(found) < len(plans):
+    shared_plans = [plan for plan in plans if plan is not None]
+    if not shared_plans or len(shared_plans) < len(plans):
         return None
-    return chain.from_iterable(steps for steps, _ in found), [each for _, outputs in found for each in outputs]
+    return chain.from_iterable(steps for steps, _ in shared_plans), [
+        output for _, outputs in shared_plans for output in outputs
+    ]
 
 
 def _write_back_after(steps: Steps, buffers: Buffers) -> Steps:

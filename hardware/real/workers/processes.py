@@ -99,8 +99,8 @@ class _Parent:
         self._pauses = Pauses(
             self._flag, self._counters, monitor, workers, crew.timeout_s, self._has_snapshots, self._take_snapshots
         )
-        kinds = [*type(program.algorithm).__mro__, *type(program.problem).__mro__]
-        self._context = start_fork_server([kind.__module__ for kind in kinds])
+        classes = [*type(program.algorithm).__mro__, *type(program.problem).__mro__]
+        self._context = start_fork_server([cls.__module__ for cls in classes])
         self._rendezvous = Rendezvous()
         self._processes: list[Any] = []
         self._pipes: list[Connection] = []
@@ -128,18 +128,18 @@ class _Parent:
 
     def listen(self) -> None:
         """Serve the workers until all have ended or one has failed."""
-        due_s = pause_s = time.perf_counter() + PROGRESS_S
+        next_progress_s = next_pause_s = time.perf_counter() + PROGRESS_S
         progress = self._monitor
-        turns = cycle(range(self._crew.num_workers))
+        ranks_in_turn = cycle(range(self._crew.num_workers))
         with suspending(self._processes):
             while not self._failures and len(self._ended) < self._crew.num_workers:
-                self._serve_workers(min(due_s, pause_s) - time.perf_counter())
-                if time.perf_counter() >= pause_s:
-                    pause_s = self._pauses.look() + time.perf_counter()
-                if time.perf_counter() >= due_s:
+                self._serve_workers(min(next_progress_s, next_pause_s) - time.perf_counter())
+                if time.perf_counter() >= next_pause_s:
+                    next_pause_s = self._pauses.look() + time.perf_counter()
+                if time.perf_counter() >= next_progress_s:
                     progress(processed(self._counters))
-                    self._fail_if_stopped(STOPPED_LOOKS, {*islice(turns, RANKS_PER_LOOK), *self._stopped})
-                    due_s = time.perf_counter() + PROGRESS_S
+                    self._fail_if_stopped(STOPPED_LOOKS, {*islice(ranks_in_turn, RANKS_PER_LOOK), *self._stopped})
+                    next_progress_s = time.perf_counter() + PROGRESS_S
         settled_s = time.perf_counter() + SETTLE_S
         while self._failures and self._open and time.perf_counter() < settled_s:
             self._serve_workers(settled_s - time.perf_counter())
@@ -164,14 +164,14 @@ class _Parent:
         return execution
 
     def _start_worker(self, rank: int) -> None:
-        ours, theirs = self._context.Pipe()
+        parent_end, worker_end = self._context.Pipe()
         launch = Launch(
             rank=rank,
             name=self._names[rank],
             crew=self._crew,
             environment=dict(os.environ) | reads.environment() | simd.environment(self._crew.simd),
             program=self._program,
-            connection=theirs,
+            connection=worker_end,
             rendezvous=self._rendezvous,
             flag=self._flag,
             saves=self._saves,
@@ -181,11 +181,11 @@ class _Parent:
         )
         process = self._context.Process(target=worker_process.main, args=(launch,), name=f"worker {rank}")
         self._processes.append(process)
-        self._pipes.append(ours)
+        self._pipes.append(parent_end)
         with explained():
             process.start()
-        theirs.close()
-        self._open[ours] = rank
+        worker_end.close()
+        self._open[parent_end] = rank
 
     def _serve_workers(self, timeout_s: float) -> None:
         sentinels = {self._processes[rank].sentinel: pipe for pipe, rank in self._open.items()}
@@ -264,14 +264,15 @@ class _Parent:
     def _release_barrier(self) -> None:
         """Answer the workers once all have reached the same barrier; a server may have finished already."""
         num_ranks = min(
-            (each.num_ranks for each in self._arrived.values() if each.num_ranks), default=self._crew.num_workers
+            (arrival.num_ranks for arrival in self._arrived.values() if arrival.num_ranks),
+            default=self._crew.num_workers,
         )
         if any(rank not in self._arrived for rank in range(num_ranks)):
             return
         arrived = {rank: self._arrived.pop(rank) for rank in range(num_ranks)}
-        for rank, place in arrived.items():
-            if place != arrived[0]:
-                self._failures.append(Failed(disagreement(arrived[0], self._names[rank], place), time.perf_counter()))
+        for rank, arrival in arrived.items():
+            if arrival != arrived[0]:
+                self._failures.append(Failed(disagreement(arrived[0], self._names[rank], arrival), time.perf_counter()))
                 return
         answer = self._answer_barrier(arrived[0])
         for pipe in self._pipes[:num_ranks]:
@@ -295,11 +296,11 @@ class _Parent:
         is_interrupted = any(isinstance(failed.error, KeyboardInterrupt) for failed in self._failures)
         if (killed_ns := self._counters.value("killed_ns")) and not is_interrupted:
             return Killed(host_s=killed_ns / 1e9)
-        first = min(self._failures, key=lambda failed: failed.host_s).error
+        first_error = min(self._failures, key=lambda failed: failed.host_s).error
         silent = [self._names[rank] for rank in self._open.values() if rank not in self._finished]
         if not self._have_only_waits_failed() or not silent:
-            return first
-        return WaitedInVain(f"{first}; no answer from {' and '.join(silent)}")
+            return first_error
+        return WaitedInVain(f"{first_error}; no answer from {' and '.join(silent)}")
 
     def _have_only_waits_failed(self) -> bool:
         """Return whether all failed workers failed only because they waited for other workers."""
@@ -313,9 +314,9 @@ class _Parent:
                 _join_processes(started)
             for rank in self._stopped:
                 self._processes[rank].kill()  # a stopped process reacts to no other signal
-            for end in ("kill",) if self._saves else ("terminate", "kill"):
+            for method_name in ("kill",) if self._saves else ("terminate", "kill"):
                 for process in started:
-                    getattr(process, end)()
+                    getattr(process, method_name)()
                 _join_processes(started)
             for process in started:
                 if process.exitcode is not None:  # on a busy machine, a killed process may not have ended yet

@@ -126,8 +126,8 @@ def move_program(program: Program, device: torch.device) -> Program:
     torch.cuda.set_device(device)
     torch.cuda.reset_peak_memory_stats(device)  # the peak includes the warm-up, but not the dry runs of rank 0
     program = replace(program, problem=program.problem.without_kernel().to(device))
-    sharing = math.prod(axis.size for axis in program.preflight.axes if not axis.own_batches)
-    program.touch(device, samples=-(-_find_micro_batch_size(program) // sharing))
+    ranks_per_batch = math.prod(axis.size for axis in program.preflight.axes if not axis.own_batches)
+    program.touch(device, samples=-(-_find_micro_batch_size(program) // ranks_per_batch))
     torch.cuda.empty_cache()  # NCCL allocates outside of torch's cache
     return program
 
@@ -196,27 +196,34 @@ def connect(store: dist.Store, program: Program, place: RankPlace, progress: Pro
     num_ranks = place.crew.num_workers
     if crew.backend == "nccl" and crew.is_on_loopback:
         os.environ.setdefault("NCCL_SOCKET_IFNAME", "=lo")  # otherwise NCCL listens on the host's external interface
-    peers = num_ranks - program.data.servers()
-    common = (crew.timeout_s, place.device, crew.backend, crew.address(rank))
-    if rank >= peers:
-        meter = init_metered_group(dist.PrefixStore(f"alone {rank}", store), 0, 1, *common)
+    num_algorithm_ranks = num_ranks - program.data.servers()
+    group_settings = (crew.timeout_s, place.device, crew.backend, crew.address(rank))
+    if rank >= num_algorithm_ranks:
+        meter = init_metered_group(dist.PrefixStore(f"alone {rank}", store), 0, 1, *group_settings)
     else:
         # Torch keeps a backend's factory until the process ends. A strong reference to `place` would keep its store's
         # port open.
         untimed = partial(RankPlace.untimed, weakref.proxy(place))
         meter = init_metered_group(
-            store, rank, peers, *common, Connections(program.preflight.direct_pairs, untimed, crew.on_cpus), progress
+            store,
+            rank,
+            num_algorithm_ranks,
+            *group_settings,
+            Connections(program.preflight.direct_pairs, untimed, crew.on_cpus),
+            progress,
         )
-    if peers < num_ranks:
+    if num_algorithm_ranks < num_ranks:
         timeout = timedelta(seconds=crew.timeout_s)
         store = dist.PrefixStore("streams", store)
         options = GroupOptions(store, rank, num_ranks, "streams", timeout)
-        place.everybody = MeteredGroup(options, meter, *common, progress=progress)
+        place.everybody = MeteredGroup(options, meter, *group_settings, progress=progress)
     if program.evaluates_on_workers:
         place.aside = AsideGroup(store, rank, num_ranks, crew.address(rank))
     warm_up(meter, place.device)
-    everywhere, own = allowed_cpus(os.getppid()), crew.cpus[rank]  # the parent is not pinned
-    gloo_threads.keep_quiet(everywhere, shared=crew.cpus.count(own) > len(own), num_peers=crew.cpus.count(own) - 1)
+    all_cpus, worker_cpus = allowed_cpus(os.getppid()), crew.cpus[rank]  # the parent is not pinned
+    gloo_threads.keep_quiet(
+        all_cpus, shared=crew.cpus.count(worker_cpus) > len(worker_cpus), num_peers=crew.cpus.count(worker_cpus) - 1
+    )
     meter.calls_left, place.stopwatch, place.meter = crew.events_kept, meter.stopwatch, meter
     meter.shown_bytes = place.shown_bytes
     place.host_memory = MeteredHostMemory(meter, rank) if place.device.type == "cuda" else None
@@ -229,7 +236,7 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     worker = Worker(place, program)
     if data_warning:
         worker.conclude(f"{DATA_WARNING}{place.rank}", data_warning)
-    on_device = place.device.type == "cuda"
+    on_gpu = place.device.type == "cuda"
     RandomStream.of_rank(program.seed, place.rank).resume()
     if place.loaders is not None:
         place.loaders.wait_until_ready()
@@ -252,19 +259,19 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     place.finish()
     if exchange_s is not None and place.rank == 0:
         place.measures[EXCHANGE] = Conclusion(exchange_s)
-    seconds = meter.stopwatch.seconds
+    to_seconds = meter.stopwatch.seconds
     return Ledger(
         finish_s=finish_s,
         cores=watch.usage(),
-        busy_s=math.inf if on_device else busy_s + place.spent_s - place.waits.data_cpu_s,
+        busy_s=math.inf if on_gpu else busy_s + place.spent_s - place.waits.data_cpu_s,
         pauses=clock.pauses,
-        collectives={name: seconds(log.table()) for name, log in meter.collectives.items()},
-        messages=seconds(meter.messages.table()),
+        collectives={name: to_seconds(log.table()) for name, log in meter.collectives.items()},
+        messages=to_seconds(meter.messages.table()),
         waits=place.waits.table(meter.stopwatch),
         is_for_data=place.waits.is_for_data(),
         sent_bytes=meter.sent_bytes,
         peak_bytes=read_peak_bytes(),
-        device_peak_bytes=torch.cuda.max_memory_allocated(place.device) if on_device else None,
+        device_peak_bytes=torch.cuda.max_memory_allocated(place.device) if on_gpu else None,
         details=_collect_details(place, meter) if place.crew.events_kept else None,
         host_bytes=meter.host_bytes,
         thinned=meter.describe_thinning(place.waits.thinner, clock.thinner),

@@ -224,13 +224,13 @@ class Worker:
             yield
             return
         with self._place.off_the_clock(), forked_generators(), keep_built_models(), keep_rank_loss():
-            drawn = self.generator.get_state()
+            generator_state = self.generator.get_state()
             self._is_off_the_clock = True
             try:
                 yield
             finally:
                 self._is_off_the_clock = False
-                self.generator.set_state(drawn)
+                self.generator.set_state(generator_state)
 
     def conclude(self, key: str, value: Any) -> None:
         """Set one value in the run's summary. Only one rank of a run may set a key; its last call counts.

@@ -71,15 +71,15 @@ def find_references(
     Raises:
         UserError: if there is no such run id, or that run is not comparable.
     """
-    asked = setup.settings.baseline
+    choice = setup.settings.baseline
     kept = kept or KeptBaselines(setup)
-    if asked == "none" or setup.algorithm.compared_with == "nothing":
+    if choice == "none" or setup.algorithm.compared_with == "nothing":
         return None
     if reason := kept.why_incomparable:
         return References(Reference.left_out(reason), Reference([], {}))
-    if asked not in (*FOUND, "tuned") and kept.get("baseline") is None:
-        kept.keep("baseline", replace(_load_named_baseline(asked, setup, index), is_reused=False))
-    return _Search(setup, index, progress, kept, ended, is_fresh=asked == "fresh", tuned=tuned).find_both()
+    if choice not in (*FOUND, "tuned") and kept.get("baseline") is None:
+        kept.keep("baseline", replace(_load_named_baseline(choice, setup, index), is_reused=False))
+    return _Search(setup, index, progress, kept, ended, is_fresh=choice == "fresh", tuned=tuned).find_both()
 
 
 def find_stored_references(setup: Setup, index: RunIndex, tuned: Setup | None) -> References:
@@ -109,8 +109,10 @@ class _Search:
 
     def find_both(self) -> References:
         """Return both references: the sequential baseline, and the run with one worker."""
-        best = self.tuned or self._choose_sequential_run()
-        return References(self._find_once("baseline", best), self._find_once("alone", keep_one_worker(self.setup)))
+        sequential = self.tuned or self._choose_sequential_run()
+        return References(
+            self._find_once("baseline", sequential), self._find_once("alone", keep_one_worker(self.setup))
+        )
 
     def _choose_sequential_run(self) -> Setup:
         """Return the setup of the sequential baseline, which may be the run itself."""
@@ -119,21 +121,21 @@ class _Search:
             return make_sequential(setup)
         if self.kept.predates and _find_by_name(make_matching_baseline(setup), self.index):
             return make_matching_baseline(setup)  # earlier versions trained this one
-        best = make_baseline(setup)
-        return best if run_key(best) == run_key(setup) else size.thin_history(best)
+        sequential = make_baseline(setup)
+        return sequential if run_key(sequential) == run_key(setup) else size.thin_history(sequential)
 
     def _find_once(self, role: str, wanted: Setup) -> Reference | None:
-        found = self.kept.get(role)
-        if found is None:
-            found = self._find_for_role(role, wanted)
-            if found is None:
+        reference = self.kept.get(role)
+        if reference is None:
+            reference = self._find_for_role(role, wanted)
+            if reference is None:
                 return None
-            self.kept.keep(role, found)
-            if found.limit:
-                self.progress.say(f"note: {ROLES[role]} {found.limit}")
+            self.kept.keep(role, reference)
+            if reference.limit:
+                self.progress.say(f"note: {ROLES[role]} {reference.limit}")
         target = self.setup.settings.target
-        has_reached = bool(found.rows and retarget(found.summary, found.rows, target).get("target/reached"))
-        return self.kept.limited(found, has_reached)
+        has_reached = bool(reference.rows and retarget(reference.summary, reference.rows, target).get("target/reached"))
+        return self.kept.limited(reference, has_reached)
 
     def _find_for_role(self, role: str, wanted: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
@@ -169,8 +171,8 @@ class _Search:
     def _find_or_run(self, role: str, wanted: Setup) -> Reference:
         """Find a baseline in the index, or run as much of it as there is memory and time for."""
         kept = self.kept
-        if found := self._find_in_index(wanted):
-            return found
+        if recorded := self._find_in_index(wanted):
+            return recorded
         if not self.may_train:
             return Reference([], {})
         if kept.tries(role) > 1:
@@ -192,9 +194,9 @@ class _Search:
         may_diverge = role == "alone" or _has_other_defaults(wanted, self.setup)
         try:
             reference = _run_reference(wanted, self.index, self.progress, may_diverge, watch)
-        except size.TooLong as long:
-            short = size.shorten_run(wanted, long.samples_per_s * size.PILOT_S) or wanted
-            return self._measure_briefly(short, f"it would take {written(long.total_s / 60)} minutes ({ASK})")
+        except size.TooLong as too_long:
+            short = size.shorten_run(wanted, too_long.samples_per_s * size.PILOT_S) or wanted
+            return self._measure_briefly(short, f"it would take {written(too_long.total_s / 60)} minutes ({ASK})")
         if role == "baseline" and may_diverge and not reference.rows and not reference.limit:
             return Reference.left_out(DIVERGED)
         return reference
@@ -210,14 +212,14 @@ class _Search:
 
     def _measure_briefly(self, short: Setup, reason: str) -> Reference:
         try:
-            found = self._find_in_index(short)
-            found = found or _run_reference(short, self.index, self.progress, False)
+            reference = self._find_in_index(short)
+            reference = reference or _run_reference(short, self.index, self.progress, False)
         except TwinclockError as error:
             return Reference.left_out(f"{reason}, and its first steps cannot be measured: {error}")
-        if not found.rows:
-            return found
-        steps = round(found.summary["progress/sample"] / short.stride)
-        return replace(found, limit=f"was measured over {steps:,} steps only, since {reason}")
+        if not reference.rows:
+            return reference
+        steps = round(reference.summary["progress/sample"] / short.stride)
+        return replace(reference, limit=f"was measured over {steps:,} steps only, since {reason}")
 
 
 def confirm_references(
@@ -234,7 +236,11 @@ def confirm_references(
     """
     if found is None or outcome.failure is not None or setup.settings.baseline not in ("auto", "full"):
         return found
-    reused = [each for each in (found.baseline, found.alone) if each and each.is_reused and not each.limit]
+    reused = [
+        reference
+        for reference in (found.baseline, found.alone)
+        if reference and reference.is_reused and not reference.limit
+    ]
     own, *others = (each.rows[0].get("train/loss", 0.0) for each in (Reference(outcome.rows, {}), *reused))
     if all(math.isclose(own, other, rel_tol=ROUNDING) for other in others):
         return found
@@ -263,15 +269,15 @@ def _has_other_defaults(baseline: Setup, run: Setup) -> bool:
 
 def _find_recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Reference | None:
     origin = Origin(wanted)
-    found = index.find(origin.key)
-    if found and (changed := origin.dependencies.changed(found)):
-        progress.say(f"note: {found.summary()['run/name']} is measured again, since {changed[0]} may have changed")
-        found = None
-    usable = _read_if_intact(found, wanted.settings.target) if found else None
-    if usable and is_disturbed(usable.summary) and not was_just_measured(usable.summary["run/id"]):
-        progress.say(f"note: {usable.summary['run/name']} is measured again, since other programs disturbed it")
-        usable = None
-    return replace(usable, setup=wanted) if usable else None
+    record = index.find(origin.key)
+    if record and (changed := origin.dependencies.changed(record)):
+        progress.say(f"note: {record.summary()['run/name']} is measured again, since {changed[0]} may have changed")
+        record = None
+    reference = _read_if_intact(record, wanted.settings.target) if record else None
+    if reference and is_disturbed(reference.summary) and not was_just_measured(reference.summary["run/id"]):
+        progress.say(f"note: {reference.summary['run/name']} is measured again, since other programs disturbed it")
+        reference = None
+    return replace(reference, setup=wanted) if reference else None
 
 
 def _find_by_name(wanted: Setup, index: RunIndex) -> Reference | None:
@@ -333,8 +339,8 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     status = reference.summary["run/status"]
     require(status == "finished", field, "must name a run that finished: use baseline=auto", status)
     require(manifest["kind"] == info.kind, field, f"must name a {info.kind} run: use baseline=auto", manifest["kind"])
-    usable = _read_if_intact(record, setup.settings.target) is not None
-    require(usable, field, "must name a run whose files nobody has changed: use baseline=auto", run_id)
+    is_intact = _read_if_intact(record, setup.settings.target) is not None
+    require(is_intact, field, "must name a run whose files nobody has changed: use baseline=auto", run_id)
     rule = "must name a run whose settings never changed: use baseline=auto"
     require(not manifest.get("changes"), field, rule, manifest["name"])
     rule = "must name a run of the same problem, data and seed: use baseline=auto"

@@ -65,9 +65,13 @@ class Evaluator:
         for row, seed in enumerate(seeds):
             model, initial = self._get_model(seed, seeds[:row].count(seed))
             load_parameters_(model, rows[row].to(self._device))
-            changed = {name: each.to(self._device) for name, each in seen.buffers.get(seed, {}).items()}
-            if new := changed.keys() - initial.keys():  # frozen parameters have changed: keep their initial values
-                initial |= {name: each.detach().clone() for name, each in model.named_parameters() if name in new}
+            changed = {name: buffer.to(self._device) for name, buffer in seen.buffers.get(seed, {}).items()}
+            if (
+                new_names := changed.keys() - initial.keys()
+            ):  # frozen parameters have changed: keep their initial values
+                initial |= {
+                    name: tensor.detach().clone() for name, tensor in model.named_parameters() if name in new_names
+                }
             load_buffers_(model, {**initial, **changed})
             models.append(model)
         return models
@@ -88,14 +92,14 @@ class Evaluator:
         coming = coming[: self._problem.models_per_pass]
         if len(coming) < FEWEST_AHEAD or _identify_point(stamp_point(coming[0])) in self._begun:
             return
-        if any(seen.metrics is not None or seen.parameters.dim() > 1 for point in coming for seen in point):
+        if any(snapshot.metrics is not None or snapshot.parameters.dim() > 1 for point in coming for snapshot in point):
             return  # the workers have evaluated these models, or they are ensembles
-        flat = (sum(shape.numel() for shape in self._problem.traits.shapes.values()),)
+        flat_shape = (sum(shape.numel() for shape in self._problem.traits.shapes.values()),)
         dtype = getattr(torch, self._problem.dtype)
         with _use_one_thread(), self._cancellable():
             models = [join_snapshots(point)[0] for point in coming]
-            if all(seen.parameters.shape == flat and seen.parameters.dtype == dtype for seen in models):
-                begun = self._problem.begin_evaluations([seen.parameters for seen in models])
+            if all(model.parameters.shape == flat_shape and model.parameters.dtype == dtype for model in models):
+                begun = self._problem.begin_evaluations([model.parameters for model in models])
                 self._begun = dict(zip(map(_identify_point, models), begun, strict=True))
 
     def initial_metrics(self, seeds: Sequence[int]) -> dict[str, float]:
@@ -166,11 +170,14 @@ def _evaluate_ensemble(problem: Problem, models: Sequence[nn.Module]) -> dict[st
     """Return the metrics of the mean prediction, and the means of the members' own metrics."""
     if len(models) <= problem.models_per_pass:
         begun = problem.begin_evaluations([flat_parameters(model).cpu() for model in models])
-        alone = [finish() for finish in begun]
+        member_metrics = [finish() for finish in begun]
     else:
-        alone = [problem.evaluate(model) for model in models]
-    own = {f"ensemble/member_{key.replace('/', '_')}": fmean(each[key] for each in alone) for key in alone[0]}
-    return problem.evaluate_ensemble(models) | own
+        member_metrics = [problem.evaluate(model) for model in models]
+    means = {
+        f"ensemble/member_{key.replace('/', '_')}": fmean(metrics[key] for metrics in member_metrics)
+        for key in member_metrics[0]
+    }
+    return problem.evaluate_ensemble(models) | means
 
 
 def average_snapshots(
@@ -188,26 +195,26 @@ def average_snapshots(
         the consensus distance, 1/P sum_i |w_i - average|^2 (Koloskova et al., ICML 2020, section 3). Milestones that
         some worker did not reach before it died are left out.
     """
-    found = [join_snapshots(point) for point in group_by_point(observations, num_workers)]
-    return [model for model, _ in found], [spread for _, spread in found]
+    joined = [join_snapshots(point) for point in group_by_point(observations, num_workers)]
+    return [model for model, _ in joined], [spread for _, spread in joined]
 
 
 def group_by_point(observations: Sequence[Observation], num_workers: int) -> list[Point]:
     """Group snapshots by their evaluation point. Points that lack the snapshot of some worker are left out."""
     members: dict[int, Point] = {}
-    for seen in observations:
-        if seen.member is not None:
-            members.setdefault(seen.milestone, []).append(seen)
-    complete = [own for _, own in sorted(members.items()) if len(own) == num_workers]
-    return [[seen] for seen in observations if seen.member is None] + complete
+    for snapshot in observations:
+        if snapshot.member is not None:
+            members.setdefault(snapshot.milestone, []).append(snapshot)
+    complete = [point for _, point in sorted(members.items()) if len(point) == num_workers]
+    return [[snapshot] for snapshot in observations if snapshot.member is None] + complete
 
 
 def stamp_point(point: Point) -> Observation:
     """Return one snapshot of a point, with the counts and times of the last worker and the bytes of all."""
-    last = max(point, key=lambda seen: (seen.samples, -(seen.member or 0)))
-    time_s = max(seen.time_s for seen in point)
-    host_s = max(seen.host_s for seen in point)
-    sent_bytes = None if last.sent_bytes is None else sum(seen.sent_bytes or 0 for seen in point)
+    last = max(point, key=lambda snapshot: (snapshot.samples, -(snapshot.member or 0)))
+    time_s = max(snapshot.time_s for snapshot in point)
+    host_s = max(snapshot.host_s for snapshot in point)
+    sent_bytes = None if last.sent_bytes is None else sum(snapshot.sent_bytes or 0 for snapshot in point)
     return replace(last, time_s=time_s, host_s=host_s, member=None, part=None, sent_bytes=sent_bytes)
 
 
@@ -221,14 +228,16 @@ def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
     """Return the run's model at an evaluation point, and its consensus distance; see `average_snapshots`."""
     if point[0].member is None:
         return point[0], {}
-    own = sorted((seen for seen in point if not seen.has_died), key=_get_rank)
-    parameters, spread = _combine_models(own)
-    return replace(stamp_point(own), parameters=parameters, buffers=_combine_buffers(own)), spread
+    snapshots = sorted((snapshot for snapshot in point if not snapshot.has_died), key=_get_rank)
+    parameters, spread = _combine_models(snapshots)
+    return replace(stamp_point(snapshots), parameters=parameters, buffers=_combine_buffers(snapshots)), spread
 
 
 def _join_shards(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the flat parameters joined from shards. With replicas, return their mean and consensus distance."""
-    parts = [(seen.part, seen.parameters) for seen in own if seen.part is not None and len(seen.part)]
+    parts = [
+        (snapshot.part, snapshot.parameters) for snapshot in own if snapshot.part is not None and len(snapshot.part)
+    ]
     chunks = [pair for part, values in parts for pair in zip(part.split(CHUNK), values.split(CHUNK), strict=True)]
     length = 1 + max(int(_read_chunk(part).max()) for part, _ in chunks)
     whole = parts[0][1].new_full((length,), torch.nan)
@@ -239,7 +248,7 @@ def _join_shards(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, fl
     # Differences from one replica are summed, so that the mean of equal replicas is exact, also in 16 bits.
     counts = torch.zeros(length, dtype=torch.int32)
     shift = torch.zeros(length, dtype=torch.promote_types(whole.dtype, torch.float32))
-    squares = 0.0
+    distance = 0.0
     for part, values in chunks:
         indices = _read_chunk(part)
         shift[indices] += _read_chunk(values).to(shift.dtype) - whole[indices]
@@ -247,8 +256,8 @@ def _join_shards(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, fl
     mean = shift.div_(counts).add_(whole)
     for part, values in chunks:
         indices = _read_chunk(part)
-        squares += float(((_read_chunk(values) - mean[indices]).abs().double().square() / counts[indices]).sum())
-    return mean.to(whole.dtype), {"stat/consensus_distance": squares}
+        distance += float(((_read_chunk(values) - mean[indices]).abs().double().square() / counts[indices]).sum())
+    return mean.to(whole.dtype), {"stat/consensus_distance": distance}
 
 
 def _read_chunk(chunk: torch.Tensor) -> torch.Tensor:
@@ -262,7 +271,9 @@ def _read_columns(own: Sequence[Observation], width: int) -> Iterator[torch.Tens
     """Yield consecutive slices of the workers' parameters, shape (workers, <= width)."""
     step = width * math.ceil(SHORTEST_READ / width)
     for start in range(0, len(own[0].parameters), step):
-        yield from torch.stack([_read_chunk(seen.parameters[start : start + step]) for seen in own]).split(width, dim=1)
+        yield from torch.stack([_read_chunk(snapshot.parameters[start : start + step]) for snapshot in own]).split(
+            width, dim=1
+        )
 
 
 def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
@@ -270,7 +281,7 @@ def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str,
     if own[0].part is not None:
         return _join_shards(own)
     if own[0].parameters.dim() == 2:
-        return torch.cat([seen.parameters for seen in own]), {}
+        return torch.cat([snapshot.parameters for snapshot in own]), {}
     average = torch.empty_like(own[0].parameters)
     distances = torch.zeros(len(own), dtype=torch.float64)
     width = max(1, CHUNK // len(own))
@@ -285,13 +296,13 @@ def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str,
 def _combine_buffers(own: Sequence[Observation]) -> dict[int, Buffers]:
     """Return the workers' mean buffers by seed; for a split model, each from the lowest rank that changed it."""
     by_seed: dict[int, list[Buffers]] = {}
-    for seen in own:
-        for seed, buffers in seen.buffers.items():
+    for snapshot in own:
+        for seed, buffers in snapshot.buffers.items():
             by_seed.setdefault(seed, []).append(buffers)
     if own[0].part is not None and not own[0].of_replica:
         return {seed: joined_buffers(ranks, are_averaged=False) for seed, ranks in by_seed.items()}
     if own[0].parameters.dim() == 1 and by_seed:  # workers may have begun with different seeds
-        return {next(iter(by_seed)): mean_buffers([each for ranks in by_seed.values() for each in ranks])}
+        return {next(iter(by_seed)): mean_buffers([buffers for ranks in by_seed.values() for buffers in ranks])}
     return {seed: mean_buffers(ranks) for seed, ranks in by_seed.items()}
 
 

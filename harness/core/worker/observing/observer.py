@@ -165,8 +165,8 @@ class Observer:
             return None
         with torch.no_grad(), self.point.entered():
             values, part = values_and_part(self._model, self._part, self._program)
-            copy = self.point.moves_weights or values.untyped_storage().nbytes() > 2 * values.nbytes
-            return values.detach().to("cpu", copy=copy), None if part is None else part.cpu()
+            must_copy = self.point.moves_weights or values.untyped_storage().nbytes() > 2 * values.nbytes
+            return values.detach().to("cpu", copy=must_copy), None if part is None else part.cpu()
 
     def state_dict(self) -> dict[str, Any]:
         """Return the counts, and the evaluations that steer the run, for a checkpoint."""
@@ -224,8 +224,8 @@ class Observer:
         return self._probes.count_before(self._place.probes_from)
 
     def _in_flight(self, time_s: float) -> int:
-        done = 0 if self._chunks is None else self._chunks.samples(self._place.rank, time_s)
-        return max(0, min(done, self._program.budget_samples - self.samples))
+        in_flight = 0 if self._chunks is None else self._chunks.samples(self._place.rank, time_s)
+        return max(0, min(in_flight, self._program.budget_samples - self.samples))
 
     def _check_finite(self) -> None:
         """Report a snapshot, which ends the run, if the model is no longer finite. The check is off the clock."""

@@ -123,8 +123,8 @@ class Sampler:
         batches = move_to_device(samples, device).split(batch_size)
         for number, batch in enumerate(self._watch.around(iter(batches))):
             if is_on_host:
-                own = None if device.type == "cpu" else samples[number * batch_size :]
-                self._reader.note_chosen(batch, own)
+                host_samples = None if device.type == "cpu" else samples[number * batch_size :]
+                self._reader.note_chosen(batch, host_samples)
             self._place.dealt(len(batch))
             yield batch
 
@@ -178,11 +178,11 @@ class Sampler:
         stream = self._program.problem.training_stream
         if stream is None:
             return 0
-        read = stream if self._program.division is None else stream.shares.pop(self._place.rank, None)
-        if read is None:
+        share = stream if self._program.division is None else stream.shares.pop(self._place.rank, None)
+        if share is None:
             return 0
-        report_sketches(self._place, read.sketches)
-        return read.pass_samples or 0
+        report_sketches(self._place, share.sketches)
+        return share.pass_samples or 0
 
     def _close(self) -> None:
         self._reader.close()
