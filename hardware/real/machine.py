@@ -131,7 +131,11 @@ class RealMachine(Hardware):
         """
         check_stragglers(self.stragglers, self.workers_offered)
         check_memory_policy("hardware.memory_policy", self.memory_policy, self._numa_nodes)
-        possible = (self._virtual_sockets(), self._oversubscription(num_servers), self._unpinned_policy())
+        possible = (
+            self._note_virtual_sockets(),
+            self._note_oversubscription(num_servers),
+            self._note_unpinned_workers(),
+        )
         notices = self._refuse_if_strict([notice for notice in possible if notice])
         if self.memory_policy != "first_touch":
             notices += self.check_placement(f"hardware.memory_policy={self.memory_policy}")
@@ -166,7 +170,7 @@ class RealMachine(Hardware):
         execution.facts = {**self._facts(), **workers, **execution.facts}
         if self.topology.virtual:
             execution.tags.append("virtual-sockets")
-        if self._oversubscription():
+        if self._note_oversubscription():
             execution.tags.append("oversubscribed")
         return execution
 
@@ -211,15 +215,15 @@ class RealMachine(Hardware):
             stragglers=self.stragglers,
         )
 
-    def _virtual_sockets(self) -> str:
+    def _note_virtual_sockets(self) -> str:
         if not self.topology.virtual:
             return ""
         cores = self.topology.num_cores
         sockets = self.num_nodes
-        opening = f"hardware.num_nodes={sockets}: this machine has {_count(len(self._numa_nodes), 'NUMA node')}"
+        opening = f"hardware.num_nodes={sockets}: this machine has {_format_count(len(self._numa_nodes), 'NUMA node')}"
         if cores >= len({core.socket for core in self.topology.cores}):
             return f"{opening}; its {cores} cores are split into {sockets} virtual sockets"
-        return f"{opening} and {_count(cores, 'core')}, which {sockets} virtual sockets share"
+        return f"{opening} and {_format_count(cores, 'core')}, which {sockets} virtual sockets share"
 
     def _note_slow_cores(self) -> list[str]:
         """Return a notice about the kinds of cores in use, unless there is one kind or fast cores are left over."""
@@ -228,7 +232,7 @@ class RealMachine(Hardware):
             return []
         num_fast = whole.choose_cores(0).num_cores
         num_slow = whole.num_cores - num_fast
-        opening = f"this machine has {_count(num_fast, 'fast core')} and {_count(num_slow, 'slow one')}"
+        opening = f"this machine has {_format_count(num_fast, 'fast core')} and {_format_count(num_slow, 'slow one')}"
         if num_slow_used := self.topology.num_cores - num_fast:
             return [f"{opening}: the run needs {num_slow_used} of the slow ones, which lowers its speedup per worker"]
         threads = self.intra_op_threads
@@ -237,7 +241,7 @@ class RealMachine(Hardware):
         max_workers = whole.num_places(self.pin_policy) // threads
         return [f"{opening}: the run takes the fast ones (hardware.num_workers={max_workers} takes all)"]
 
-    def _unpinned_policy(self) -> str:
+    def _note_unpinned_workers(self) -> str:
         if not is_linux() and (self.pinning or self.num_nodes not in (None, 1)):
             return OFF_LINUX
         if self.pinning and not self._pins:
@@ -246,7 +250,7 @@ class RealMachine(Hardware):
             return ""
         return f"hardware.pin_policy={self.pin_policy} has no effect: hardware.pinning=false binds no worker to a core"
 
-    def _oversubscription(self, num_servers: int = 0) -> str:
+    def _note_oversubscription(self, num_servers: int = 0) -> str:
         workers = self.workers_offered
         threads = self.intra_op_threads
         places = self.topology.num_places(self.pin_policy)
@@ -255,7 +259,7 @@ class RealMachine(Hardware):
         with_threads = f" with {threads} threads each" if threads > 1 else ""
         noun = "hardware thread" if self.pin_policy == "siblings" else "core"
         quota = f"a quota of {self._quota:.3g} CPU" + ("s" if self._quota != 1 else "")
-        capacity = _count(places, noun) if places <= self._quota else quota
+        capacity = _format_count(places, noun) if places <= self._quota else quota
         return f"{crowd(workers, num_servers)}{with_threads} share {capacity}"
 
     def _facts(self) -> dict[str, Any]:
@@ -263,7 +267,7 @@ class RealMachine(Hardware):
         return {
             "topology": self.topology.describe(),
             "virtual_sockets": self.topology.virtual,
-            "oversubscribed": bool(self._oversubscription()),
+            "oversubscribed": bool(self._note_oversubscription()),
             "pinning": [list(cpus) for cpus in crew.cpus] if self._pins else None,
             "nodes": [
                 {
@@ -275,5 +279,5 @@ class RealMachine(Hardware):
         }
 
 
-def _count(number: int, noun: str) -> str:
+def _format_count(number: int, noun: str) -> str:
     return f"{number} {noun}" + ("s" if number != 1 else "")

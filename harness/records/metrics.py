@@ -78,7 +78,7 @@ def next_row(
     }
     if observation.sent_bytes is not None:
         row[SENT_BYTES] = observation.sent_bytes
-    return row | (_interval_rates(before, row) if before else {})
+    return row | (_compute_interval_rates(before, row) if before else {})
 
 
 class SteadyRates:
@@ -148,7 +148,7 @@ def summarise(
         **_fractions(execution.workers[:num_workers], run_s),
         **_fractions(servers, run_s, "perf/server_"),
         **_fractions(data_servers, run_s, "perf/data_server_"),
-        **_traffic(execution.workers, last["progress/update"]),
+        **_summarize_traffic(execution.workers, last["progress/update"]),
         **_memory(execution.workers),
         **to_target(rows, target_loss, probes),
     }
@@ -156,7 +156,7 @@ def summarise(
 
 def worker_metrics(workers: Sequence[WorkerReport], run_s: float, updates: int) -> Summary:
     """Return the fractions of time, the traffic and the peak memory from reports that cover `run_s` and `updates`."""
-    return _fractions(workers, run_s) | _traffic(workers, updates) | _memory(workers)
+    return _fractions(workers, run_s) | _summarize_traffic(workers, updates) | _memory(workers)
 
 
 def to_target(rows: Sequence[Row], target_loss: Target | float | None, probes: Sequence[Row] = ()) -> Summary:
@@ -190,7 +190,7 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
     timed = scale_times(summary, find_median_factor(summary))
     entries = compare_at_target(timed, scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0))
     if self_baseline is not None:
-        over, ratio = _throughput(summary, self_baseline)
+        over, ratio = _compare_throughput(summary, self_baseline)
         if ratio is not None:
             entries |= {"speedup/self": ratio, "speedup/self_over": over}
     return entries
@@ -207,7 +207,7 @@ def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -
         UserError: if the runs had different targets (see `retarget`).
     """
     entries = baseline_entries(baseline)
-    over, ratio = _throughput(summary, baseline)
+    over, ratio = _compare_throughput(summary, baseline)
     if ratio is not None:
         entries |= {
             "speedup/throughput": ratio,
@@ -305,7 +305,7 @@ def time_to_best(rows: Sequence[Row], baseline: Sequence[Row]) -> Summary:
     return {"speedup/time_to_best": baseline_s / own_s, "speedup/best_loss": loss} if own_s > 0 else {}
 
 
-def _throughput(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> tuple[str, float | None]:
+def _compare_throughput(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> tuple[str, float | None]:
     require(
         summary.get("target/value") == baseline.get("target/value"),
         "target.loss",
@@ -323,7 +323,7 @@ def finite(values: Mapping[str, Any]) -> Row:
     return {key: value for key, value in values.items() if not isinstance(value, Real) or math.isfinite(value)}
 
 
-def _interval_rates(before: Row, row: Row) -> Row:
+def _compute_interval_rates(before: Row, row: Row) -> Row:
     seconds = row["time/run_s"] - before["time/run_s"]
     # Two workers may report in a different order than they read the clock.
     if seconds <= 0:
@@ -362,7 +362,7 @@ def _fractions(workers: Sequence[WorkerReport], run_s: float, prefix: str = "per
     return {prefix + key: value / total for key, value in seconds.items()}
 
 
-def _traffic(workers: Iterable[WorkerReport], updates: int) -> Summary:
+def _summarize_traffic(workers: Iterable[WorkerReport], updates: int) -> Summary:
     sent_bytes = sum(worker.sent_bytes for worker in workers)
     if sent_bytes == 0:
         return {}

@@ -107,7 +107,7 @@ class Weighing:
             return {site: count if count.is_cuda else float(count) for site, count in sums.items()}
         with torch.no_grad(), Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
             loss()
-        return self._counts_in(watcher.found)
+        return self._read_counts(watcher.found)
 
     def add_up(self, counts: Sequence[Counts], device: torch.device) -> None:
         """Sum the counts of all micro-batches of all ranks."""
@@ -137,8 +137,8 @@ class Weighing:
         with Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
             loss = compute()
         if self._counts is None:
-            self.add_up([self._counts_in(watcher.found)] * len(self._sizes), loss.device)
-        self._check(number, watcher.found, loss)
+            self.add_up([self._read_counts(watcher.found)] * len(self._sizes), loss.device)
+        self._check_terms(number, watcher.found, loss)
         self._check_graph(number, loss, watcher.found)
         self._weigh_(number, watcher.found, is_scaled)
         return loss * (self._ranks * sum(self._sizes) / self._sizes[number]) if self.terms.is_sum else loss
@@ -150,54 +150,60 @@ class Weighing:
             yield
         self._weigh_(number, watcher.found, True)
 
-    def _weigh_(self, number: int, found: Mapping[Site, Reduction], is_scaled: bool) -> None:
+    def _weigh_(self, number: int, reductions: Mapping[Site, Reduction], is_scaled: bool) -> None:
         fraction = self._sizes[number] / sum(self._sizes)
-        self.terms.weigh_(found, fraction / self._ranks, self._totals, fraction if is_scaled else 1.0)
+        self.terms.weigh_(reductions, fraction / self._ranks, self._totals, fraction if is_scaled else 1.0)
 
-    def _counts_in(self, found: Mapping[Site, Reduction]) -> Counts:
-        return {site: found[site].count if site in found else 0.0 for site in self.terms.counted}
+    def _read_counts(self, reductions: Mapping[Site, Reduction]) -> Counts:
+        return {site: reductions[site].count if site in reductions else 0.0 for site in self.terms.counted}
 
-    def _check(self, number: int, found: Mapping[Site, Reduction], loss: torch.Tensor) -> None:
+    def _check_terms(self, number: int, reductions: Mapping[Site, Reduction], loss: torch.Tensor) -> None:
         """Refuse to go on if the loss does something that the dry runs have not shown."""
         assert self._counts is not None
-        for site, count in self._counts_in(found).items():
-            check_later(partial(self._refuse_other, site, loss.dtype), count, self._counts[number][site])
-        for site, reduction in found.items() if self._ranks * len(self._sizes) > 1 else ():
+        for site, count in self._read_counts(reductions).items():
+            check_later(partial(self._refuse_other_count, site, loss.dtype), count, self._counts[number][site])
+        for site, reduction in reductions.items() if self._ranks * len(self._sizes) > 1 else ():
             term = self.terms.terms.get(site)
             size = self._sizes[number]
             is_new = site not in self.terms.sites and site[:3] not in self.terms.loops and not self.terms.site_of(site)
             if is_new and reduction.node is not None and _needs_weight(reduction, size):
                 fix = "compute it without an `if`, since the mean of an empty tensor is 0 here"
-                unseen = f"the term of the loss in {_at(site)} was not computed in the dry runs, so it has no weight"
-                raise UserError(f"{unseen}: {fix}; or, to weight all terms by samples, {self._setting('never')}")
+                unseen = f"the term of the loss in {_describe_site(site)} was not computed in the dry runs, so it has no weight"
+                raise UserError(
+                    f"{unseen}: {fix}; or, to weight all terms by samples, {self._advise_counting('never')}"
+                )
             if term and term.kind == "mean" and not term.is_counted and reduction.labelled:
                 check_later(
-                    partial(self._refuse_fewer, torch.float64), reduction.count, reduction.labelled.labels.numel()
+                    partial(self._refuse_ignored_labels, torch.float64),
+                    reduction.count,
+                    reduction.labelled.labels.numel(),
                 )
 
-    def _refuse_other(self, site: Site, dtype: torch.dtype, count: float, expected: float) -> None:
+    def _refuse_other_count(self, site: Site, dtype: torch.dtype, count: float, expected: float) -> None:
         if not agree(count, expected, dtype):
-            fix = self._setting("forward") if self.terms.has_rules else "use no micro-batches"
-            raise UserError(f"the loss in {_at(site)} divides by {count:g}, where {expected:g} was counted: {fix}")
+            fix = self._advise_counting("forward") if self.terms.has_rules else "use no micro-batches"
+            raise UserError(
+                f"the loss in {_describe_site(site)} divides by {count:g}, where {expected:g} was counted: {fix}"
+            )
 
-    def _check_graph(self, number: int, loss: torch.Tensor, found: Mapping[Site, Reduction]) -> None:
+    def _check_graph(self, number: int, loss: torch.Tensor, watched: Mapping[Site, Reduction]) -> None:
         """Check the reductions that get no factor. Inspecting the autograd graph is cheaper than watching the loss."""
         if self._ranks * len(self._sizes) == 1:
             return
-        reductions = find_reductions(loss, self.terms.list_weighted_nodes(found))
+        reductions = find_reductions(loss, self.terms.list_weighted_nodes(watched))
         for node, kind, *_ in reductions if self.terms.may_ignore and not self.terms.is_weighted else ():
             if kind == "mean" and hasattr(node, "_saved_total_weight"):
                 total = node._saved_total_weight
-                check_later(partial(self._refuse_fewer, total.dtype), total, node._saved_target.numel())
+                check_later(partial(self._refuse_ignored_labels, total.dtype), total, node._saved_target.numel())
         if self._watch is not None:
             self._watch.check(reductions, self._sizes[number])
 
-    def _refuse_fewer(self, dtype: torch.dtype, counted: float, labels: float) -> None:
+    def _refuse_ignored_labels(self, dtype: torch.dtype, counted: float, labels: float) -> None:
         if not agree(counted, labels, dtype):
             reason = "and the samples that were inspected before the run had none, so labels are not counted"
-            raise UserError(f"a batch has labels that the loss ignores, {reason}: {self._setting('always')}")
+            raise UserError(f"a batch has labels that the loss ignores, {reason}: {self._advise_counting('always')}")
 
-    def _setting(self, value: str) -> str:
+    def _advise_counting(self, value: str) -> str:
         is_field = "counting" in vars(self._problem)
         return f"set problem.counting={value}" if is_field else f'give the problem the attribute counting = "{value}"'
 
@@ -218,5 +224,5 @@ def _needs_weight(reduction: Reduction, samples: int) -> bool:
     return reduction.reads_values or bool(reduction.count % samples)
 
 
-def _at(site: Site) -> str:
+def _describe_site(site: Site) -> str:
     return f"{site.file} line {site.line}"

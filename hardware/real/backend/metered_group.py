@@ -123,43 +123,43 @@ class MeteredGroup(dist.ProcessGroup):
 
     def allreduce(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
         """Reduce tensors, and leave the result on every rank."""
-        return self._collective("allreduce", tensors, opts or dist.AllreduceOptions(), tensors)
+        return self._start_collective("allreduce", tensors, opts or dist.AllreduceOptions(), tensors)
 
     def allreduce_coalesced(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
         """Run several all-reduces as one."""
         opts = opts or dist.AllreduceCoalescedOptions()
-        return self._collective("allreduce_coalesced", tensors, opts, tensors)
+        return self._start_collective("allreduce_coalesced", tensors, opts, tensors)
 
     def broadcast(self, tensors: list[Tensor], opts: Any = None) -> dist.Work:
         """Copy the root's tensor to every rank."""
         opts = opts or dist.BroadcastOptions()
-        return self._collective("broadcast", self._at_root(tensors, opts), opts, tensors)
+        return self._start_collective("broadcast", self._keep_at_root(tensors, opts), opts, tensors)
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Reduce tensors on the root."""
-        return self._collective("reduce", self._off_root(tensors, opts), opts, tensors)
+        return self._start_collective("reduce", self._drop_at_root(tensors, opts), opts, tensors)
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Copy every rank's tensor to every rank."""
-        return self._collective("allgather", inputs, opts or AllgatherOptions(), outputs, inputs)
+        return self._start_collective("allgather", inputs, opts or AllgatherOptions(), outputs, inputs)
 
     def allgather_coalesced(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Run several all-gathers as one; `outputs[rank][place]` receives the tensors."""
-        return self._collective("allgather_coalesced", inputs, opts or AllgatherOptions(), outputs, inputs)
+        return self._start_collective("allgather_coalesced", inputs, opts or AllgatherOptions(), outputs, inputs)
 
     def all_gather_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
         """Copy every rank's tensor to every rank, in one buffer."""
         opts = opts or AllgatherOptions()
-        return self._collective("_allgather_base", [input], opts, output, input)
+        return self._start_collective("_allgather_base", [input], opts, output, input)
 
     def all_gather_single_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Run several all-gathers as one."""
         opts = opts or AllgatherOptions()
-        return self._collective("all_gather_single_coalesced", inputs, opts, outputs, inputs)
+        return self._start_collective("all_gather_single_coalesced", inputs, opts, outputs, inputs)
 
     def gather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> dist.Work:
         """Copy every rank's tensor to the root."""
-        return self._collective("gather", self._off_root(inputs, opts), opts, outputs, inputs)
+        return self._start_collective("gather", self._drop_at_root(inputs, opts), opts, outputs, inputs)
 
     def gather_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Gather into one tensor on the root; torch has this from 2.14 on."""
@@ -167,43 +167,43 @@ class MeteredGroup(dist.ProcessGroup):
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
         """Copy one of the root's tensors to each rank."""
-        sent = self._at_root(chain.from_iterable(inputs), opts)
-        return self._collective("scatter", sent, opts, outputs, inputs)
+        sent = self._keep_at_root(chain.from_iterable(inputs), opts)
+        return self._start_collective("scatter", sent, opts, outputs, inputs)
 
     def reduce_scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any = None) -> dist.Work:
         """Reduce tensors, and leave a shard of the result on each rank."""
         opts = opts or dist.ReduceScatterOptions()
-        return self._collective("reduce_scatter", chain.from_iterable(inputs), opts, outputs, inputs)
+        return self._start_collective("reduce_scatter", chain.from_iterable(inputs), opts, outputs, inputs)
 
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
         """Reduce tensors, and leave a shard of the result on each rank, in one buffer."""
         opts = opts or dist.ReduceScatterOptions()
-        return self._collective("_reduce_scatter_base", [input], opts, output, input)
+        return self._start_collective("_reduce_scatter_base", [input], opts, output, input)
 
     def reduce_scatter_single_coalesced(
         self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
     ) -> dist.Work:
         """Run several reduce-scatters as one."""
         opts = opts or dist.ReduceScatterOptions()
-        return self._collective("reduce_scatter_single_coalesced", inputs, opts, outputs, inputs)
+        return self._start_collective("reduce_scatter_single_coalesced", inputs, opts, outputs, inputs)
 
     def alltoall(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Copy a part of every rank's tensors to each rank."""
-        return self._collective("alltoall", inputs, opts or dist.AllToAllOptions(), outputs, inputs)
+        return self._start_collective("alltoall", inputs, opts or dist.AllToAllOptions(), outputs, inputs)
 
     def all_to_all_single(
         self, output: Tensor, input: Tensor, output_splits: list[int], input_splits: list[int], opts: Any = None
     ) -> dist.Work:
         """Copy a part of every rank's tensor to each rank, in one buffer."""
         opts = opts or dist.AllToAllOptions()
-        return self._collective("alltoall_base", [input], opts, output, input, output_splits, input_splits)
+        return self._start_collective("alltoall_base", [input], opts, output, input, output_splits, input_splits)
 
     def barrier(self, opts: Any = None) -> dist.Work:
         """Wait for every rank."""
         opts = opts or dist.BarrierOptions()
         if self.nccl is not None:
             opts.device_ids = [self._device.index]
-        return self._collective("barrier", (), opts)
+        return self._start_collective("barrier", (), opts)
 
     def monitored_barrier(self, timeout: timedelta | None = None, wait_all_ranks: bool = False) -> None:
         """Wait for every rank's host, and name the ranks that do not arrive in time."""
@@ -215,15 +215,15 @@ class MeteredGroup(dist.ProcessGroup):
         """Send a message to one rank."""
         if self._shared is None:
             gloo_threads.give_way()  # a message leaves only once gloo's thread has read that the receiver is ready
-        return self._message("send", tensors, destination, tag)
+        return self._start_message("send", tensors, destination, tag)
 
     def recv(self, tensors: list[Tensor], source: int, tag: int) -> dist.Work:
         """Receive a message from one rank."""
-        return self._message("recv", tensors, source, tag)
+        return self._start_message("recv", tensors, source, tag)
 
     def recv_anysource(self, tensors: list[Tensor], tag: int) -> dist.Work:
         """Receive a message from the rank that sends first."""
-        return self._message("recv_anysource", tensors, None, tag)
+        return self._start_message("recv_anysource", tensors, None, tag)
 
     def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
         """Start the messages of `batch_isend_irecv`, and return their handles. The NCCL messages end together."""
@@ -252,10 +252,12 @@ class MeteredGroup(dist.ProcessGroup):
         for name, function in (("send", dist.isend), ("recv", dist.irecv)):
             for operation in operations:
                 if operation.op is function:
-                    works[operation] = self._message(name, [operation.tensor], operation.group_peer, operation.tag)
+                    works[operation] = self._start_message(
+                        name, [operation.tensor], operation.group_peer, operation.tag
+                    )
         return [works[operation] for operation in operations]
 
-    def _message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
+    def _start_message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
         tensors = unwrap_tensors(tensors)
         place = self._start(name, tensors, peer, tag)
         receives = name != "send"
@@ -288,7 +290,7 @@ class MeteredGroup(dist.ProcessGroup):
         call = name, size_bytes, self._group, tag, *route
         return self._meter.start(self._meter.messages, size_bytes if sends else 0, call)
 
-    def _collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
+    def _start_collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
         meter = self._meter
         log = self._log
         arguments = tuple(map(unwrap_tensors, arguments))
@@ -364,10 +366,10 @@ class MeteredGroup(dist.ProcessGroup):
         if self._shared is not None:
             self._shared.hold_barriers(future)
 
-    def _at_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
+    def _keep_at_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
         return tensors if opts.rootRank == self._own_rank else ()
 
-    def _off_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
+    def _drop_at_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
         return () if opts.rootRank == self._own_rank else tensors
 
 

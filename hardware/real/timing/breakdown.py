@@ -130,7 +130,7 @@ def break_down(
     windows = clock.at(list_windows(max(periods_s), start_s, end_s)) if periods_s else None
     recordings = [Recorded(ledger, clock, windows) for ledger in ledgers]
     arrivals_by_group = {
-        name: _last_arrivals(recordings, name)
+        name: _find_last_arrivals(recordings, name)
         for name in {key for recorded in recordings for key in recorded.collectives}
     }
     calls_s = [recorded.messages[:, STARTED] for recorded in recordings]
@@ -306,17 +306,17 @@ def _intersect(first: np.ndarray, second: np.ndarray) -> np.ndarray:
     return _unite([np.column_stack([begins_s[1:], ends_s[:-1]])])
 
 
-def _last_arrivals(clocks: Sequence[Recorded], name: str) -> dict[int, np.ndarray]:
+def _find_last_arrivals(recordings: Sequence[Recorded], group: str) -> dict[int, np.ndarray]:
     """Return, by rank, when the last rank called each collective in that rank's table of a group.
 
     A rank that has dropped a collective called it in the same gap as the next one that it has kept.
     """
     numbers = {
-        rank: recorded.list_numbers(name) for rank, recorded in enumerate(clocks) if name in recorded.collectives
+        rank: recorded.list_numbers(group) for rank, recorded in enumerate(recordings) if group in recorded.collectives
     }
     all_numbers = np.unique(np.concatenate(list(numbers.values())))
     arrivals = np.full(len(all_numbers), -np.inf)
     for rank, rank_numbers in numbers.items():
-        starts = np.append(clocks[rank].collectives[name][:, STARTED], -np.inf)
+        starts = np.append(recordings[rank].collectives[group][:, STARTED], -np.inf)
         arrivals = np.maximum(arrivals, starts[np.searchsorted(rank_numbers, all_numbers)])
     return {rank: arrivals[np.searchsorted(all_numbers, rank_numbers)] for rank, rank_numbers in numbers.items()}

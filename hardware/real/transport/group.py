@@ -44,7 +44,7 @@ class SharedGroup:
         self._rank = gloo.rank()
         self._size = gloo.size()
         size_bytes = count_board_bytes(self._size)
-        offset = _allocate(progress, size_bytes) if self._rank == 0 else 0
+        offset = _allocate_board(progress, size_bytes) if self._rank == 0 else 0
         table = torch.zeros(self._size, 2, dtype=torch.int64, device="cpu")
         gloo.allgather([list(table)], [torch.tensor([progress.bells.rank, offset], device="cpu")]).wait()
         self._members, offsets = table.T.tolist()
@@ -187,11 +187,11 @@ class SharedGroup:
         pairs = zip(outputs, inputs, strict=True)
         return _join([self._plan_reduce_scatter_single(buffers, opts, *pair) for pair in pairs])
 
-    def _is_one_per_rank(self, lists: list[list[Tensor]], own: list[Tensor]) -> bool:
+    def _is_one_per_rank(self, lists: list[list[Tensor]], single: list[Tensor]) -> bool:
         """Return whether there is one own tensor, and one list that has a tensor like it for each rank."""
-        if len(lists) != 1 or len(own) != 1 or len(lists[0]) != self._size:
+        if len(lists) != 1 or len(single) != 1 or len(lists[0]) != self._size:
             return False
-        return _are_alike([*own, *lists[0]]) and all(tensor.shape == own[0].shape for tensor in lists[0])
+        return _are_alike([*single, *lists[0]]) and all(tensor.shape == single[0].shape for tensor in lists[0])
 
     def _is_concatenation(self, whole: Tensor, part: Tensor) -> bool:
         return _are_alike([whole, part]) and whole.numel() == self._size * part.numel()
@@ -223,7 +223,7 @@ def _prepare_short_sum(
     return ShortSum(board, address, size_bytes, reduction) if is_short and reduction and DTYPES[dtype] else None
 
 
-def _allocate(progress: Progress, size_bytes: int) -> int:
+def _allocate_board(progress: Progress, size_bytes: int) -> int:
     """Append memory to the run's segment, and return its offset. Other groups may be doing the same."""
     segment = progress.segment.reopen()
     try:

@@ -240,11 +240,11 @@ class _Parent:
             is_killed = self._processes[rank].exitcode == -signal.SIGKILL
             self.fail((RanOutOfMemory if is_killed else WorkerFailed)(self._describe_exit(rank)))
 
-    def _fail_if_stopped(self, looks: int, ranks: Container[int]) -> None:
-        """Fail the run if `looks` checks in a row have found the process of one of these ranks stopped."""
+    def _fail_if_stopped(self, min_looks: int, ranks: Container[int]) -> None:
+        """Fail the run if `min_looks` checks in a row have found the process of one of these ranks stopped."""
         stopped = [rank for rank in self._open.values() if rank in ranks and is_stopped(self._processes[rank].pid)]
         self._stopped = {rank: self._stopped.get(rank, 0) + 1 for rank in stopped}
-        for rank in [rank for rank, seen in self._stopped.items() if seen >= looks][:1]:
+        for rank in [rank for rank, seen in self._stopped.items() if seen >= min_looks][:1]:
             who = f"{self._names[rank]} (pid {self._processes[rank].pid})"
             self.fail(WorkerFailed(f"{who} was stopped by a signal (SIGSTOP), and the others wait for it"))
 

@@ -124,10 +124,10 @@ class _Search:
         sequential = make_baseline(setup)
         return sequential if run_key(sequential) == run_key(setup) else size.thin_history(sequential)
 
-    def _find_once(self, role: str, wanted: Setup) -> Reference | None:
+    def _find_once(self, role: str, baseline: Setup) -> Reference | None:
         reference = self.kept.get(role)
         if reference is None:
-            reference = self._find_for_role(role, wanted)
+            reference = self._find_for_role(role, baseline)
             if reference is None:
                 return None
             self.kept.keep(role, reference)
@@ -137,23 +137,23 @@ class _Search:
         has_reached = bool(reference.rows and retarget(reference.summary, reference.rows, target).get("target/reached"))
         return self.kept.limited(reference, has_reached)
 
-    def _find_for_role(self, role: str, wanted: Setup) -> Reference | None:
+    def _find_for_role(self, role: str, baseline: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
         kept = self.kept
-        if refusal := _why_refused(wanted):
+        if refusal := _explain_refusal(baseline):
             return Reference.left_out(f"the algorithm refuses it: {refusal}")
-        needs_all_ranks = wanted.hardware.joins_world and self.setup.num_workers == 1
+        needs_all_ranks = baseline.hardware.joins_world and self.setup.num_workers == 1
         # The ranks that a launcher has started can run only one program.
-        if run_key(wanted) == run_key(self.setup) or needs_all_ranks:
+        if run_key(baseline) == run_key(self.setup) or needs_all_ranks:
             return None
-        if kept.predates and (found := _find_by_name(wanted, self.index)):
+        if kept.predates and (found := _find_by_name(baseline, self.index)):
             return found
-        if role == "alone" and (first_steps := size.keep_first_steps(wanted)):
+        if role == "alone" and (first_steps := size.keep_first_steps(baseline)):
             found = self._find_or_measure(role, first_steps)
-            return found if found.limit else found.extrapolated_to(wanted.epochs * wanted.problem.num_samples)
-        reference = self._find_or_measure(role, wanted)
-        if role == "baseline" and self._may_lengthen(wanted) and has_ended_too_soon(reference.summary):
-            longer = self._find_or_measure(role, lengthen_baseline(wanted))
+            return found if found.limit else found.extrapolated_to(baseline.epochs * baseline.problem.num_samples)
+        reference = self._find_or_measure(role, baseline)
+        if role == "baseline" and self._may_lengthen(baseline) and has_ended_too_soon(reference.summary):
+            longer = self._find_or_measure(role, lengthen_baseline(baseline))
             return reference if longer.extent != "full" else longer
         return reference
 
@@ -162,53 +162,53 @@ class _Search:
         is_default = self.setup.budget_recipe is not None and self.setup.settings.baseline in FOUND
         return is_default and not why_length_matters(baseline) and not self.setup.settings.checkpoint.is_on
 
-    def _find_or_measure(self, role: str, wanted: Setup) -> Reference:
+    def _find_or_measure(self, role: str, baseline: Setup) -> Reference:
         """Find or run a baseline. If a job beside this one is running it, wait for its record."""
-        is_reused = wanted.tracking.writes_files and not self.is_fresh
-        with claim(run_key(lift_limit(wanted) or wanted)) if is_reused else nullcontext():
-            return self._find_or_run(role, wanted)
+        is_reused = baseline.tracking.writes_files and not self.is_fresh
+        with claim(run_key(lift_limit(baseline) or baseline)) if is_reused else nullcontext():
+            return self._find_or_run(role, baseline)
 
-    def _find_or_run(self, role: str, wanted: Setup) -> Reference:
+    def _find_or_run(self, role: str, baseline: Setup) -> Reference:
         """Find a baseline in the index, or run as much of it as there is memory and time for."""
         kept = self.kept
-        if recorded := self._find_in_index(wanted):
+        if recorded := self._find_in_index(baseline):
             return recorded
         if not self.may_train:
             return Reference([], {})
         if kept.tries(role) > 1:
             return Reference.left_out(f"a resume trains no baseline again ({ASK})")
-        if reason := size.why_no_room(wanted):
+        if reason := size.why_no_room(baseline):
             return Reference.without_room(reason)
         kept.begin(role)
         may_shorten = size.may_be_shortened(self.setup)
-        samples = wanted.epochs * wanted.problem.num_samples
-        if may_shorten and wanted.problem.is_large and (short := size.shorten_run(wanted)):
+        samples = baseline.epochs * baseline.problem.num_samples
+        if may_shorten and baseline.problem.is_large and (short := size.shorten_run(baseline)):
             return self._measure_briefly(short, f"the model is large ({ASK})")
-        if kept.were_cut and (short := size.shorten_run(wanted, size.CUT_FRACTION * samples)):
+        if kept.were_cut and (short := size.shorten_run(baseline, size.CUT_FRACTION * samples)):
             return self._measure_briefly(short, "an earlier job ended during a baseline")
         ended = self.ended.summary if self.ended else {}
         pace = size.Pace(min(samples, ended.get("progress/sample", samples)), ended.get("time/run_s", 0.0))
         delays_run = self.setup.invocation.part != BASELINE_PART
-        watch = pace if may_shorten and delays_run and size.shorten_run(wanted) is not None else None
+        watch = pace if may_shorten and delays_run and size.shorten_run(baseline) is not None else None
         # The problem's learning rate may diverge where the run's own optimizer does not.
-        may_diverge = role == "alone" or _has_other_defaults(wanted, self.setup)
+        may_diverge = role == "alone" or _has_other_defaults(baseline, self.setup)
         try:
-            reference = _run_reference(wanted, self.index, self.progress, may_diverge, watch)
+            reference = _run_reference(baseline, self.index, self.progress, may_diverge, watch)
         except size.TooLong as too_long:
-            short = size.shorten_run(wanted, too_long.samples_per_s * size.PILOT_S) or wanted
+            short = size.shorten_run(baseline, too_long.samples_per_s * size.PILOT_S) or baseline
             return self._measure_briefly(short, f"it would take {written(too_long.total_s / 60)} minutes ({ASK})")
         if role == "baseline" and may_diverge and not reference.rows and not reference.limit:
             return Reference.left_out(DIVERGED)
         return reference
 
-    def _find_in_index(self, wanted: Setup) -> Reference | None:
+    def _find_in_index(self, baseline: Setup) -> Reference | None:
         if self.is_fresh:
             return None
-        unlimited = lift_limit(wanted)
+        unlimited = lift_limit(baseline)
         shared = _find_recorded(unlimited, self.index, self.progress) if unlimited else None
-        if shared is not None and is_far_from_limit(shared.summary, wanted):
-            return replace(shared, setup=wanted)
-        return _find_recorded(wanted, self.index, self.progress)
+        if shared is not None and is_far_from_limit(shared.summary, baseline):
+            return replace(shared, setup=baseline)
+        return _find_recorded(baseline, self.index, self.progress)
 
     def _measure_briefly(self, short: Setup, reason: str) -> Reference:
         try:
@@ -250,7 +250,7 @@ def confirm_references(
     return _Search(setup, index, progress, (kept or KeptBaselines(setup)).emptied(), None, is_fresh=True).find_both()
 
 
-def _why_refused(baseline: Setup) -> str:
+def _explain_refusal(baseline: Setup) -> str:
     """Return the error with which a baseline's algorithm refuses to run on one worker; "" if it accepts that."""
     try:
         _ = baseline.preflight
@@ -267,30 +267,30 @@ def _has_other_defaults(baseline: Setup, run: Setup) -> bool:
     return is_usual and baseline.algorithm != make_matching_baseline(run).algorithm
 
 
-def _find_recorded(wanted: Setup, index: RunIndex, progress: Progress) -> Reference | None:
-    origin = Origin(wanted)
+def _find_recorded(baseline: Setup, index: RunIndex, progress: Progress) -> Reference | None:
+    origin = Origin(baseline)
     record = index.find(origin.key)
     if record and (changed := origin.dependencies.changed(record)):
         progress.say(f"note: {record.summary()['run/name']} is measured again, since {changed[0]} may have changed")
         record = None
-    reference = _read_if_intact(record, wanted.settings.target) if record else None
+    reference = _read_if_intact(record, baseline.settings.target) if record else None
     if reference and is_disturbed(reference.summary) and not was_just_measured(reference.summary["run/id"]):
         progress.say(f"note: {reference.summary['run/name']} is measured again, since other programs disturbed it")
         reference = None
-    return replace(reference, setup=wanted) if reference else None
+    return replace(reference, setup=baseline) if reference else None
 
 
-def _find_by_name(wanted: Setup, index: RunIndex) -> Reference | None:
+def _find_by_name(baseline: Setup, index: RunIndex) -> Reference | None:
     """Return the baseline of a run of an earlier version: the last run with the same name, settings and length."""
-    info = describe_run(wanted, {}, None)
+    info = describe_run(baseline, {}, None)
     for entry in reversed(index.entries()):
         if entry.name == info.name and entry.status == "finished" and (record := index.get(entry.id)):
             with suppress(UserError, KeyError):
                 stored = record.manifest()
                 is_same = (stored["pair_id"], stored["problem_id"]) == (info.pair_id, info.problem_id)
-                is_same = is_same and has_same_definition(wanted.problem, stored)
-                if is_same and stored["config"]["settings"]["budget"]["epochs"] == wanted.epochs:
-                    return _read_if_intact(record, wanted.settings.target)
+                is_same = is_same and has_same_definition(baseline.problem, stored)
+                if is_same and stored["config"]["settings"]["budget"]["epochs"] == baseline.epochs:
+                    return _read_if_intact(record, baseline.settings.target)
     return None
 
 

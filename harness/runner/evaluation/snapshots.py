@@ -111,13 +111,13 @@ class Evaluator:
         return_freed_memory()  # free the memory of the initial parameters
         return values
 
-    def _get_model(self, seed: int, copy: int) -> tuple[nn.Module, dict[str, torch.Tensor]]:
+    def _get_model(self, seed: int, copy_number: int) -> tuple[nn.Module, dict[str, torch.Tensor]]:
         """Return a model and its initial buffers. The seed decides frozen parameters and constant buffers."""
-        if (seed, copy) not in self._built:
+        if (seed, copy_number) not in self._built:
             model = self._problem.build_model(self._device, seed)
             model.eval()
-            self._built[seed, copy] = model, {name: buffer.clone() for name, buffer in model.named_buffers()}
-        return self._built[seed, copy]
+            self._built[seed, copy_number] = model, {name: buffer.clone() for name, buffer in model.named_buffers()}
+        return self._built[seed, copy_number]
 
     def _evaluate_models(self, models: Sequence[nn.Module]) -> dict[str, float]:
         """Return the metrics of a model or an ensemble. The random seed is fixed, so that the metrics repeat."""
@@ -136,9 +136,9 @@ class Evaluator:
         return values
 
 
-def _identify_point(seen: Observation) -> tuple:
+def _identify_point(snapshot: Observation) -> tuple:
     """Return a key that is equal for the stamp of a point and its joined model, and differs between points."""
-    return seen.is_probe, seen.milestone, seen.samples, seen.host_s
+    return snapshot.is_probe, snapshot.milestone, snapshot.samples, snapshot.host_s
 
 
 def restore_models(problem: Problem, seed: int, observations: Sequence[Observation]) -> Iterator[list[nn.Module]]:
@@ -233,17 +233,19 @@ def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
     return replace(stamp_point(snapshots), parameters=parameters, buffers=_combine_buffers(snapshots)), spread
 
 
-def _join_shards(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
+def _join_shards(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the flat parameters joined from shards. With replicas, return their mean and consensus distance."""
     parts = [
-        (snapshot.part, snapshot.parameters) for snapshot in own if snapshot.part is not None and len(snapshot.part)
+        (snapshot.part, snapshot.parameters)
+        for snapshot in snapshots
+        if snapshot.part is not None and len(snapshot.part)
     ]
     chunks = [pair for part, values in parts for pair in zip(part.split(CHUNK), values.split(CHUNK), strict=True)]
     length = 1 + max(int(_read_chunk(part).max()) for part, _ in chunks)
     whole = parts[0][1].new_full((length,), torch.nan)
     for part, values in chunks:
         whole[_read_chunk(part)] = _read_chunk(values)
-    if not own[0].of_replica:
+    if not snapshots[0].of_replica:
         return whole, {}
     # Differences from one replica are summed, so that the mean of equal replicas is exact, also in 16 bits.
     counts = torch.zeros(length, dtype=torch.int32)
@@ -267,25 +269,25 @@ def _read_chunk(chunk: torch.Tensor) -> torch.Tensor:
     return copy
 
 
-def _read_columns(own: Sequence[Observation], width: int) -> Iterator[torch.Tensor]:
+def _read_columns(snapshots: Sequence[Observation], width: int) -> Iterator[torch.Tensor]:
     """Yield consecutive slices of the workers' parameters, shape (workers, <= width)."""
     step = width * math.ceil(SHORTEST_READ / width)
-    for start in range(0, len(own[0].parameters), step):
-        yield from torch.stack([_read_chunk(snapshot.parameters[start : start + step]) for snapshot in own]).split(
-            width, dim=1
-        )
+    for start in range(0, len(snapshots[0].parameters), step):
+        yield from torch.stack(
+            [_read_chunk(snapshot.parameters[start : start + step]) for snapshot in snapshots]
+        ).split(width, dim=1)
 
 
-def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
+def _combine_models(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the joined shards, the whole ensemble, or the average model with its consensus distance."""
-    if own[0].part is not None:
-        return _join_shards(own)
-    if own[0].parameters.dim() == 2:
-        return torch.cat([snapshot.parameters for snapshot in own]), {}
-    average = torch.empty_like(own[0].parameters)
-    distances = torch.zeros(len(own), dtype=torch.float64)
-    width = max(1, CHUNK // len(own))
-    for mean, models in zip(average.split(width), _read_columns(own, width), strict=False):
+    if snapshots[0].part is not None:
+        return _join_shards(snapshots)
+    if snapshots[0].parameters.dim() == 2:
+        return torch.cat([snapshot.parameters for snapshot in snapshots]), {}
+    average = torch.empty_like(snapshots[0].parameters)
+    distances = torch.zeros(len(snapshots), dtype=torch.float64)
+    width = max(1, CHUNK // len(snapshots))
+    for mean, models in zip(average.split(width), _read_columns(snapshots, width), strict=False):
         mean.copy_(models.mean(dim=0))
         distances += (models - mean).double().square().sum(dim=1)
     rounding = ROUNDINGS * min(torch.finfo(average.dtype).eps, torch.finfo(torch.float32).eps) * float(average.norm())
@@ -293,19 +295,19 @@ def _combine_models(own: Sequence[Observation]) -> tuple[torch.Tensor, dict[str,
     return average, {"stat/consensus_distance": 0.0 if distance**0.5 <= rounding < math.inf else distance}
 
 
-def _combine_buffers(own: Sequence[Observation]) -> dict[int, Buffers]:
+def _combine_buffers(snapshots: Sequence[Observation]) -> dict[int, Buffers]:
     """Return the workers' mean buffers by seed; for a split model, each from the lowest rank that changed it."""
     by_seed: dict[int, list[Buffers]] = {}
-    for snapshot in own:
+    for snapshot in snapshots:
         for seed, buffers in snapshot.buffers.items():
             by_seed.setdefault(seed, []).append(buffers)
-    if own[0].part is not None and not own[0].of_replica:
+    if snapshots[0].part is not None and not snapshots[0].of_replica:
         return {seed: joined_buffers(ranks, are_averaged=False) for seed, ranks in by_seed.items()}
-    if own[0].parameters.dim() == 1 and by_seed:  # workers may have begun with different seeds
+    if snapshots[0].parameters.dim() == 1 and by_seed:  # workers may have begun with different seeds
         return {next(iter(by_seed)): mean_buffers([buffers for ranks in by_seed.values() for buffers in ranks])}
     return {seed: mean_buffers(ranks) for seed, ranks in by_seed.items()}
 
 
-def _get_rank(seen: Observation) -> int:
-    assert seen.member is not None
-    return seen.member
+def _get_rank(snapshot: Observation) -> int:
+    assert snapshot.member is not None
+    return snapshot.member

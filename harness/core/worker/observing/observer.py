@@ -223,7 +223,7 @@ class Observer:
     def _count_unneeded_probes(self) -> int:
         return self._probes.count_before(self._place.probes_from)
 
-    def _in_flight(self, time_s: float) -> int:
+    def _estimate_in_flight(self, time_s: float) -> int:
         in_flight = 0 if self._chunks is None else self._chunks.samples(self._place.rank, time_s)
         return max(0, min(in_flight, self._program.budget_samples - self.samples))
 
@@ -273,7 +273,7 @@ class Observer:
                 member,
                 part=part,
                 buffers=changed_buffers(),
-                in_flight=self._in_flight(time_s),
+                in_flight=self._estimate_in_flight(time_s),
                 of_replica=self._program.algorithm.decentralised,
                 sent_bytes=sent_bytes,
             )

@@ -99,7 +99,7 @@ class Sampler:
                 self.elapsed_epochs = epoch + span.offset / problem.num_samples
                 self.epoch = epoch
                 self.position = span.offset
-                yield self._batch(order, problem.num_samples, batch_size, span.position, span.size)
+                yield self._make_batch(order, problem.num_samples, batch_size, span.position, span.size)
 
         is_due = partial(self._state._is_due_for_all, step_samples=problem.num_samples)
         for _ in self._state._intervals_of_batches():
@@ -154,7 +154,7 @@ class Sampler:
         order = self._indices.order(problem.num_samples)
         if self._stream is None:
             for position, size in self._positions(problem.num_samples, batch_size):
-                yield self._batch(order, problem.num_samples, batch_size, position, size)
+                yield self._make_batch(order, problem.num_samples, batch_size, position, size)
             return
         for _ in self._state._intervals_of_batches():
             positions = self._indices.positions(problem.num_samples, batch_size, self._is_due)
@@ -162,7 +162,7 @@ class Sampler:
                 self._begin_batch(elapsed, len(batch))
                 yield batch
 
-    def _batch(self, order: Order, num_samples: int, batch_size: int, position: int, size: int) -> torch.Tensor:
+    def _make_batch(self, order: Order, num_samples: int, batch_size: int, position: int, size: int) -> torch.Tensor:
         samples = order.rows(position, position + size)
         if self._reader.is_on:
             self._reader.note(samples, position, self._indices.following(num_samples, batch_size, position, size))
