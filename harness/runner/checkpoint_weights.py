@@ -33,7 +33,7 @@ def copy_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
     """
     copies = runs_dir.absolute() / COPIES / digest(str(path))
     if not path.exists():  # a resumed run may have started from a checkpoint that is deleted by now
-        return max(copies.glob(f"*/{FILE}"), key=lambda each: each.stat().st_mtime, default=None)
+        return max(copies.glob(f"*/{FILE}"), key=lambda copy: copy.stat().st_mtime, default=None)
     checkpoint = checkpoint_at(path)
     if checkpoint is None:
         return None
@@ -50,16 +50,16 @@ def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None
     state = load_format_1(problem, checkpoint).state_dict()
     with writable(file):
         file.parent.mkdir(parents=True, exist_ok=True)
-        aside = file.with_suffix(".unfinished")
-        write(state, aside)
-        aside.replace(file)
+        unfinished_file = file.with_suffix(".unfinished")
+        write(state, unfinished_file)
+        unfinished_file.replace(file)
 
 
 def load_format_1(problem: Problem, checkpoint: Path) -> nn.Module:
     """Return the model of a checkpoint of format 1. Frozen parameters get the values that they had in its run."""
     config = _read_config(checkpoint)
-    if first := config.get("weights", {}).get("load"):
-        path = Path(first).expanduser()
+    if initial_weights := config.get("weights", {}).get("load"):
+        path = Path(initial_weights).expanduser()
         problem = problem.starting_from(file_in(path) if path.is_dir() else path)
     model = problem.build_model(torch.device("cpu"), config["seed"])
     load_format_1_(model, checkpoint)

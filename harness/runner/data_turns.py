@@ -96,6 +96,6 @@ def _list_users_modules(config: DictConfig) -> list[str]:
 def _take_turns(step: str, settings: Mapping[str, Any]) -> Iterator[None]:
     """Wait for the jobs with the same problem, whose model may have files too, and then for the turn of the data."""
     problem = f"{step} with the problem {settings}"
-    of_data = {name: value for name, value in settings.items() if name not in NOT_OF_DATA}
-    with take_turn(problem, turn=problem), take_turn(f"{step} with the data {of_data}"):
+    data_settings = {name: value for name, value in settings.items() if name not in NOT_OF_DATA}
+    with take_turn(problem, turn=problem), take_turn(f"{step} with the data {data_settings}"):
         yield

@@ -78,7 +78,7 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
     if execution.may_hold_locks:
         live.forgo_evaluations()
     unevaluated, evaluation_failure = live.conclude(execution.observations, label)
-    execution.observations = [seen for seen in execution.observations if not seen.is_probe]
+    execution.observations = [snapshot for snapshot in execution.observations if not snapshot.is_probe]
     summary = _summarize_execution(setup, program, execution, live, attempts, unevaluated)
     failure = execution.failure or saving_failure or evaluation_failure
     failure = failure or _find_failure(setup, execution, live, summary, home)
@@ -141,9 +141,9 @@ def _summarize_execution(
         summary[GIVEN_UP] = True
     if is_whole and has_blown_up(summary, live.rows):
         summary[BLEW_UP] = True
-    of_code = list_code_caveats(setup.problem)
+    code_caveats = list_code_caveats(setup.problem)
     warnings = find_warnings(setup, summary, live.rows, due_samples if is_whole else None, stall)
-    store_caveats_(summary, [*of_code, *warnings])
+    store_caveats_(summary, [*code_caveats, *warnings])
     return choose_kind(setup.problem, setup.timed_as).complete_summary(setup, execution, summary)
 
 
@@ -196,7 +196,9 @@ def _finish_summary(
 
 def _can_replay(setup: Setup, execution: Execution, attempts: Attempts) -> bool:
     """Return whether timing has decided something in a run, and the recorded decisions suffice to repeat it."""
-    has_decisions = any(each.claims or each.sources or each.times for each in execution.interleavings)
+    has_decisions = any(
+        decisions.claims or decisions.sources or decisions.times for decisions in execution.interleavings
+    )
     return has_decisions and not setup.algorithm.needs_shared_memory and not attempts.goodput()
 
 
@@ -228,24 +230,26 @@ def _summarize_attempts(summary: Summary, attempts: Attempts, num_samples: int) 
 def _lift_other_limits(advice: str, setup: Setup) -> str:
     """Return the advice with overrides that lift the run's other limits, which would cut `budget.epochs` short."""
     budget = setup.settings.budget
-    others = {"steps": budget.steps, "tokens": budget.tokens, "rounds": budget.rounds, "seconds": budget.seconds}
-    lifted = "".join(f"budget.{name}=null " for name, limit in others.items() if limit is not None)
-    lifted += "".join(f"{each} " for each in suggest_stream_length(setup))
+    limits = {"steps": budget.steps, "tokens": budget.tokens, "rounds": budget.rounds, "seconds": budget.seconds}
+    lifted = "".join(f"budget.{name}=null " for name, limit in limits.items() if limit is not None)
+    lifted += "".join(f"{override} " for override in suggest_stream_length(setup))
     return advice.replace("budget.epochs=", f"{lifted}budget.epochs=")
 
 
 def write_final_weights(setup: Setup, last: Point, home: Path | None, folder: Path) -> None:
     """Write the model of the last snapshots into `folder`, whose files are then moved to `home`."""
-    seen = join_snapshots(last)[0]
-    models = Evaluator(setup.problem, setup.settings.seed).models(seen)
-    write_models(setup.problem, models, {name for each in seen.buffers.values() for name in each}, home, folder)
+    snapshot = join_snapshots(last)[0]
+    models = Evaluator(setup.problem, setup.settings.seed).models(snapshot)
+    write_models(
+        setup.problem, models, {name for buffers in snapshot.buffers.values() for name in buffers}, home, folder
+    )
 
 
 def _save_weights(weights: Callable[[Path], None], folder: Path) -> BaseException | None:
     """Write the final model before the last evaluations, which may be long. Return any error or interrupt."""
     try:
-        with deferred() as heard:
+        with deferred() as interrupts:
             add_files(folder, weights)
     except Exception as error:
         return error if isinstance(error, TwinclockError) else Unexpected.of(error)
-    return KeyboardInterrupt("after the model was saved") if heard else None
+    return KeyboardInterrupt("after the model was saved") if interrupts else None

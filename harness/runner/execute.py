@@ -56,11 +56,15 @@ def execute_run(
         live = Live(setup, program.budget_samples, curves, progress, update, program.probes, plan)
         live.evaluator.folder = curves.folder
         parts = find_users_parts(setup.algorithm)
-        initial = fingerprint_classes(parts)
+        initial_fingerprints = fingerprint_classes(parts)
         execution = attempts.execute(program, live, progress.say, execute)
-    shared = [name for name, fingerprint in fingerprint_classes(parts).items() if fingerprint != initial.get(name)]
-    if shared:
-        execution.metrics[SHARED_STATE] = shared
+    changed_attributes = [
+        name
+        for name, fingerprint in fingerprint_classes(parts).items()
+        if fingerprint != initial_fingerprints.get(name)
+    ]
+    if changed_attributes:
+        execution.metrics[SHARED_STATE] = changed_attributes
     return Executed(setup, program, execution, attempts, live, label, home)
 
 

@@ -36,12 +36,12 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
     choices = setup.choices
     seed = setup.settings.seed
     varied = setup.invocation.varied if group else {}
-    own, machine, more = _name_details(setup, varied)
+    algorithm_details, hardware_details, other_details = _name_details(setup, varied)
     num_hosts = count_hosts(setup)
     if num_hosts is not None and num_hosts > 1:
-        machine["hosts"] = num_hosts
+        hardware_details["hosts"] = num_hosts
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
-    details = own, machine, list(dict.fromkeys([*more, *timed]))
+    details = algorithm_details, hardware_details, list(dict.fromkeys([*other_details, *timed]))
     recorded = recorded_config(_drop_inert_settings(with_destination(config), setup), setup.from_environment)
     return RunInfo(
         id=new_run_id(),
@@ -157,13 +157,15 @@ def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, An
     """
     unusual = {key: value for key, value in find_changed_settings(setup).items() if key not in setup.preflight.unused}
     workers = {"hardware.num_workers": setup.num_workers}  # the name always has the number of workers
-    own, machine, more = for_name({key: value for key, value in varied.items() if workers.get(key) != value})
-    own = {key: value for key, value in own.items() if not any(f"{each}.".startswith(f"{key}.") for each in unusual)}
-    own = recorded_config({"algorithm": unusual | own}, setup.from_environment)["algorithm"]
-    return own, machine, more
+    algorithm, hardware, others = for_name({key: value for key, value in varied.items() if workers.get(key) != value})
+    algorithm = {
+        key: value for key, value in algorithm.items() if not any(f"{name}.".startswith(f"{key}.") for name in unusual)
+    }
+    algorithm = recorded_config({"algorithm": unusual | algorithm}, setup.from_environment)["algorithm"]
+    return algorithm, hardware, others
 
 
 def find_changed_settings(setup: Setup) -> dict[str, Any]:
     """Return the algorithm's settings that differ from its YAML file, except defaults that have given way."""
-    found = changed_settings(setup.algorithm, setup.problem, setup.choices["algorithm"], setup.invocation.sources)
-    return {key: value for key, value in found.items() if f"algorithm.{key}" not in setup.suited}
+    changes = changed_settings(setup.algorithm, setup.problem, setup.choices["algorithm"], setup.invocation.sources)
+    return {key: value for key, value in changes.items() if f"algorithm.{key}" not in setup.suited}

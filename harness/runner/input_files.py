@@ -43,8 +43,8 @@ def name_files(files: Iterable[ChangedFile]) -> str:
     # A folder's stamp changes with each of its files, so the file is the better name.
     parents = {parent for path in paths for parent in path.parents}
     names = sorted(shown(path) for path in paths - parents)
-    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
-    return scrubbed(", ".join(names[:MOST_NAMED]) + more)
+    remainder = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
+    return scrubbed(", ".join(names[:MOST_NAMED]) + remainder)
 
 
 def _list_files_of_settings(setup: Setup) -> Iterator[tuple[str, Path]]:

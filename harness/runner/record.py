@@ -135,7 +135,7 @@ class Recording:
     def _write_files(self, outcome: Outcome, record: Record) -> None:
         checkpoint = self._setup.settings.checkpoint
         try:
-            with deferred() as heard:
+            with deferred() as interrupts:
                 self._keep(outcome, record, outcome.status)
                 self._origin.add(RunIndex(Path(self._setup.settings.runs_dir)), record)
                 if checkpoint.is_on:  # workers may have imported more of the user's modules
@@ -146,7 +146,7 @@ class Recording:
             with suppress(UserError):  # a full disk may still have room for the error
                 record.finish(outcome.summary, "failed", str(error))
             raise
-        if heard:
+        if interrupts:
             raise KeyboardInterrupt(describe_interrupt(outcome, record.directory))
 
 

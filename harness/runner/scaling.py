@@ -80,18 +80,18 @@ class Scaling:
         library = hardware.protocol.library
         require(library == "nccl", "measured.collectives", "needs hardware with NCCL, such as sim_dgx", library)
         per_host = getattr(hardware.network, "devices_per_host", 1)
-        found = [Timings(**each) for each in self.timings]
+        timings = [Timings(**stored) for stored in self.timings]
         if per_host > _MOST_IN_A_HOST:
-            found = [replace(each, num_hosts=-(-each.num_ranks // per_host)) for each in found]
-        most = max(each.ranks_per_host for each in found)
-        rule = f"must be at least {most}, the GPUs of a host in measured.collectives"
-        require(per_host >= most, "hardware.network.devices_per_host", rule, per_host)
-        return replace(hardware, protocol=replace(hardware.protocol, timings=found))
+            timings = [replace(timing, num_hosts=-(-timing.num_ranks // per_host)) for timing in timings]
+        most_per_host = max(timing.ranks_per_host for timing in timings)
+        rule = f"must be at least {most_per_host}, the GPUs of a host in measured.collectives"
+        require(per_host >= most_per_host, "hardware.network.devices_per_host", rule, per_host)
+        return replace(hardware, protocol=replace(hardware.protocol, timings=timings))
 
     def summarize(self) -> Summary:
         """Return the summary entries of a scaled run, by key of docs/reference/metrics.md."""
-        found: Summary = {"measured/note": self.note, "measured/compute_factor": self.compute_factor}
-        return {key: value for key, value in found.items() if value}
+        entries: Summary = {"measured/note": self.note, "measured/compute_factor": self.compute_factor}
+        return {key: value for key, value in entries.items() if value}
 
     def describe(self) -> dict[str, Any]:
         """Return the manifest entry of a scaled run."""
@@ -113,16 +113,16 @@ def read_collectives(measured: Measurements, num_hosts: int) -> Scaling:
         return Scaling(asdict(measured))
     from hardware.simulated.network.nccl_tests import read_timings  # noqa: PLC0415 - real runs need no simulator
 
-    found = read_timings(Path(measured.collectives).expanduser())
-    kinds = ", ".join(dict.fromkeys(each.kind for each in found))
-    counts = ", ".join(map(str, sorted({each.num_ranks for each in found})))
-    largest_bytes = max(each.sizes_bytes[-1] for each in found)
+    timings = read_timings(Path(measured.collectives).expanduser())
+    kinds = ", ".join(dict.fromkeys(timing.kind for timing in timings))
+    counts = ", ".join(map(str, sorted({timing.num_ranks for timing in timings})))
+    largest_bytes = max(timing.sizes_bytes[-1] for timing in timings)
     note = (
         f"the collectives in {measured.collectives} ({kinds} on {counts} GPUs, up to {largest_bytes / 2**20:,.5g} MiB)"
     )
-    most_hosts = max(each.num_hosts for each in found)
+    most_hosts = max(timing.num_hosts for timing in timings)
     if most_hosts == 1 < num_hosts:
         note += ", but not between hosts, where none was measured"
     elif most_hosts < num_hosts:
         note += f", with the rates of {most_hosts} hosts assumed for {num_hosts}"
-    return Scaling(asdict(measured), None, list(map(asdict, found)), note)
+    return Scaling(asdict(measured), None, list(map(asdict, timings)), note)

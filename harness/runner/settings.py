@@ -44,7 +44,7 @@ class Weights(Component):
 
     def version(self) -> list[str]:
         """Return the stamps of the initial weight files; [] for a new model, which the seed identifies."""
-        return [] if self.file is None else [stamp(each) for each in files_of(self.file)]
+        return [] if self.file is None else [stamp(path) for path in files_of(self.file)]
 
 
 @dataclass(frozen=True)

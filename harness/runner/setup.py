@@ -201,9 +201,12 @@ class Setup:
     def work(self) -> Work:
         """The computation of a worker in one step, and the number of this machine's cores that would do it at once."""
         algorithm = self.algorithm
-        known = algorithm.known_settings
+        known_settings = algorithm.known_settings
         reading = self.problem, self.data.at_hand(), self.settings.loader
-        settings = [describe_component(known.optimizer or PlainSGD(0.0)), known.accumulate * known.micro_batches]
+        settings = [
+            describe_component(known_settings.optimizer or PlainSGD(0.0)),
+            known_settings.accumulate * known_settings.micro_batches,
+        ]
         if isinstance(algorithm, GradientAlgorithm):
             settings += [algorithm.max_grad_norm, algorithm.autocast]
         return Work(

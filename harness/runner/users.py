@@ -23,8 +23,8 @@ def note_numbers_of_users(setup: Setup) -> list[str]:
     if not (settings and _has_users_on_ranks(setup)):
         return []
     users = _list_users_of_ranks(setup)[0]
-    first = f"user {users[0]}" if len(users) == 1 else f"{len(users):,} users, such as {users[0]}"
-    spread = f"data=by_user spreads the users by the seed, and rank 0 has {first}"
+    first_users = f"user {users[0]}" if len(users) == 1 else f"{len(users):,} users, such as {users[0]}"
+    spread = f"data=by_user spreads the users by the seed, and rank 0 has {first_users}"
     return [f"the numbers in {' and '.join(settings)} are ranks, not users: {spread}{_point_to_file(setup, 'rank')}"]
 
 

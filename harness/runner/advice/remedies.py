@@ -75,8 +75,8 @@ def suggest_remedy(
         return []
     if (kind == "epochs" or not reached) and describe_unequal_shards(setup) and not find_obstacle(setup):
         return [BY_SIZE]
-    found = _remove_delay(kind, setup) or (reached and _suggest_parallel_run(kind, setup, cost, run or {}))
-    return found or _suggest_sequential_run(setup, is_faster_alone)
+    overrides = _remove_delay(kind, setup) or (reached and _suggest_parallel_run(kind, setup, cost, run or {}))
+    return overrides or _suggest_sequential_run(setup, is_faster_alone)
 
 
 def merge_overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]:
@@ -87,14 +87,22 @@ def merge_overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]
     >>> merge_overrides(["algorithm=fsdp", "+algorithm.prefetch=1", "seed=1", "replay=runs/a"], ["algorithm=ddp"])
     ['seed=1', 'algorithm=ddp']
     """
-    keys = "|".join([*EARLIER_RUN, *(re.escape(each.partition("=")[0]).replace("/", "[/.]") for each in settings)])
-    return [*(each for each in before if not of_hydra(each) and not re.match(rf"[+~]*({keys})\b", each)), *settings]
+    keys = "|".join(
+        [*EARLIER_RUN, *(re.escape(setting.partition("=")[0]).replace("/", "[/.]") for setting in settings)]
+    )
+    return [
+        *(override for override in before if not of_hydra(override) and not re.match(rf"[+~]*({keys})\b", override)),
+        *settings,
+    ]
 
 
 def format_command(setup: Setup, settings: Sequence[str]) -> str:
     """Return the command line of this run with new settings, quoted for a shell."""
-    folders = [shown(Path(each)) for each in setup.invocation.config_dirs]
-    arguments = [*(f"--config-dir={each}" for each in folders), *merge_overrides(setup.invocation.overrides, settings)]
+    folders = [shown(Path(folder)) for folder in setup.invocation.config_dirs]
+    arguments = [
+        *(f"--config-dir={folder}" for folder in folders),
+        *merge_overrides(setup.invocation.overrides, settings),
+    ]
     if setup.invocation.slurm_overrides:
         return f"{typed('run')} -m {shlex.join([*arguments, *_size_launcher(setup, settings)])}"
     keeps_workers = not any(setting.startswith("hardware.num_workers=") for setting in settings)
@@ -142,7 +150,7 @@ def _empty_mappings(setup: Setup, names: Sequence[str]) -> list[str]:
     """Return the overrides that empty these settings of the hardware."""
     filled = [name for name in names if getattr(setup.hardware.known_settings, name)]
     # Hydra merges mappings, so one must be deleted before it can be emptied.
-    return [each for name in filled for each in (f"~hardware.{name}", f"hardware.{name}={{}}")]
+    return [override for name in filled for override in (f"~hardware.{name}", f"hardware.{name}={{}}")]
 
 
 def _remove_delay(kind: Kind, setup: Setup) -> list[str]:
@@ -202,11 +210,11 @@ def _average_less_often(setup: Setup, cost: float, steps: float) -> list[str]:
 
 def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
     """Return overrides for up to four micro-batches per worker; [] if they would be too small."""
-    known = setup.algorithm.known_settings
-    samples = setup.algorithm.batch_size // known.accumulate
+    settings = setup.algorithm.known_settings
+    samples = setup.algorithm.batch_size // settings.accumulate
     compute_s = samples * setup.num_workers * run["perf/compute_frac"] / run["perf/samples_per_s"]
     most = min(4 * setup.num_workers, samples // MICRO_BATCH_SAMPLES, int(compute_s / MICRO_BATCH_S))
-    count = max((each for each in range(2 * known.micro_batches, most + 1) if samples % each == 0), default=0)
+    count = max((number for number in range(2 * settings.micro_batches, most + 1) if samples % number == 0), default=0)
     return _change_settings(setup, micro_batches=count) if count else []
 
 
@@ -217,8 +225,8 @@ def _suggest_replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
     if parameters < algorithm.merge_every:
         return []
     merge_every = max(algorithm.merge_every, parameters // MERGED)
-    found = _change_settings(setup, sharing="replica_per_worker", locking="none", merge_every=merge_every)
-    return found and found + ([f"hardware.num_workers={REPLICAS}"] if setup.num_workers > REPLICAS else [])
+    overrides = _change_settings(setup, sharing="replica_per_worker", locking="none", merge_every=merge_every)
+    return overrides and overrides + ([f"hardware.num_workers={REPLICAS}"] if setup.num_workers > REPLICAS else [])
 
 
 def _change_settings(setup: Setup, **settings: Any) -> list[str]:
@@ -236,14 +244,14 @@ def _switch_algorithm(setup: Setup, option: str) -> list[str]:
     """Return the overrides for another algorithm with the same learning rate, optimizer and so on."""
     if setup.invocation.choices.get("experiment"):  # an experiment may set fields that the other algorithm lacks
         return []
-    (file,) = (each for each in option_files(setup.invocation.sources, "algorithm") if each.stem == option)
-    known = with_parts(file, "algorithm").keys()
-    found = [f"algorithm={option}"]
+    (file,) = (path for path in option_files(setup.invocation.sources, "algorithm") if path.stem == option)
+    option_keys = with_parts(file, "algorithm").keys()
+    overrides = [f"algorithm={option}"]
     for key, value in find_changed_settings(replace(setup, choices=setup.choices | {"algorithm": option})).items():
-        if key.partition(".")[0] in known:
+        if key.partition(".")[0] in option_keys:
             is_group = is_dataclass(getattr(setup.algorithm, key, None))
-            found.append(f"algorithm/{key}={value}" if is_group else _format_override(key, value))
-    return found
+            overrides.append(f"algorithm/{key}={value}" if is_group else _format_override(key, value))
+    return overrides
 
 
 def _format_override(key: str, value: Any) -> str:

@@ -75,16 +75,16 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     if not (has_lost and summary.get("perf/samples_per_s") and alone.get("perf/samples_per_s")):
         return {}
 
-    first, *others = find_causes(setup, summary, baseline, alone)
-    sentences = [first.sentence] + [cause.sentence for cause in others if cause.cost >= NOTABLE]
+    main_cause, *other_causes = find_causes(setup, summary, baseline, alone)
+    sentences = [main_cause.sentence] + [cause.sentence for cause in other_causes if cause.cost >= NOTABLE]
     if setup.num_workers == 1:
         sentences.insert(0, _ONE_WORKER)
     reached = "target/time_s" in summary or "target/time_s" not in baseline
     is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
-    settings = suggest_remedy(first.kind, setup, reached, is_faster_alone, first.cost, summary)
+    settings = suggest_remedy(main_cause.kind, setup, reached, is_faster_alone, main_cause.cost, summary)
     advice: Summary = {}
-    is_crowded = first.kind == "oversubscription" and setup.hardware.num_workers is not None
-    if first.kind not in _ON_ANY_PROBLEM and not is_crowded and can_replace_problem(setup):
+    is_crowded = main_cause.kind == "oversubscription" and setup.hardware.num_workers is not None
+    if main_cause.kind not in _ON_ANY_PROBLEM and not is_crowded and can_replace_problem(setup):
         throughput = summary["perf/samples_per_s"] / (baseline.get("perf/samples_per_s") or inf)
         better = describe_better_problem(setup, throughput)
         if better:
@@ -124,13 +124,13 @@ def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -
         alone = _take_rate_to_target(alone, run if alone is run else baseline)
         run = _take_rate_to_target(run, run)
         baseline = _take_rate_to_target(baseline, baseline)
-    found = [disturbance, *_describe_epochs(run, baseline), *_explain_time(setup, run, baseline, alone)]
+    causes = [disturbance, *_describe_epochs(run, baseline), *_explain_time(setup, run, baseline, alone)]
     if run.get("target/exchange_s"):
         share = run["target/exchange_s"] / run["target/time_s"]
-        found = [each._replace(cost=1 / (share + (1 - share) / each.cost)) for each in found if each.cost]
+        causes = [cause._replace(cost=1 / (share + (1 - share) / cause.cost)) for cause in causes if cause.cost]
         sentence = f"averaging the workers' models at the end took {share:.0%} of the time to the target"
-        found.append(Cause(_estimate_gain(share), "exchange", sentence))
-    return sorted(found, reverse=True)
+        causes.append(Cause(_estimate_gain(share), "exchange", sentence))
+    return sorted(causes, reverse=True)
 
 
 def _take_rate_to_target(summary: Summary, timed: Summary) -> Summary:
@@ -226,9 +226,9 @@ def _charge_slow_work_(shares: _Shares, factors: list[float], excess: float) -> 
 
 
 def _list_rank_slowdowns(setup: Setup) -> list[float]:
-    known = setup.hardware.known_settings
+    hardware = setup.hardware.known_settings
     return [
-        max(1.0, known.stragglers.get(rank, 1.0) * max([1.0, *known.slowdowns.get(rank, {}).values()]))
+        max(1.0, hardware.stragglers.get(rank, 1.0) * max([1.0, *hardware.slowdowns.get(rank, {}).values()]))
         for rank in range(setup.num_workers)
     ]
 

@@ -28,8 +28,8 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
     summary = outcome.summary
     if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and setup.timed_as is None:
         algorithm, hardware, problem, *_ = info.tags
-        known = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
-        summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else known
+        sentence = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
+        summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else sentence
     summary.update(summarize_twin(setup))
     if "run/twin_command" in summary:
         overrides = [word for word in shlex.split(summary["run/twin_command"]) if is_override(word)]

@@ -118,7 +118,9 @@ def _list_tuning_settings(setup: Setup) -> list[str]:
     budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "sweep=", "checkpoint.", "faults.", "faults/")
     settings = [
-        each for each in merge_overrides(setup.invocation.overrides, []) if not each.lstrip("+").startswith(left_out)
+        override
+        for override in merge_overrides(setup.invocation.overrides, [])
+        if not override.lstrip("+").startswith(left_out)
     ]
     if lacks_length(setup) and not why_length_matters(setup):
         settings.append("budget.until_target=true")

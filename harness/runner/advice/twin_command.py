@@ -57,16 +57,16 @@ def summarize_twin(setup: Setup) -> Summary:
 
 def _summarize_command(setup: Setup, machine: list[str]) -> Summary:
     """Return the twin's command, given its hardware and the overrides that seat its workers."""
-    own = [f"hardware.num_workers={setup.num_workers}"]
+    worker_settings = [f"hardware.num_workers={setup.num_workers}"]
     if stragglers := setup.hardware.known_settings.stragglers:
-        own.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
-    arguments = [*_list_repeated_arguments(setup), machine[0], *own, *machine[1:]]
+        worker_settings.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
+    arguments = [*_list_repeated_arguments(setup), machine[0], *worker_settings, *machine[1:]]
     arguments += _undo_files(setup, arguments)
     if setup.invocation.slurm_overrides and machine[0] == f"hardware={TWIN}":  # else it would model the login host
         arguments = ["-m", *(word for word in arguments if word != "hydra.mode=RUN"), *setup.invocation.slurm_overrides]
-    found: Summary = {"run/twin_command": f"{typed('run')} {shlex.join(arguments)}"}
-    lacking = [name for name, usual in UNMODELLED.items() if getattr(setup.hardware, name, usual) != usual]
-    return found | ({"run/twin_ignores": ", ".join(f"hardware.{name}" for name in lacking)} if lacking else {})
+    summary: Summary = {"run/twin_command": f"{typed('run')} {shlex.join(arguments)}"}
+    lacking = [name for name, assumed in UNMODELLED.items() if getattr(setup.hardware, name, assumed) != assumed]
+    return summary | ({"run/twin_ignores": ", ".join(f"hardware.{name}" for name in lacking)} if lacking else {})
 
 
 def _advise_on_calibration(setup: Setup) -> str:
@@ -80,11 +80,11 @@ def _advise_on_calibration(setup: Setup) -> str:
 def _list_repeated_arguments(setup: Setup) -> list[str]:
     """Return the real run's arguments without its hardware, its place in a sweep and what names a real run."""
     names_run = setup.settings.baseline not in (*FOUND, "tuned", "none")
-    folders = {each: shown(Path(each)) for each in setup.invocation.config_dirs}
+    folders = {folder: shown(Path(folder)) for folder in setup.invocation.config_dirs}
     return [
-        folders.get(each, each)
-        for each in setup.invocation.arguments
-        if not (is_override(each) and (LEFT_OUT.match(each) or (names_run and each.startswith("baseline="))))
+        folders.get(word, word)
+        for word in setup.invocation.arguments
+        if not (is_override(word) and (LEFT_OUT.match(word) or (names_run and word.startswith("baseline="))))
     ]
 
 
@@ -131,12 +131,12 @@ def _list_pin_settings(policy: str) -> list[str]:
 def _undo_files(setup: Setup, arguments: list[str]) -> list[str]:
     """Return the overrides that undo what the user's files have set: settings of real hardware, and a sweep."""
     choices = setup.invocation.choices
-    has_files = choices.get("experiment") or any(each.startswith("-") for each in arguments)
+    has_files = choices.get("experiment") or any(word.startswith("-") for word in arguments)
     config = composed_as_typed(arguments) if has_files else None
     if config is None:
         return []
     from hardware.simulated.machine import Simulated  # noqa: PLC0415 - most real runs need no simulator
 
-    known = {"_target_", *(each.name for each in fields(Simulated))}
-    deleted = [f"~hardware.{name}" for name in config.hardware if name not in known]
+    simulated_keys = {"_target_", *(field.name for field in fields(Simulated))}
+    deleted = [f"~hardware.{name}" for name in config.hardware if name not in simulated_keys]
     return [*deleted, "hydra.mode=RUN"] if config.hydra.mode == RunMode.MULTIRUN else deleted

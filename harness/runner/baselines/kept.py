@@ -45,24 +45,24 @@ class KeptBaselines:
     def __init__(self, setup: Setup, folder: Path | None = None) -> None:
         self._setup = setup
         self._folder = folder if setup.settings.baseline != "none" else None
-        found = _read_baselines(self._folder / FILE) if self._folder else {}
+        stored = _read_baselines(self._folder / FILE) if self._folder else {}
         trained = bool(self._folder and CheckpointFolder(self._folder).latest())
-        self.is_resumed = bool(found) or trained
-        self.predates = trained and not found
-        asked = setup.settings.baseline
+        self.is_resumed = bool(stored) or trained
+        self.predates = trained and not stored
+        mode = setup.settings.baseline
         now = _hash_settings(setup) if self._folder else {}
-        self._content = found or {"asked": asked, "settings": now, "changed": [], "begun": {}, "runs": {}}
+        self._content = stored or {"asked": mode, "settings": now, "changed": [], "begun": {}, "runs": {}}
         before = self._content["settings"]
         for group in now.keys() & {"algorithm", "hardware"}:
             if before.get(group) == digest(class_path(getattr(setup, group))):
                 before[group] = now[group]  # releases up to 0.6 hashed the class with its module, which may move
         changed = self._content["changed"]
         changed += [key for key, value in now.items() if before.get(key, value) != value and key not in changed]
-        if asked != self._content["asked"] and asked != "auto":  # the user now asks for other baselines
+        if mode != self._content["asked"] and mode != "auto":  # the user now asks for other baselines
             whole = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
-            runs = whole if asked == "full" else {role: run for role, run in whole.items() if role == "alone"}
-            self._content |= {"asked": asked, "begun": {}, "runs": {} if asked == "fresh" else runs}
-        if self.predates and asked in ("auto", "fresh", "tuned"):
+            runs = whole if mode == "full" else {role: run for role, run in whole.items() if role == "alone"}
+            self._content |= {"asked": mode, "begun": {}, "runs": {} if mode == "fresh" else runs}
+        if self.predates and mode in ("auto", "fresh", "tuned"):
             self._content["begun"] = {"baseline": 2, "alone": 2}
         self._changed: list[str] = changed
         self.were_cut = any(role not in self._content["runs"] for role in self._content["begun"])
@@ -123,9 +123,9 @@ class KeptBaselines:
 def _read_baselines(path: Path) -> dict[str, Any]:
     """Return the content of `baselines.json`; {} if the file is missing or damaged."""
     with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
-        found = json.loads(path.read_text(encoding="utf-8"))
-        if all(Reference(**each) for each in found["runs"].values()):
-            return {key: found[key] for key in ("asked", "settings", "changed", "begun", "runs")}
+        content = json.loads(path.read_text(encoding="utf-8"))
+        if all(Reference(**run) for run in content["runs"].values()):
+            return {key: content[key] for key in ("asked", "settings", "changed", "begun", "runs")}
     return {}
 
 
@@ -133,10 +133,10 @@ def _hash_settings(setup: Setup) -> dict[str, str]:
     """Return hashes of the settings on which a comparison with baselines depends, and that a resume may change."""
     parts = {"algorithm": asdict(setup.algorithm), "hardware": asdict(setup.hardware.sequential())}
     parts["loader"] = {"num_workers": setup.settings.loader.num_workers}
-    found = {key: value for key, value in _flatten_settings(parts, "") if not key.startswith(_NO_SPEED)}
-    found |= {"hardware.num_workers": setup.num_workers, "budget": [setup.epochs, setup.settings.budget.seconds]}
-    found |= {"algorithm": type(setup.algorithm).__qualname__, "hardware": type(setup.hardware).__qualname__}
-    return {key: digest(value) for key, value in found.items()}
+    settings = {key: value for key, value in _flatten_settings(parts, "") if not key.startswith(_NO_SPEED)}
+    settings |= {"hardware.num_workers": setup.num_workers, "budget": [setup.epochs, setup.settings.budget.seconds]}
+    settings |= {"algorithm": type(setup.algorithm).__qualname__, "hardware": type(setup.hardware).__qualname__}
+    return {key: digest(value) for key, value in settings.items()}
 
 
 def _flatten_settings(settings: dict[Any, Any], prefix: str) -> Iterator[tuple[str, Any]]:

@@ -107,7 +107,7 @@ class References:
     @property
     def are_whole(self) -> bool:
         """Whether both baselines ran in full: neither was shortened or left out."""
-        return not any(each and each.limit for each in (self.baseline, self.alone))
+        return not any(reference and reference.limit for reference in (self.baseline, self.alone))
 
     def list_trained(self) -> list[tuple[str, Reference]]:
         """Return the baselines that have rows, with their roles. The sequential one comes last, nearest to the run."""
@@ -130,22 +130,25 @@ class References:
             entries = _compare_throughput(run, baseline)
         alone = self.alone.scale_to_median() if self.alone else run
         if alone.extent == "full" and "target/value" in alone.summary:
-            itself = compare_at_target(run.summary, alone.retarget(target_loss).summary)
+            self_speedup = compare_at_target(run.summary, alone.retarget(target_loss).summary)
         else:
-            itself = _compare_throughput(run, alone)
-        if "speedup/throughput" in itself:
-            entries["speedup/self"] = itself["speedup/throughput"]
-            entries["speedup/self_over"] = itself["speedup/throughput_over"]
+            self_speedup = _compare_throughput(run, alone)
+        if "speedup/throughput" in self_speedup:
+            entries["speedup/self"] = self_speedup["speedup/throughput"]
+            entries["speedup/self_over"] = self_speedup["speedup/throughput_over"]
         return entries | self._describe_limits()
 
     def _describe_limits(self) -> Summary:
-        found: Summary = {}
+        entries: Summary = {}
         for role, key in (("baseline", "speedup/baseline"), ("alone", "speedup/self")):
-            each = getattr(self, role)
-            if each and each.limit:
-                unknown = f"; {_UNKNOWN[role, each.extent]}" if (role, each.extent) in _UNKNOWN else ""
-                found |= {f"{key}_extent": each.extent, f"{key}_limit": f"{ROLES[role]} {each.limit}{unknown}"}
-        return found
+            reference = getattr(self, role)
+            if reference and reference.limit:
+                unknown = f"; {_UNKNOWN[role, reference.extent]}" if (role, reference.extent) in _UNKNOWN else ""
+                entries |= {
+                    f"{key}_extent": reference.extent,
+                    f"{key}_limit": f"{ROLES[role]} {reference.limit}{unknown}",
+                }
+        return entries
 
 
 def _compare_throughput(run: Reference, other: Reference) -> Summary:

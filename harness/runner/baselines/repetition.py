@@ -102,7 +102,7 @@ class Span:
         stride = setup.stride if rounds is None else math.ceil(rounds.report_samples * rounds.reports)
         if not self.needs_whole_budget:  # all workers must still have whole batches at the end of the span
             budget = min(budget, end + (setup.num_workers + 1) * stride)
-        milestones = sorted({each for each in (max(stride, end - stride), end, budget) if each <= budget})
+        milestones = sorted({point for point in (max(stride, end - stride), end, budget) if point <= budget})
         program = replace(
             program, budget_samples=budget, milestones=milestones, ending=None, evaluates_on_workers=False
         )
@@ -110,8 +110,8 @@ class Span:
         execution = setup.machine.execute(program, _TimesOnly(lambda samples: update(min(samples, end))))
         if execution.failure is not None:
             raise execution.failure
-        snapshots = [each for each in execution.observations if not each.is_probe]
+        snapshots = [snapshot for snapshot in execution.observations if not snapshot.is_probe]
         stamps = list(map(stamp_point, group_by_point(snapshots, setup.num_workers)))
-        samples = [0, *(each.samples + each.in_flight for each in stamps)]
-        seconds = float(np.interp(self.samples, samples, [0.0, *(each.time_s for each in stamps)]))
+        samples = [0, *(stamp.samples + stamp.in_flight for stamp in stamps)]
+        seconds = float(np.interp(self.samples, samples, [0.0, *(stamp.time_s for stamp in stamps)]))
         return Timing((seconds + self.exchange_s) / self.seconds, execution.metrics.get("perf/disturbed_frac", 0.0))

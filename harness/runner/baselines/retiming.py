@@ -120,14 +120,14 @@ def _repeat_span(
     span: Span, timings: list[Timing], name: str, enough_s: Mapping[int, float], progress: Progress
 ) -> list[Timing]:
     """Return the timings so far with those that are missing. A failure ends the repetitions with a note."""
-    wanted = min(MOST_TIMINGS, math.ceil(SHORT_S / span.repetition_s)) if span.is_short else 1
-    if len(timings) >= wanted:
+    num_timings = min(MOST_TIMINGS, math.ceil(SHORT_S / span.repetition_s)) if span.is_short else 1
+    if len(timings) >= num_timings:
         return timings
     timings = list(timings)
     begin_s = time.perf_counter()
     try:
         with progress.phase(f"timing {name} again", math.ceil(span.samples), rate="") as update:
-            while len(timings) < wanted and time.perf_counter() - begin_s < enough_s.get(len(timings), math.inf):
+            while len(timings) < num_timings and time.perf_counter() - begin_s < enough_s.get(len(timings), math.inf):
                 timings.append(span.repeat(update))
     except Exception as error:
         progress.say(f"note: {name} could not be timed again: {error}")

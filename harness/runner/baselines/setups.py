@@ -65,25 +65,27 @@ def _make_sgd_setup(setup: Setup, replaced: Mapping[str, Any]) -> Setup:
     Args:
         replaced: the settings of SGD that take the place of the run's.
     """
-    own = keep_one_worker(setup).algorithm
+    algorithm = keep_one_worker(setup).algorithm
     problem = setup.problem
-    is_per_sample_sgd = own.batch_size == 1 and own.is_sgd and not get_metric_schedule(setup)
+    is_per_sample_sgd = algorithm.batch_size == 1 and algorithm.is_sgd and not get_metric_schedule(setup)
     if problem.kernel is not None and setup.hardware.runs_kernels and not is_per_sample_sgd:
         best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
         # Workers that run a native kernel cannot evaluate the model.
         setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))
     else:
-        optimizer = own.known_settings.optimizer or PlainSGD(0.0)
-        schedule = own.known_settings.schedule or CONSTANT
+        optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
+        schedule = algorithm.known_settings.schedule or CONSTANT
         best = SGD(
-            own.learning_rate,
-            own.count_batch_samples(problem) if own.takes == "own" else own.batch_size,  # a client's 0 is its own data
+            algorithm.learning_rate,
+            algorithm.count_batch_samples(problem)
+            if algorithm.takes == "own"
+            else algorithm.batch_size,  # a client's 0 is its own data
             accumulate=_count_micro_batches(setup),
             optimizer=optimizer,
             schedule=schedule,
         )
-        if isinstance(own, GradientAlgorithm):
-            best = replace(best, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
+        if isinstance(algorithm, GradientAlgorithm):
+            best = replace(best, max_grad_norm=algorithm.max_grad_norm, autocast=algorithm.autocast)
         best = _apply_recipe(replace(best, **replaced), setup)
     # Equal baselines have one name, whichever defaults of their runs have given way.
     return replace(make_sequential(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"}, suited={})
@@ -108,10 +110,10 @@ def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
 
 def _count_micro_batches(setup: Setup) -> int:
     """Return the number of micro-batches for the sequential baseline: the run's if memory may need them, else 1."""
-    known = setup.algorithm.known_settings
+    settings = setup.algorithm.known_settings
     if setup.problem.is_large:
-        return known.accumulate * known.micro_batches
-    return known.accumulate if setup.hardware.kind == "real" else 1
+        return settings.accumulate * settings.micro_batches
+    return settings.accumulate if setup.hardware.kind == "real" else 1
 
 
 def make_sequential(setup: Setup) -> Setup:

@@ -52,15 +52,19 @@ def why_no_room(wanted: Setup) -> str:
         return ""
     facts = wanted.problem.model_facts
     optimizer = wanted.algorithm.known_settings.optimizer
-    trains = facts.total_bytes + facts.trained_bytes * (1 + (_count_state_tensors(optimizer) if optimizer else 0))
+    training_bytes = facts.total_bytes + facts.trained_bytes * (
+        1 + (_count_state_tensors(optimizer) if optimizer else 0)
+    )
     devices = cuda.devices() if wanted.hardware.kind == "real" and wanted.hardware.has_gpus else []
-    if devices and trains > (size := devices[0].memory_bytes):
-        needs = f"weights, gradients and optimizer state take {trains / 1e9:.3g} GB"
-        return f"does not fit: {needs}, and one GPU has {size / 1e9:.3g} GB"
-    on_host = facts.total_bytes if devices else trains
+    if devices and training_bytes > (gpu_bytes := devices[0].memory_bytes):
+        needs = f"weights, gradients and optimizer state take {training_bytes / 1e9:.3g} GB"
+        return f"does not fit: {needs}, and one GPU has {gpu_bytes / 1e9:.3g} GB"
+    host_bytes = facts.total_bytes if devices else training_bytes
     free = free_bytes()
-    if on_host > free:
-        return f"does not fit: it takes {on_host / 1e9:.3g} GB of the host's memory, and {free / 1e9:.3g} GB are free"
+    if host_bytes > free:
+        return (
+            f"does not fit: it takes {host_bytes / 1e9:.3g} GB of the host's memory, and {free / 1e9:.3g} GB are free"
+        )
     return ""
 
 
@@ -74,8 +78,8 @@ def _count_state_tensors(optimizer: Optimizer) -> int:
             bound.step(1e-3)
         except Exception:  # the optimizer needs the real model; a baseline that does not fit is dropped later
             return 0
-    kept = [each for state in bound.state.values() for each in state.values() if isinstance(each, torch.Tensor)]
-    return sum(each.numel() == matrix.numel() for each in kept)
+    tensors = [value for state in bound.state.values() for value in state.values() if isinstance(value, torch.Tensor)]
+    return sum(tensor.numel() == matrix.numel() for tensor in tensors)
 
 
 def is_out_of_memory(failure: BaseException | None) -> bool:

@@ -44,11 +44,11 @@ def stop_at_target(setup: Setup, seed: int, stop_epochs: float, observations: in
     # A server that counts its messages in advance would wait for ever, so the user must ask for its early end.
     may_count_messages = setup.algorithm.servers() and not (setup.algorithm.tracks_state or budget.until_target)
     can_end = not (may_count_messages or why_no_early_end(setup))
-    is_typed = any(each.lstrip("+").startswith("budget.epochs=") for each in setup.invocation.overrides)
+    is_typed = any(override.lstrip("+").startswith("budget.epochs=") for override in setup.invocation.overrides)
     has_default_epochs = "budget.epochs" in setup.suited or (budget.epochs == USUAL_EPOCHS and not is_typed)
     is_default = has_default_epochs and (budget.steps, budget.tokens, budget.rounds) == (None, None, None)
-    keeps = budget.limits_samples and (not is_default or bool(why_length_matters(setup)))
-    epochs = setup.epochs if keeps else MOST_EPOCHS
+    keeps_budget = budget.limits_samples and (not is_default or bool(why_length_matters(setup)))
+    epochs = setup.epochs if keeps_budget else MOST_EPOCHS
     if not can_end and not why_length_matters(setup):
         epochs = min(epochs, stop_epochs)
     budget = Budget(epochs, observations or budget.observations, until_target=can_end)
@@ -93,8 +93,8 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
     if summary.get("target/lost") and (is_confirmed or is_spent):
         return Result(error=f"the run reached {target} and did not hold it: choose an easier target, or a larger batch")
     if summary.get("target/reached"):
-        found = Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
-        return replace(found, is_cut_short=not (is_confirmed or is_spent))
+        reached = Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
+        return replace(reached, is_cut_short=not (is_confirmed or is_spent))
     left = max(0.0, target.gap(outcome.rows[-1])) / target.gap(outcome.rows[0])
     return Result(left=left, spent_epochs=math.inf if is_spent else setup.stop_epochs)
 

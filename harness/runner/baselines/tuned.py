@@ -44,23 +44,25 @@ def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
     Raises:
         UserError: if the batch is larger than the training set.
     """
-    found = make_matching_baseline(setup)
+    baseline = make_matching_baseline(setup)
     values = dict(settings)
-    size = int(values.get(BATCH, found.algorithm.batch_size))
+    size = int(values.get(BATCH, baseline.algorithm.batch_size))
     require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
     smallest = (
-        1 if _runs_kernel(found) else max(setup.problem.traits.min_batch_size, 1 + (setup.problem.kernel is not None))
+        1
+        if _runs_kernel(baseline)
+        else max(setup.problem.traits.min_batch_size, 1 + (setup.problem.kernel is not None))
     )
-    require(size >= min(smallest, found.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
-    return replace(found, algorithm=replace(found.algorithm, learning_rate=values[RATE], batch_size=size))
+    require(size >= min(smallest, baseline.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
+    return replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=values[RATE], batch_size=size))
 
 
 def pose_baseline_question(setup: Setup, case: object, cheap_case: object) -> Question:
     """Return the settings to tune for a run's baseline. With a native kernel the batch size is fixed at 1."""
-    found = make_matching_baseline(setup)
-    size = min(found.step_samples, setup.problem.num_samples)
-    others = () if _runs_kernel(found) else ((BATCH, size),)
-    return Question(case, cheap_case, found.algorithm.learning_rate, others, compute_step_epochs(found))
+    baseline = make_matching_baseline(setup)
+    size = min(baseline.step_samples, setup.problem.num_samples)
+    others = () if _runs_kernel(baseline) else ((BATCH, size),)
+    return Question(case, cheap_case, baseline.algorithm.learning_rate, others, compute_step_epochs(baseline))
 
 
 def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
@@ -78,10 +80,10 @@ def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Se
         config = record.manifest()["config"]
         settings = ((BATCH, config["algorithm"]["batch_size"]), (RATE, config["algorithm"]["learning_rate"]))
         return make_final_baseline(setup, settings, setup.settings.seed, config["stop_epochs"])
-    found = _tune_baseline(setup, progress)
-    if found.time_s == math.inf:
-        raise UserError(f"baseline=tuned has no result: {why_missed(found, setup)}")
-    baseline = make_final_baseline(setup, found.settings, setup.settings.seed, RESERVE * found.best.epochs)
+    tuning = _tune_baseline(setup, progress)
+    if tuning.time_s == math.inf:
+        raise UserError(f"baseline=tuned has no result: {why_missed(tuning, setup)}")
+    baseline = make_final_baseline(setup, tuning.settings, setup.settings.seed, RESERVE * tuning.best.epochs)
     record = measure_baseline(baseline, index, progress)[1]
     if record is not None:
         remember_baseline(setup, record)
@@ -130,23 +132,26 @@ def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
             done = done + 1
             update(done)
             try:
-                own = make_baseline_with(setup, trial.settings)
+                baseline = make_baseline_with(setup, trial.settings)
             except UserError as error:
                 return Result(error=scrubbed(str(error)), is_refused=True)
-            return try_setup(own, trial.seed, trial.stop_epochs)
+            return try_setup(baseline, trial.seed, trial.stop_epochs)
 
         return driven(tuned(pose_baseline_question(setup, "", "")), lambda trials: list(map(run, trials)))
 
 
 def _make_origin(setup: Setup) -> Origin:
     """Return the `Origin` of a run's tuned baseline. The budget counts only if the schedule depends on it."""
-    found = make_matching_baseline(setup)
-    found = replace(
-        found, algorithm=replace(found.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(found) else 2)
+    baseline = make_matching_baseline(setup)
+    baseline = replace(
+        baseline,
+        algorithm=replace(baseline.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(baseline) else 2),
     )
-    budget = Budget(keep_one_worker(setup).epochs if why_length_matters(found) else 1.0, 1)
-    found = replace(found, scaling=Scaling())  # the best settings do not depend on the speed that a twin has measured
-    origin = Origin(replace(found, settings=replace(found.settings, seed=0, budget=budget)))
+    budget = Budget(keep_one_worker(setup).epochs if why_length_matters(baseline) else 1.0, 1)
+    baseline = replace(
+        baseline, scaling=Scaling()
+    )  # the best settings do not depend on the speed that a twin has measured
+    origin = Origin(replace(baseline, settings=replace(baseline.settings, seed=0, budget=budget)))
     origin.key = key({"tuned": origin.key})
     return origin
 

@@ -116,8 +116,8 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
         top["faults"] = replace(top["faults"], availability=_build_availability(config.faults.availability))
     settings = instantiate(Settings, top, "")
     if settings.weights.load is not None:
-        given = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
-        copy = choose_kind(components["problem"]).copy_weights(*given)
+        arguments = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
+        copy = choose_kind(components["problem"]).copy_weights(*arguments)
         if copy is not None:
             settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
     if settings.weights.file is not None:
@@ -130,8 +130,10 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     if config.get("timed_as") is not None:
         choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"
         components["timed_as"] = built_large_problem(config.timed_as)
-    read = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
-    setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=read, **components)
+    from_environment = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
+    setup = Setup(
+        settings=settings, choices=choices, invocation=invocation, from_environment=from_environment, **components
+    )
     setup = replace(setup, divided_totals=find_divided_totals(config))
     return _calibrate_hardware(setup, config) if is_calibrated(config.hardware) else setup
 
@@ -169,4 +171,4 @@ def _build_availability(node: Any) -> Availability:
 
 
 def _resolve_group(config: DictConfig, key: str) -> dict[str, Any]:
-    return {str(k): v for k, v in cast(dict, OmegaConf.to_container(config[key], resolve=True)).items()}
+    return {str(name): value for name, value in cast(dict, OmegaConf.to_container(config[key], resolve=True)).items()}

@@ -142,10 +142,10 @@ def _check_devices(setup: Setup, reference: Setup) -> None:
     """Refuse a step of another device. Its factor does not carry over."""
     rule = "must name simulated hardware, such as hardware=sim_dgx"
     require(reference.hardware.kind == "simulated", "measured.settings", rule, reference.choices["hardware"])
-    own = name_device(setup)
+    device = name_device(setup)
     other = name_device(reference)
-    if own != other:
-        raise UserError(f"a step on {other} does not predict {own}: give both the same hardware/compute")
+    if device != other:
+        raise UserError(f"a step on {other} does not predict {device}: give both the same hardware/compute")
 
 
 def name_device(setup: Setup) -> str:
@@ -162,39 +162,41 @@ def _describe_step(setup: Setup) -> _Step:
         reference = _move_to_one_device(setup if setup.timed_as is None else setup.large())
         return _Step(reference, measured.step_s, f"for a batch of {setup.algorithm.batch_size} on one device")
     overrides = _split_settings(measured.settings)
-    keys = {each.partition("=")[0] for each in overrides}
+    keys = {override.partition("=")[0] for override in overrides}
     rule = "must be the whole command of that step, with algorithm=, problem= and hardware="
     require(keys >= set(_GROUPS) or "experiment" in keys, "measured.settings", rule, measured.settings)
     reference = build_unscaled_setup(_compose_config(setup, overrides))
     reference = reference if reference.timed_as is None else reference.large()
-    own = setup.timed_as or setup.problem
-    if isinstance(own, Sized) and isinstance(reference.problem, Sized):
+    problem = setup.timed_as or setup.problem
+    if isinstance(problem, Sized) and isinstance(reference.problem, Sized):
         size = reference.problem.batch_size
         field = "timed_as.batch_size" if setup.timed_as else "problem.batch_size"
-        require(own.batch_size == size, field, f"must be {size}, the batch of the measured step", own.batch_size)
+        require(
+            problem.batch_size == size, field, f"must be {size}, the batch of the measured step", problem.batch_size
+        )
     return _Step(reference, measured.step_s, f"with {measured.settings}")
 
 
 def _move_to_one_device(setup: Setup) -> Setup:
     """Return plain training with a run's model, batch and optimizer, so that all algorithms get the same factor."""
-    own = setup.algorithm
-    has_whole_models = isinstance(own, OuterAlgorithm) and own.inner.has_whole_models
-    if own.splits_model and not has_whole_models:
+    algorithm = setup.algorithm
+    has_whole_models = isinstance(algorithm, OuterAlgorithm) and algorithm.inner.has_whole_models
+    if algorithm.splits_model and not has_whole_models:
         name = f"algorithm={setup.choices['algorithm']}"
         raise UserError(f"{name} splits the model, so its step needs a layout: {_ADD_COMMAND}")
     if setup.preflight.float8:
         raise UserError(f"the step may have been measured with or without float8: {_ADD_COMMAND}")
     plain = AllReduce(
         learning_rate=setup.problem.minibatch_learning_rate,
-        batch_size=own.batch_size,
+        batch_size=algorithm.batch_size,
         linear_scaling=False,
-        accumulate=own.known_settings.accumulate,
-        optimizer=own.known_settings.optimizer or PlainSGD(0.0),
+        accumulate=algorithm.known_settings.accumulate,
+        optimizer=algorithm.known_settings.optimizer or PlainSGD(0.0),
         schedule=Constant(warmup_epochs=0.0, warmup_start=1.0),
         compression=Uncompressed(),
     )
-    if isinstance(own, GradientAlgorithm):
-        plain = replace(plain, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
+    if isinstance(algorithm, GradientAlgorithm):
+        plain = replace(plain, max_grad_norm=algorithm.max_grad_norm, autocast=algorithm.autocast)
     hardware: Any = setup.hardware.even()
     hardware = replace(hardware, num_workers=1, compute_from_rank={})
     return replace(setup, algorithm=plain, hardware=hardware, choices=setup.choices | {"algorithm": "all_reduce"})
@@ -210,11 +212,13 @@ def _read_run(setup: Setup) -> _Step:
     stored = manifest.get("config", {})
     if manifest.get("kind") != "real" or not all("_target_" in (stored.get(group) or {}) for group in _GROUPS):
         raise UserError("it is no real run of `twinclock run`: name one, or give measured.step_s")
-    gpus = " and ".join(sorted({each["name"] for each in manifest.get("facts", {}).get("devices", [])}))
+    gpus = " and ".join(sorted({device["name"] for device in manifest.get("facts", {}).get("devices", [])}))
     if bool(gpus) != setup.hardware.has_gpus:
         raise UserError(f"a step on {gpus or 'a CPU'} does not predict {name_device(setup)}: choose such hardware")
-    own = [each for each in setup.invocation.overrides if each.lstrip("+~").startswith(("hardware", "experiment"))]
-    config = _compose_config(setup, _split_settings(measured.settings) if measured.settings else own)
+    overrides = [
+        word for word in setup.invocation.overrides if word.lstrip("+~").startswith(("hardware", "experiment"))
+    ]
+    config = _compose_config(setup, _split_settings(measured.settings) if measured.settings else overrides)
     with open_dict(config):
         config.algorithm = stored["algorithm"]
         config.problem = stored["problem"]
@@ -232,7 +236,7 @@ def _read_run(setup: Setup) -> _Step:
     require(not absences, "its faults.availability", "must be null: name a run whose workers stay", absences)
     choices = reference.choices | {"algorithm": manifest["tags"][0], "problem": manifest["tags"][2]}
     reference = replace(reference, hardware=reference.hardware.even(), choices=choices)
-    origin = f"in the run {manifest['name']} (as {measured.settings or ' '.join(own) or 'this hardware'})"
+    origin = f"in the run {manifest['name']} (as {measured.settings or ' '.join(overrides) or 'this hardware'})"
     if gpus and gpus != name_device(setup):
         origin += f" on {gpus} (the times are now those of that GPU, not of {name_device(setup)})"
     seconds = _count_samples(reference) / _find_steady_rate(record, reference)

@@ -33,10 +33,10 @@ def check_absences(setup: Setup) -> list[str]:
     if not missing:
         return []
     never = f"faults.availability has no interval for worker {missing[0]}"
-    known = algorithm.known_settings
+    settings = algorithm.known_settings
     missing_replicas = {rank // setup.preflight.replica_size for rank in missing}
-    lacks_backups = known.consistency == "backup_workers" and len(missing_replicas) > known.backups
-    if algorithm.synchronous or known.consistency == "bounded_staleness" or lacks_backups:
+    lacks_backups = settings.consistency == "backup_workers" and len(missing_replicas) > settings.backups
+    if algorithm.synchronous or settings.consistency == "bounded_staleness" or lacks_backups:
         raise UserError(f"{never}, for which {name} would wait for ever: add one, or lower hardware.num_workers")
     return [f"{never}, so it never trains ({len(missing)} of {setup.num_workers} workers have none)"]
 

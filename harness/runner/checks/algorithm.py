@@ -18,8 +18,8 @@ def ask_algorithm(setup: Setup) -> list[str]:
         _ = setup.preflight
     except Unfit as reason:
         pair = f"algorithm={setup.choices['algorithm']} cannot do problem={setup.choices['problem']}"
-        able = names_of("problem", lambda problem: _can_train(setup, problem))
-        raise UserError(f"{pair}: {reason}: use problem={able}") from reason
+        trainable = names_of("problem", lambda problem: _can_train(setup, problem))
+        raise UserError(f"{pair}: {reason}: use problem={trainable}") from reason
     except UserError as error:
         raise UserError(setup.hardware.in_its_words(str(error))) from error
     return []

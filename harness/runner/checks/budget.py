@@ -27,8 +27,8 @@ def check_budget(setup: Setup) -> list[str]:
         return []
     check_early_end(setup, why_no_early_end(setup))
     if not budget.limits_samples and (reason := why_length_matters(setup)):
-        asked = _name_early_end(setup)
-        raise UserError(f"{asked} leaves the number of samples open, and {reason}: set budget.epochs as well")
+        setting = _name_early_end(setup)
+        raise UserError(f"{setting} leaves the number of samples open, and {reason}: set budget.epochs as well")
     return _note_late_stop(setup)
 
 
@@ -44,12 +44,12 @@ def check_units(setup: Setup) -> None:
 def check_early_end(setup: Setup, obstacle: str) -> None:
     """Refuse a budget that may end a run early, if it lacks its target or if there is an obstacle."""
     target = setup.settings.target
-    asked = _name_early_end(setup)
+    setting = _name_early_end(setup)
     if setup.settings.budget.until_target and (target.level is None or target.resolution is None):
         lacking = "target.loss" if target.level is None else "target.resolution"
-        raise UserError(f"{asked} needs {lacking}, which is null: set it, or use budget.epochs")
+        raise UserError(f"{setting} needs {lacking}, which is null: set it, or use budget.epochs")
     if obstacle:
-        raise UserError(f"{asked} cannot be set, since {obstacle}: use budget.epochs or budget.steps")
+        raise UserError(f"{setting} cannot be set, since {obstacle}: use budget.epochs or budget.steps")
 
 
 def _name_early_end(setup: Setup) -> str:
@@ -64,9 +64,9 @@ def check_metric(setup: Setup, field: str, metric: str) -> None:
     if metric == LOSS:
         return
     seed = setup.settings.seed
-    known = Evaluator(setup.problem, seed).initial_metrics(setup.algorithm.seeds(seed))
-    rule = f"must be a metric of problem={setup.choices['problem']}: use {', '.join(known)}"
-    require(metric in known, field, rule, metric)
+    metrics = Evaluator(setup.problem, seed).initial_metrics(setup.algorithm.seeds(seed))
+    rule = f"must be a metric of problem={setup.choices['problem']}: use {', '.join(metrics)}"
+    require(metric in metrics, field, rule, metric)
 
 
 def _note_late_stop(setup: Setup) -> list[str]:
@@ -78,13 +78,13 @@ def _note_late_stop(setup: Setup) -> list[str]:
 
 def why_no_early_end(setup: Setup) -> str:
     """Return why the ranks of a run cannot agree to end before their samples are spent; "" if they can."""
-    own = setup.algorithm
+    algorithm = setup.algorithm
     name = f"algorithm={setup.choices['algorithm']}"
     reasons = {
-        f"{name} trains no model": own.compared_with == "nothing",
-        f"{name} divides its budget among its models in advance": own.compared_with == "itself",
+        f"{name} trains no model": algorithm.compared_with == "nothing",
+        f"{name} divides its budget among its models in advance": algorithm.compared_with == "itself",
         f"{name} chooses its own samples, and does not set tracks_state (docs/guides/algorithms.md)": (
-            own.takes == "own" and not own.tracks_state
+            algorithm.takes == "own" and not algorithm.tracks_state
         ),
         "replay= repeats a whole run": setup.settings.replay is not None,
         "a rank that hardware.deaths kills cannot agree on the last step": setup.hardware.known_settings.deaths,
@@ -105,9 +105,9 @@ def note_borrowed_target(setup: Setup) -> list[str]:
     """Say where a default target comes from, if it was chosen for other data than the run's."""
     problem = setup.problem
     target = setup.settings.target
-    own = {name: value for name in _DATA if (value := getattr(problem, name, None)) is not None}
-    is_typed = any(each.lstrip("+").startswith(_TARGETS) for each in setup.invocation.overrides)
-    if not own or is_typed or target.metric != LOSS or target.level is None:
+    data_settings = {name: value for name in _DATA if (value := getattr(problem, name, None)) is not None}
+    is_typed = any(override.lstrip("+").startswith(_TARGETS) for override in setup.invocation.overrides)
+    if not data_settings or is_typed or target.metric != LOSS or target.level is None:
         return []
     files = {file.stem: with_parts(file, "problem") for file in sorted((CONF / "problem").glob("*.yaml"))}
     sources = {
@@ -115,9 +115,11 @@ def note_borrowed_target(setup: Setup) -> list[str]:
         for option, node in files.items()
         if (node.get("_target_"), node.get("target_loss")) == (class_path(problem), target.level)
     }
-    if not sources or any(own.items() <= dict(node.items_ex(resolve=False)).items() for node in sources.values()):
+    if not sources or any(
+        data_settings.items() <= dict(node.items_ex(resolve=False)).items() for node in sources.values()
+    ):
         return []
     option, node = next(iter(sources.items()))
     chosen_for = f"problem.path={node.path}" if node.get("path") else f"the synthetic data of problem={option}"
-    given = " ".join(f"problem.{name}={value}" for name, value in own.items())
-    return [f"target.loss={target.level:g} was chosen for {chosen_for}, not for {given}: set your own, or null"]
+    actual_data = " ".join(f"problem.{name}={value}" for name, value in data_settings.items())
+    return [f"target.loss={target.level:g} was chosen for {chosen_for}, not for {actual_data}: set your own, or null"]

@@ -14,8 +14,8 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
     """
     checkpoint = setup.settings.checkpoint
     faults = setup.settings.faults
-    asked = _list_asked_settings(setup)
-    if not asked:
+    settings = _list_asked_settings(setup)
+    if not settings:
         return []
     algorithm, hardware = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware"))
     reasons = {
@@ -26,11 +26,15 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
     for reason in (reason for reason, holds in reasons.items() if holds):
         refuse_checkpoints(setup, reason)
     if faults.is_on and setup.hardware.joins_world:
-        raise UserError(f"{asked[-1]} cannot be set with {hardware}, whose launcher starts the ranks: use hardware=cpu")
+        raise UserError(
+            f"{settings[-1]} cannot be set with {hardware}, whose launcher starts the ranks: use hardware=cpu"
+        )
     if not checkpoint.is_on:
-        return [f"{asked[0]} without checkpoint.every_s or checkpoint.every_epochs: each fault restarts the whole run"]
+        return [
+            f"{settings[0]} without checkpoint.every_s or checkpoint.every_epochs: each fault restarts the whole run"
+        ]
     if reason := _why_no_checkpoints(setup):
-        raise UserError(f"{asked[0]} cannot be set, since {reason}")
+        raise UserError(f"{settings[0]} cannot be set, since {reason}")
     unsaved = join_names(find_changed_attributes(setup.problem).unsaved)
     if not unsaved:
         return []
@@ -41,16 +45,16 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
 
 def refuse_checkpoints(setup: Setup, reason: str) -> None:
     """Refuse a run for this reason if it has checkpoints or faults."""
-    if asked := _list_asked_settings(setup):
-        raise UserError(f"{asked[0]} cannot be set, since {reason}: leave out one of them")
+    if settings := _list_asked_settings(setup):
+        raise UserError(f"{settings[0]} cannot be set, since {reason}: leave out one of them")
 
 
 def _list_asked_settings(setup: Setup) -> list[str]:
     checkpoint = setup.settings.checkpoint
-    asked = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
+    settings = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
     if checkpoint.keep:
-        asked.append("checkpoint.keep")
-    return asked + [f"faults.{key}" for key in ("times_s", "mtbf_s") if getattr(setup.settings.faults, key)]
+        settings.append("checkpoint.keep")
+    return settings + [f"faults.{key}" for key in ("times_s", "mtbf_s") if getattr(setup.settings.faults, key)]
 
 
 def _why_no_checkpoints(setup: Setup) -> str:

@@ -10,18 +10,22 @@ def check_float8(setup: Setup) -> list[str]:
     name = setup.preflight.float8
     if name is None:
         return []
-    given = setup.hardware.known_settings
-    devices = [each for each in (given.compute, *given.compute_from_rank.values()) if each and each.streams]
+    hardware = setup.hardware.known_settings
+    devices = [
+        device for device in (hardware.compute, *hardware.compute_from_rank.values()) if device and device.streams
+    ]
     for device in devices:
         gpu = getattr(device, "gpu", None)
-        known = [each.name for each in RECIPES.values() if gpu is None or each.capability <= gpu.capability]
+        supported = [recipe.name for recipe in RECIPES.values() if gpu is None or recipe.capability <= gpu.capability]
         if "float8" not in getattr(device, "flops_per_s", ["float8"]):
-            known = []
-        if name not in known:
+            supported = []
+        if name not in supported:
             field = "algorithm.inner.float8" if setup.algorithm.known_settings.inner else "algorithm.float8"
             lacks = f"{field}={name} needs tensor cores for it, which {gpu.name if gpu else 'hardware.compute'} lacks"
             other = "b200" if name == "mxfp8" else "h100"
-            raise UserError(f"{lacks}: set {field}={known[0] if known else 'false'}, or hardware/compute={other}")
+            raise UserError(
+                f"{lacks}: set {field}={supported[0] if supported else 'false'}, or hardware/compute={other}"
+            )
     if devices:
         return []
     where = "CPUs, on GPUs without float8, with scales of blocks, and in experts" if setup.hardware.has_gpus else "CPUs"

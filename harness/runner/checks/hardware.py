@@ -37,8 +37,8 @@ def check_shared_memory(setup: Setup) -> list[str]:
         if remedy := setup.hardware.how_to_share_memory:
             raise UserError(f"{lacks} across hosts: {remedy}, or use algorithm=parameter_server")
         raise UserError(
-            f"{lacks}: use hardware={names_of('hardware', lambda h: h.shares_memory)} or "
-            f"algorithm={names_of('algorithm', lambda a: not a.needs_shared_memory)}"
+            f"{lacks}: use hardware={names_of('hardware', lambda option: option.shares_memory)} or "
+            f"algorithm={names_of('algorithm', lambda option: not option.needs_shared_memory)}"
         )
     return []
 
@@ -68,9 +68,9 @@ def warn_about_network(setup: Setup) -> list[str]:
     """Return a warning for each network setting whose meaning the user may have misunderstood."""
     meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
     is_preset = meanings and (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
-    typed_keys = {each.partition("=")[0].lstrip("+") for each in setup.invocation.overrides} if meanings else ()
-    named = {f"hardware.network.{key}": meaning for key, meaning in meanings.items()}
-    notes = [f"{key} {meaning}" for key, meaning in named.items() if key in typed_keys or not is_preset]
+    typed_keys = {override.partition("=")[0].lstrip("+") for override in setup.invocation.overrides} if meanings else ()
+    by_setting = {f"hardware.network.{key}": meaning for key, meaning in meanings.items()}
+    notes = [f"{key} {meaning}" for key, meaning in by_setting.items() if key in typed_keys or not is_preset]
     return notes + _warn_about_transport(setup)
 
 

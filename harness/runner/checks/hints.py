@@ -40,12 +40,12 @@ def _find_unknown_optimizers(setup: Setup) -> Iterator[str]:
     rates = get_hints(setup.problem).learning_rates or {}
     used = [name.lower() for name in list_optimizer_names(setup)]
     options = [file.stem.lower() for file in option_files(setup.invocation.sources, "algorithm/optimizer")]
-    known = [name.lower() for name in (*used, *options, SignSGD.__name__, *torch.optim.__all__)]
+    valid_names = [name.lower() for name in (*used, *options, SignSGD.__name__, *torch.optim.__all__)]
     for name in rates:
         if name.lower() in ("sgd", "plainsgd") and name.lower() not in used:
             yield f"learning_rates.{name} has no effect: the rate of plain SGD is problem.minibatch_learning_rate"
-        elif name.lower() not in known:
-            close = nearest(name.lower(), options) or nearest(name.lower(), known)
+        elif name.lower() not in valid_names:
+            close = nearest(name.lower(), options) or nearest(name.lower(), valid_names)
             fix = f"did you mean {close}?" if close else "use the name of its class or of its option, such as Adam"
             yield f"learning_rates.{name} has no effect, since no known optimizer has that name: {fix}"
 
@@ -56,14 +56,14 @@ def _find_unknown_algorithms(setup: Setup) -> Iterator[str]:
     if not by_option:
         return
     used = [setup.choices["algorithm"], Defaults(DictConfig({}), setup.invocation).find_our_option("algorithm")]
-    known = [file.stem for file in option_files(setup.invocation.sources, "algorithm")]
+    options = [file.stem for file in option_files(setup.invocation.sources, "algorithm")]
     for option, values in by_option.items():
         if option in used:
             for key, _ in list_values(values, ""):
                 if fix := _correct_key(setup.algorithm, key):
                     yield f"algorithms.{option}.{key} has no effect, since the algorithm has no such setting: {fix}"
-        elif option not in known:
-            yield f"algorithms.{option} has no effect, since no algorithm has that name: {_suggest_name(option, known)}"
+        elif option not in options:
+            yield f"algorithms.{option} has no effect, since no algorithm has that name: {_suggest_name(option, options)}"
 
 
 def _correct_key(component: Any, key: str) -> str:

@@ -20,9 +20,9 @@ def name_kernel_obstacle(setup: Setup) -> str:
     """Return what rules out a native kernel at a batch size of 1, such as "with algorithm.autocast=bfloat16"."""
     algorithm = setup.algorithm
     if isinstance(algorithm, GradientAlgorithm):
-        given = {"max_grad_norm": algorithm.max_grad_norm, "autocast": algorithm.autocast}
-        causes = [f"algorithm.{name}={value}" for name, value in given.items() if value is not None]
-        plain: dict[str, Any] = dict.fromkeys(given)
+        settings = {"max_grad_norm": algorithm.max_grad_norm, "autocast": algorithm.autocast}
+        causes = [f"algorithm.{name}={value}" for name, value in settings.items() if value is not None]
+        plain: dict[str, Any] = dict.fromkeys(settings)
         optimizer = vars(algorithm).get("optimizer")
         if optimizer is not None and not optimizer.is_plain:
             causes.append("an algorithm/optimizer other than plain SGD")
@@ -71,7 +71,9 @@ def _describe_simd(setup: Setup) -> str:
 
 def _suggest_kernel_hardware(setup: Setup) -> str:
     return (
-        "hardware.simd=null" if _describe_simd(setup) else f"hardware={names_of('hardware', lambda h: h.runs_kernels)}"
+        "hardware.simd=null"
+        if _describe_simd(setup)
+        else f"hardware={names_of('hardware', lambda option: option.runs_kernels)}"
     )
 
 
@@ -81,15 +83,15 @@ def check_rows(setup: Setup) -> list[str]:
     policy = setup.choices["data"]
     if not data.moves_rows:
         return []
-    asked = f"data={policy}" if data.per_node else "data.order=permuted"
+    setting = f"data={policy}" if data.per_node else "data.order=permuted"
     instead = "data=partitioned" if data.per_node else "data.order=index"
     if reason := _why_rows_stay(setup):
-        raise UserError(f"{asked} moves the rows of a native kernel, and {reason}: use {instead}")
+        raise UserError(f"{setting} moves the rows of a native kernel, and {reason}: use {instead}")
     if not setup.hardware.shares_memory:
         hardware = setup.choices["hardware"]
         raise UserError(
-            f"{asked} needs memory that all workers share, which hardware={hardware} does not have: use {instead}, or "
-            f"hardware={names_of('hardware', lambda h: h.shares_memory and h.runs_kernels)}"
+            f"{setting} needs memory that all workers share, which hardware={hardware} does not have: use {instead}, or "
+            f"hardware={names_of('hardware', lambda option: option.shares_memory and option.runs_kernels)}"
         )
     return []
 
@@ -99,7 +101,7 @@ def _why_rows_stay(setup: Setup) -> str:
     algorithm = setup.algorithm
     problem = setup.problem
     name = f"algorithm={setup.choices['algorithm']}"
-    on = f"problem={setup.choices['problem']}"
+    problem_choice = f"problem={setup.choices['problem']}"
     if _needs_autograd(setup):
         return "GPUs run none"
     if not algorithm.releases_gil(problem):
@@ -109,7 +111,11 @@ def _why_rows_stay(setup: Setup) -> str:
     if algorithm.takes != "rows":
         return f"{name} keeps a value for each sample, which cannot be moved with its row"
     kernel = problem.kernel
-    return f"the kernel of {on} reads no rows that could be moved" if kernel is None or kernel.row_data is None else ""
+    return (
+        f"the kernel of {problem_choice} reads no rows that could be moved"
+        if kernel is None or kernel.row_data is None
+        else ""
+    )
 
 
 def warn_about_kernels(setup: Setup) -> list[str]:

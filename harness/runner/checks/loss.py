@@ -15,21 +15,21 @@ def check_loss(setup: Setup) -> list[str]:
     """
     algorithm = setup.algorithm
     terms = setup.problem.loss_terms
-    known = setup.algorithm.known_settings
+    settings = setup.algorithm.known_settings
     batch_size = algorithm.count_batch_samples(setup.problem)
     ranks = _count_averaging_ranks(setup)
-    passes = min(batch_size, known.accumulate * known.micro_batches)
+    passes = min(batch_size, settings.accumulate * settings.micro_batches)
     if ranks * passes == 1:
         return []
     if setup.problem.counting == "never":
         return [
             "with counting=never, ranks and micro-batches are weighted by their samples, whatever the loss divides by"
         ]
-    why = "the loss has noise or state of its own"
+    cause = "the loss has noise or state of its own"
     if setup.problem.is_large:
-        why += ", or its dry runs fit no device"
+        cause += ", or its dry runs fit no device"
     notes = (
-        [f"{why}, so it is not known whether it can be split (docs/reference/models.md)"] if terms.is_untested else []
+        [f"{cause}, so it is not known whether it can be split (docs/reference/models.md)"] if terms.is_untested else []
     )
     if terms.communicates and ranks > 1:
         notes.append(_describe_communicating_loss(ranks * batch_size, passes))

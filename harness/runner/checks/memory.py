@@ -17,22 +17,22 @@ def check_room(setup: Setup, free_bytes: float | None = None) -> list[str]:
     problem = setup.problem
     free_bytes = limits.free_bytes() if free_bytes is None else free_bytes
     if problem.is_large:
-        needed, takes = _estimate_large_model(setup)
-    elif (known := problem.model_size()) is None:
+        needed_bytes, takes = _estimate_large_model(setup)
+    elif (model_size := problem.model_size()) is None:
         return []
     else:
-        size, what = known
+        size, description = model_size
         copies = 1 if _is_on_gpus(setup) else 2  # on CPUs: the model and its gradient
         models = _EVALUATED + _count_model_copies(setup) * copies
-        needed = models * size
-        takes = f"{models} copies of a model of {what} take"
-    takes = f"{takes} {needed / 1e9:.3g} GB of memory"
-    if needed > free_bytes and setup.settings.weights.check_memory:
+        needed_bytes = models * size
+        takes = f"{models} copies of a model of {description} take"
+    takes = f"{takes} {needed_bytes / 1e9:.3g} GB of memory"
+    if needed_bytes > free_bytes and setup.settings.weights.check_memory:
         fix = "take fewer workers, or smaller data"
         if problem.is_large:
             fix = "use more hosts, or a smaller model" if setup.algorithm.splits_model else "use algorithm=fsdp"
         raise UserError(f"{takes}, and {free_bytes / 1e9:.3g} GB are free: {fix}, or set weights.check_memory=false")
-    return [takes] if needed > LARGE_BYTES else []
+    return [takes] if needed_bytes > LARGE_BYTES else []
 
 
 def warn_about_building(setup: Setup) -> list[str]:
@@ -47,15 +47,15 @@ def warn_about_building(setup: Setup) -> list[str]:
 def _estimate_large_model(setup: Setup) -> tuple[float, str]:
     """Return the bytes of weights and gradients on this host, assuming even shards, and a phrase for messages."""
     facts = setup.problem.model_facts
-    here = _count_model_copies(setup)
+    num_copies = _count_model_copies(setup)
     model = f"a model of {facts.total_bytes / 1e9:.3g} GB"
-    workers = f"{here} worker{'s' if here > 1 else ''} on this host"
+    workers = f"{num_copies} worker{'s' if num_copies > 1 else ''} on this host"
     if not setup.algorithm.splits_model:
-        each = facts.total_bytes + (0 if _is_on_gpus(setup) else facts.trained_bytes)
-        return here * each, f"the copies of {model} for {workers} take"
-    whole = facts.total_bytes * (1 if facts.key else here) if facts.why_whole else 0
-    shards = 0 if _is_on_gpus(setup) else (facts.total_bytes + facts.trained_bytes) / setup.num_workers
-    return whole + here * (shards + facts.largest_bytes), f"the shards of {model} for {workers} take"
+        copy_bytes = facts.total_bytes + (0 if _is_on_gpus(setup) else facts.trained_bytes)
+        return num_copies * copy_bytes, f"the copies of {model} for {workers} take"
+    whole_bytes = facts.total_bytes * (1 if facts.key else num_copies) if facts.why_whole else 0
+    shard_bytes = 0 if _is_on_gpus(setup) else (facts.total_bytes + facts.trained_bytes) / setup.num_workers
+    return whole_bytes + num_copies * (shard_bytes + facts.largest_bytes), f"the shards of {model} for {workers} take"
 
 
 def _count_model_copies(setup: Setup) -> int:

@@ -64,11 +64,11 @@ def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
     algorithm = setup.algorithm
     is_observed = algorithm.observes_optimizer and optimizer is algorithm.known_settings.optimizer
     if not is_observed and optimizer.bind(stand_ins(setup.problem.traits.shapes), 1e-3).has_modes:
-        why = f"algorithm={setup.choices['algorithm']} evaluates other weights than this optimizer has"
+        cause = f"algorithm={setup.choices['algorithm']} evaluates other weights than this optimizer has"
         fix = "use another optimizer, or an algorithm such as ddp, fsdp or pipeline"
         if optimizer.is_per_tensor:
             fix += "; zero1 takes it without per_tensor=true"
-        raise UserError(f"algorithm.{name} has train() and eval(), as schedule-free optimizers do, and {why}: {fix}")
+        raise UserError(f"algorithm.{name} has train() and eval(), as schedule-free optimizers do, and {cause}: {fix}")
 
 
 def _check_sync_batch_norm(setup: Setup) -> None:
@@ -116,21 +116,21 @@ def _check_optimizer(
     """Refuse an optimizer that cannot take these parameters, and return a warning for each group that is empty."""
     if is_sparse_adam(optimizer):
         check_sparse_adam(field, optimizer, shapes, tables)
-    made = _try_optimizer(field, optimizer, shapes)
+    torch_optimizers = _try_optimizer(field, optimizer, shapes)
     if is_sparse_adam(optimizer):
-        made += _try_optimizer(field, make_dense_adam(optimizer), shapes)
-    for each in made:
-        closure = inspect.signature(each.step).parameters.get("closure")
+        torch_optimizers += _try_optimizer(field, make_dense_adam(optimizer), shapes)
+    for torch_optimizer in torch_optimizers:
+        closure = inspect.signature(torch_optimizer.step).parameters.get("closure")
         if closure is not None and closure.default is closure.empty:
             fix = "use one such as torch.optim.Adam"
-            raise UserError(f"{field} is {type(each).__name__}, which needs a closure: {fix}")
-    known = [*OWN_KEYS, *sorted({key for each in made for key in each.defaults} - {"lr"})]
+            raise UserError(f"{field} is {type(torch_optimizer).__name__}, which needs a closure: {fix}")
+    valid_keys = [*OWN_KEYS, *sorted({key for built in torch_optimizers for key in built.defaults} - {"lr"})]
     notes = []
-    rest = dict(shapes)
+    unselected = dict(shapes)
     for number, group in enumerate(optimizer.groups):
         for key in group:
-            require(key in known, f"{field}.groups", f"must have only the keys {', '.join(known)}", key)
-        if not [rest.pop(name) for name in list(rest) if selects(group, name, rest[name])]:
+            require(key in valid_keys, f"{field}.groups", f"must have only the keys {', '.join(valid_keys)}", key)
+        if not [unselected.pop(name) for name in list(unselected) if selects(group, name, unselected[name])]:
             names = ", ".join(list(shapes)[:3])
             notes.append(f"{field}.groups[{number}]={group} selects no parameter; their names are like {names}")
     return notes

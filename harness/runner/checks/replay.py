@@ -24,18 +24,20 @@ def check_replay(setup: Setup) -> list[str]:
     directory = Path(setup.settings.replay)
     read(directory / FILE)
     other = Record(directory).manifest()
-    own = describe_run(setup, {}, None)
+    info = describe_run(setup, {}, None)
     workers = {"num_workers": other.get("num_workers")}
     config = other.get("config", {})
     config = {**config.get("settings", {}), **config}  # a baseline's manifest has these keys under `settings`
     budgets = config.get("budget", {}), asdict(setup.settings.budget)
-    ended, epochs = ({key: each.get(key) for key in ("epochs", "steps", "tokens", "rounds")} for each in budgets)
-    if other.get("pair_id") == own.pair_id and ended == epochs:
+    earlier_limits, limits = (
+        {key: budget.get(key) for key in ("epochs", "steps", "tokens", "rounds")} for budget in budgets
+    )
+    if other.get("pair_id") == info.pair_id and earlier_limits == limits:
         return []
     parts = {group: getattr(setup, group) for group in ("algorithm", "problem", "data")}
     now: dict[str, Any] = {group: {"_target_": class_path(part), **asdict(part)} for group, part in parts.items()}
-    now |= {"hardware": {"num_workers": own.num_workers}, "seed": own.seed, "budget": epochs}
-    then = {key: config.get(key) for key in now} | {"hardware": workers, "budget": ended}
+    now |= {"hardware": {"num_workers": info.num_workers}, "seed": info.seed, "budget": limits}
+    then = {key: config.get(key) for key in now} | {"hardware": workers, "budget": earlier_limits}
     differs = first_difference(then, plain(now)) or f"got {other.get('name')!r}"
     same = "algorithm, problem, data, workers, seed and budget"
     raise UserError(f"{field} must name a run of the same {same}: {differs}")

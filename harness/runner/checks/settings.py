@@ -18,8 +18,8 @@ FAR_ABOVE = 10.0  # a rate also has to be this many times one that the problem's
 def warn_about_settings(setup: Setup) -> list[str]:
     """Return a warning for each setting that has no effect, and for a batch larger than the training set."""
     reasons = setup.preflight.unused
-    given = find_changed_settings(setup) if reasons else {}
-    notices = [f"algorithm.{key}={given[key]} has no effect with {reasons[key]}" for key in given if key in reasons]
+    changed = find_changed_settings(setup) if reasons else {}
+    notices = [f"algorithm.{key}={changed[key]} has no effect with {reasons[key]}" for key in changed if key in reasons]
     size = setup.algorithm.batch_size
     num_samples = setup.problem.num_samples
     if setup.algorithm.compared_with != "nothing" and size > num_samples and setup.problem.training_stream is None:
@@ -33,11 +33,13 @@ def warn_about_learning_rate(setup: Setup) -> list[str]:
     if not isinstance(optimizer, Adam) or "learning_rate" in setup.preflight.unused:
         return []
     rate = setup.algorithm.learning_rate
-    known = _find_adams_rate(setup)
-    is_known_to_work = known is not None and ("algorithm.learning_rate" in setup.suited or rate < FAR_ABOVE * known)
+    adams_rate = _find_adams_rate(setup)
+    is_known_to_work = adams_rate is not None and (
+        "algorithm.learning_rate" in setup.suited or rate < FAR_ABOVE * adams_rate
+    )
     if is_known_to_work or rate < LONG_FOR_ADAM:
         return []
-    fix = f"try algorithm.learning_rate={known or 1e-3:g}"
+    fix = f"try algorithm.learning_rate={adams_rate or 1e-3:g}"
     return [f"algorithm.learning_rate={rate:g} suits SGD, but is high for algorithm/optimizer=adam or adamw: {fix}"]
 
 

@@ -24,9 +24,9 @@ def check_sparse_tables(setup: Setup) -> list[str]:
     notes = _warn_about_tables(setup) if may_have_tables(setup) else []
     for name, optimizer in vars(setup.algorithm).items():
         if is_sparse_adam(optimizer) and not find_sparse_tables(setup):
-            why = notes[0] if notes else "the model has none: give an embedding sparse=True"
+            cause = notes[0] if notes else "the model has none: give an embedding sparse=True"
             needs = f"algorithm.{name} is SparseAdam, which needs sparse gradients"
-            raise UserError(f"{needs}, and {why}; or use torch.optim.Adam")
+            raise UserError(f"{needs}, and {cause}; or use torch.optim.Adam")
     return notes
 
 
@@ -39,11 +39,13 @@ def check_sparse_adam(
     rule = f"must be 0, since SparseAdam cannot decay its tables: give dense parameters {field}.groups such as {group}"
     require(not optimizer.weight_decay, f"{field}.weight_decay", rule, optimizer.weight_decay)
     for table in tables:
-        own = next((each for each in optimizer.groups if selects(each, table, shapes[table])), {})
-        for key in filter(own.get, _ONLY_DENSE):
+        table_group = next(
+            (candidate for candidate in optimizer.groups if selects(candidate, table, shapes[table])), {}
+        )
+        for key in filter(table_group.get, _ONLY_DENSE):
             fix = "let that group select only dense parameters"
             raise UserError(
-                f"{field}.groups gives {key}={own[key]} to the table {table}, but SparseAdam lacks it: {fix}"
+                f"{field}.groups gives {key}={table_group[key]} to the table {table}, but SparseAdam lacks it: {fix}"
             )
 
 
@@ -53,8 +55,8 @@ def _warn_about_tables(setup: Setup) -> list[str]:
     if tables and not find_sparse_tables(setup):
         return [f"each step goes over all rows of the sparse table {tables[0]}, as {explain_dense_gradients(setup)}"]
     for name in problem.traits.densified:
-        why = "the model or the loss also uses it as a whole: give that use a parameter of its own"
-        return [f"each step goes over all rows of the sparse table {name}, as {why}"]
+        cause = "the model or the loss also uses it as a whole: give that use a parameter of its own"
+        return [f"each step goes over all rows of the sparse table {name}, as {cause}"]
     sharing = setup.algorithm.known_settings.sharing
     if tables and sharing != "shared":
         fix = "raise algorithm.merge_every, or set algorithm.sharing=shared"

@@ -65,7 +65,7 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
         setup = replace_setting_(defaults, setup, LOCAL_EPOCHS, 1, "the problem needs only a few epochs")
     if not setup.algorithm.splits_model:
         return setup
-    usual = setup.problem.minibatch_size
+    usual_batch = setup.problem.minibatch_size
     num_workers, preflight = find_layout(setup)
     num_batches = preflight.batch_of(0, num_workers)[1]
     sharing = num_workers // num_batches
@@ -74,8 +74,8 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
     parts = _MICRO_BATCHES_PER_WORKER * sharing if has_micro_batches else 1
     if sharing > 1 and _has_default_batch(defaults):
         # Each micro-batch is a usual batch, while the global batch is at most twice the critical one.
-        count = max(sharing, min(parts, int(2 * recipe.critical_batch / usual / num_batches)))
-        setup = replace_setting_(defaults, setup, BATCH, usual * count, f"{sharing} workers share a batch")
+        count = max(sharing, min(parts, int(2 * recipe.critical_batch / usual_batch / num_batches)))
+        setup = replace_setting_(defaults, setup, BATCH, usual_batch * count, f"{sharing} workers share a batch")
     if defaults.has(MICRO_BATCHES):
         parts = min(parts, setup.algorithm.batch_size)
         setup = replace_setting_(defaults, setup, MICRO_BATCHES, parts, "smaller micro-batches compute more slowly")
@@ -137,15 +137,15 @@ def count_averaged_batch(setup: Setup, global_batch: int) -> int:
     noise allows, and for plain SGD, which does not limit the length of its steps itself.
     """
     algorithm = setup.algorithm
-    known = algorithm.known_settings
-    is_sgd = type(known.optimizer or PlainSGD(0.0)) is PlainSGD
-    if not (isinstance(known.mixing, Mixing) and is_sgd and get_recipe(setup)):
+    settings = algorithm.known_settings
+    is_sgd = type(settings.optimizer or PlainSGD(0.0)) is PlainSGD
+    if not (isinstance(settings.mixing, Mixing) and is_sgd and get_recipe(setup)):
         return global_batch
     with suppress(UserError):  # the checks report a graph that does not fit
         count = setup.num_workers
         if isinstance(algorithm, OuterAlgorithm):
             count = max(1, algorithm.num_replicas(count))
-        return round(global_batch * known.mixing.count_effective_neighbours(count) / count)
+        return round(global_batch * settings.mixing.count_effective_neighbours(count) / count)
     return global_batch
 
 

@@ -23,9 +23,9 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
     # The run needs the steps of the batch that it averages, and each step takes the global batch.
     growth = count_growth(recipe, averaged_batch, usual_batch) * global_batch / averaged_batch
     # A lower rate needs more steps, but no more than one worker would get.
-    more = min(growth / setup.stable_fraction, global_batch / usual_batch)
-    reason = "the lower rate needs more steps" if more > growth else "the problem's recipe gives it"
-    growth = max(growth, more)
+    stable_growth = min(growth / setup.stable_fraction, global_batch / usual_batch)
+    reason = "the lower rate needs more steps" if stable_growth > growth else "the problem's recipe gives it"
+    growth = max(growth, stable_growth)
     if not (averages_every_step(setup.algorithm) and setup.algorithm.is_sgd):
         growth *= recipe.untuned_epochs_factor
     epochs = _round_epochs(recipe.epochs * growth * len(setup.algorithm.seeds(0)))

@@ -62,10 +62,10 @@ def _may_replace_optimizer(defaults: Defaults, setup: Setup) -> bool:
 def _replace_optimizer_(defaults: Defaults, setup: Setup, recipe: Recipe) -> Setup:
     """Replace the optimizer by the recipe's. Settings that the user has chosen, such as weight decay, stay."""
     settings = defaults.config.algorithm
-    chosen = {key: settings.optimizer[key] for key in settings.optimizer if not defaults.has(f"{OPTIMIZER}.{key}")}
+    by_user = {key: settings.optimizer[key] for key in settings.optimizer if not defaults.has(f"{OPTIMIZER}.{key}")}
     with open_dict(defaults.config):
-        settings.optimizer = OmegaConf.merge(read_recipe_optimizer(setup), chosen)
+        settings.optimizer = OmegaConf.merge(read_recipe_optimizer(setup), by_user)
     defaults.notes[OPTIMIZER] = f"algorithm/optimizer={recipe.optimizer}{REPLACES}the problem's recipe gives it"
-    for name in sorted((recipe.optimizer_settings or {}).keys() - chosen.keys()):
+    for name in sorted((recipe.optimizer_settings or {}).keys() - by_user.keys()):
         defaults.notes[f"{OPTIMIZER}.{name}"] = ""  # the run's name leaves out what the user has not chosen
     return replace(setup, algorithm=build(settings, "algorithm"))

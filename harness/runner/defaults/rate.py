@@ -90,9 +90,11 @@ def normalises_steps(optimizer: Optimizer) -> bool:
 def _find_users_hint(defaults: Defaults, setup: Setup) -> float | None:
     """Return the rate for the run's optimizer that the user has written in `training_hints`, or None."""
     rates = get_hints(setup.problem).learning_rates or {}
-    for wanted in list_optimizer_names(setup):
+    for optimizer_name in list_optimizer_names(setup):
         for name, rate in rates.items():
-            if name.lower() == wanted.lower() and not defaults.has(f"problem.training_hints.learning_rates.{name}"):
+            if name.lower() == optimizer_name.lower() and not defaults.has(
+                f"problem.training_hints.learning_rates.{name}"
+            ):
                 return rate
     return None
 

@@ -46,8 +46,8 @@ def read_recipe_optimizer(setup: Setup) -> DictConfig:
     """Return the settings of the optimizer of a run's tuned recipe."""
     recipe = setup.problem.recipe
     assert recipe is not None
-    usual = read_optimizer_option(setup, recipe.optimizer)
-    return cast(DictConfig, OmegaConf.merge(usual, recipe.optimizer_settings or {}))
+    option = read_optimizer_option(setup, recipe.optimizer)
+    return cast(DictConfig, OmegaConf.merge(option, recipe.optimizer_settings or {}))
 
 
 def read_optimizer_option(setup: Setup, name: str) -> DictConfig:

@@ -40,9 +40,9 @@ def choose_clients_(defaults: Defaults, setup: Setup) -> Setup:
         setup = replace_setting_(defaults, setup, CLIENTS, num_clients, "the data have this number of users")
     if not defaults.has(PARTICIPATION):
         return setup
-    usual = round(defaults.config.algorithm.participation * num_clients)
-    sampled = min(max(usual, FEWEST_SAMPLED), MOST_SAMPLED, num_clients)
-    if sampled == usual:
+    default_sampled = round(defaults.config.algorithm.participation * num_clients)
+    sampled = min(max(default_sampled, FEWEST_SAMPLED), MOST_SAMPLED, num_clients)
+    if sampled == default_sampled:
         return setup
     reason = f"a round then has {sampled} of the {num_clients:,} clients"
     return replace_setting_(defaults, setup, PARTICIPATION, float(f"{sampled / num_clients:.3g}"), reason)

@@ -28,17 +28,17 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
 
 
 def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
-    of_model = join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)])
-    if of_model:
-        sentence = f"training changes {of_model}, but the evaluated and the saved model lack that change"
+    model_names = join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)])
+    if model_names:
+        sentence = f"training changes {model_names}, but the evaluated and the saved model lack that change"
         yield Caveat("evaluation", sentence, "keep such state in a tensor, with register_buffer")
     changed = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
-    of_loss = join_names([name for name in changed if name in attributes.missed])
+    loss_names = join_names([name for name in changed if name in attributes.missed])
     if changed and attributes.is_loss_shared:
         sentence = f"training changes {changed[0]}, and the baselines and all ranks in one process share that loss"
         yield Caveat("state", f"{sentence}, so the result may be wrong", "let problem.loss name its class")
-    elif of_loss:
-        sentence = f"training changes {of_loss}, but the loss is evaluated in its initial state"
+    elif loss_names:
+        sentence = f"training changes {loss_names}, but the loss is evaluated in its initial state"
         yield Caveat("evaluation", sentence, "move that state into a buffer of the model, or ignore it in eval mode")
 
 

@@ -51,8 +51,8 @@ def _list_factors(setup: Setup, schedule: Schedule, rows: Sequence[Row], points:
     factors = []
     for samples in counts:
         if schedule.metric:
-            seen = [row for row in rows if schedule.metric in row and row["progress/sample"] <= samples]
-            rate = scheduler.follow_evaluations([(int(row["progress/sample"]), row[schedule.metric]) for row in seen])
+            so_far = [row for row in rows if schedule.metric in row and row["progress/sample"] <= samples]
+            rate = scheduler.follow_evaluations([(int(row["progress/sample"]), row[schedule.metric]) for row in so_far])
         else:
             rate = scheduler.rate(min(samples, most_samples))
         factors.append(max(group.factor for group in rate.groups))

@@ -30,11 +30,11 @@ def find_missing_metric(setup: Setup, rows: Sequence[Row], target: Target) -> Wo
 def find_missing_model(observations: Sequence[Observation], num_workers: int) -> WorkerFailed | None:
     """Return an error if the final model of some worker is missing, as when the worker died and no other noticed."""
     # Probes are numbered separately, and a worker that finishes early does not take the last ones.
-    snapshots = [seen for seen in observations if not seen.is_probe]
-    last = max((seen.milestone for seen in snapshots), default=0)
-    there = {seen.member for seen in snapshots if seen.milestone == last}
-    gone = sorted(set(range(num_workers)) - there)
-    if None in there or not gone:
+    snapshots = [snapshot for snapshot in observations if not snapshot.is_probe]
+    last = max((snapshot.milestone for snapshot in snapshots), default=0)
+    present = {snapshot.member for snapshot in snapshots if snapshot.milestone == last}
+    gone = sorted(set(range(num_workers)) - present)
+    if None in present or not gone:
         return None
     cause = f"worker {gone[0]} died before the end, or never called worker.observe"
     return WorkerFailed(f"{cause}, and the result needs every worker's final model")

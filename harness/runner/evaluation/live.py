@@ -277,15 +277,15 @@ class Live(Monitor):
 
     def rewind(self, observations: Sequence[Observation], samples: int) -> BaseException | None:
         """Finish an execution's rows up to the checkpoint that the run restarts from. Return any error, or None."""
-        kept = [seen for seen in observations if seen.samples <= samples]
+        earlier = [snapshot for snapshot in observations if snapshot.samples <= samples]
         self._waiting.discard_after(samples)
-        failure = self.conclude(kept, None)[1]
+        failure = self.conclude(earlier, None)[1]
         self._keep_rows(self.rows, self.probes.rows, samples)
         return failure
 
     def take(self, observations: Sequence[Observation]) -> list[Observation]:
         """Receive the snapshots that the hardware has not passed on yet, and return all without their tensors."""
-        return [seen if seen.parameters is _NOTHING else self.keep(seen) for seen in observations]
+        return [snapshot if snapshot.parameters is _NOTHING else self.keep(snapshot) for snapshot in observations]
 
     def conclude(self, observations: Sequence[Observation], label: str | None) -> tuple[int, BaseException | None]:
         """Evaluate the remaining snapshots of an execution, and add all its rows to `rows`.
@@ -305,15 +305,15 @@ class Live(Monitor):
         has_rest = self.trains and self._can_evaluate and (self._waiting.points or self.probes.are_waiting)
         failure = self._evaluate_rest(label) if has_rest else None
         self.probes.conclude(observations)
-        observations = [seen for seen in observations if not seen.is_probe]
+        observations = [snapshot for snapshot in observations if not snapshot.is_probe]
         self._rates = self._new_rates()
         points = [*([] if self.rows else [self._initial]), *group_by_point(observations, self._setup.num_workers)]
-        with deferred() as heard:  # defer Ctrl-C until the rows are built
+        with deferred() as interrupts:  # defer Ctrl-C until the rows are built
             for point in points:
                 self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_point(point)))
             self.measured.reserve_keys(self._initial_metrics or ())
             self.measured.fill_rows_(self.rows, _get_metrics)
-        failure = failure or (KeyboardInterrupt() if heard else None)
+        failure = failure or (KeyboardInterrupt() if interrupts else None)
         self._waiting.clear()
         return sum(make_key(point) not in self._metrics for point in points) if self.trains else 0, failure
 
@@ -355,8 +355,8 @@ class Live(Monitor):
         coming = [waiting for waiting in self._waiting.points if waiting is not self._initial]
         self.evaluator.look_ahead(self._points.drop_known(coming))
         metrics, spread = self._points.evaluate(point, self.evaluator.metrics)
-        are_own = self._setup.algorithm.known_settings.evaluate != "outer"
-        values = {**metrics, **spread} if are_own else {**metrics}
+        has_own_models = self._setup.algorithm.known_settings.evaluate != "outer"
+        values = {**metrics, **spread} if has_own_models else {**metrics}
         if spread and self._setup.settings.evaluate_replicas:
             values |= evaluate_replicas(self._setup, point, self.evaluator.metrics)
         return values

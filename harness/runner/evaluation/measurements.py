@@ -11,22 +11,22 @@ from harness.terminal.caveats import DISTURBED
 
 def summarize_measurements(setup: Setup, calibration: Mapping[str, Any]) -> Summary:
     """Return the entries `measured/*` of a twin's own step, and `measured/warning` of any simulated run."""
-    found: Summary = {}
+    entries: Summary = {}
     if step := setup.own_step:
-        found["measured/step_s"] = step.step_s
-        found["measured/cores"] = step.work.cores
-        found["measured/compute_factor"] = step.factor
+        entries["measured/step_s"] = step.step_s
+        entries["measured/cores"] = step.work.cores
+        entries["measured/compute_factor"] = step.factor
     if step and setup.num_workers + setup.num_servers == 1:
-        found["measured/is_whole_run"] = True
+        entries["measured/is_whole_run"] = True
     warning = warn_about_measurements(setup, calibration)
-    return found | ({"measured/warning": warning} if warning else {})
+    return entries | ({"measured/warning": warning} if warning else {})
 
 
 def warn_about_measurements(setup: Setup, calibration: Mapping[str, Any]) -> str:
     """Return what is known to be wrong with the measurements that a simulated run rests on; "" if nothing is."""
     warnings = [warn_about_calibration(calibration), setup.scaling.warning]
     doubts = [step.doubt for step in setup.scaling.steps if step.doubt]
-    if max((each.disturbed_frac for each in setup.scaling.steps), default=0.0) >= DISTURBED:
+    if max((step.disturbed_frac for step in setup.scaling.steps), default=0.0) >= DISTURBED:
         warnings.append("other programs disturbed the timing of the twin's own step: repeat the command on idle cores")
     elif doubts:
         problem = f"the twin doubts the time of a step, even after measuring it again ({doubts[0]})"

@@ -201,11 +201,13 @@ def suggest_batch_size(times: float, batch: float, algorithm: Algorithm, num_wor
     """
     if algorithm.known_settings.linear_scaling:
         return None
-    own = algorithm.batch_size
-    batches = min(batch / own, num_workers) if own else 1.0  # the number of batches that one update averages
-    size = math.floor(own / min(times, batches))
+    batch_size = algorithm.batch_size
+    batches = (
+        min(batch / batch_size, num_workers) if batch_size else 1.0
+    )  # the number of batches that one update averages
+    size = math.floor(batch_size / min(times, batches))
     enough = times <= batches or times == math.inf
-    return size if enough and algorithm.least_batch <= size < own and algorithm.takes != "own" else None
+    return size if enough and algorithm.least_batch <= size < batch_size and algorithm.takes != "own" else None
 
 
 def format_epochs(epochs: float) -> str:

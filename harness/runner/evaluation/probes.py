@@ -95,7 +95,7 @@ class Probes:
                 self.wanted_from = math.inf if self._have_decided() else self._grid[number] + 1
                 self.decides_from = self._find_deciding_samples()
             del self._waiting[number]
-        for number in [each for each in list(self._open) if self._grid[each] < self.wanted_from]:
+        for number in [index for index in list(self._open) if self._grid[index] < self.wanted_from]:
             self._open.pop(number, None)
 
     def conclude(self, snapshots: Sequence[Observation]) -> None:

@@ -18,17 +18,19 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     """Return the mean and the worst value of each metric over the replicas' own models."""
     size = setup.preflight.replica_size
     target = setup.settings.target
-    ordered = sorted((seen for seen in point if not seen.has_died), key=lambda seen: seen.member or 0)
+    ordered = sorted(
+        (snapshot for snapshot in point if not snapshot.has_died), key=lambda snapshot: snapshot.member or 0
+    )
     with catch_logs():  # only the run's model logs pictures
         replicas = [evaluate(join_snapshots(ordered[at : at + size])[0]) for at in range(0, len(ordered), size)]
-    found = {}
+    row = {}
     for key in replicas[0]:
-        values = [each[key] for each in replicas]
+        values = [metrics[key] for metrics in replicas]
         rises = (target if key == target.metric else Target(None, key, 0.0)).rises
         name = key.replace("/", "_")
-        found[f"replicas/mean_{name}"] = fmean(values)
-        found[f"replicas/worst_{name}"] = min(values) if rises else max(values)
-    return found
+        row[f"replicas/mean_{name}"] = fmean(values)
+        row[f"replicas/worst_{name}"] = min(values) if rises else max(values)
+    return row
 
 
 def add_exchanges_(

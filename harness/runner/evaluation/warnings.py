@@ -62,12 +62,14 @@ def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]
     """Return a warning if the initial model meets the target, as it does if the metric should move the other way."""
     if "target/value" not in summary or not rows or target.gap(rows[0]) > 0:
         return None
-    met = f"the initial model already meets the target {target}, with {rows[0][target.metric]:.4g}"
+    sentence = f"the initial model already meets the target {target}, with {rows[0][target.metric]:.4g}"
     if target.rises:
         return Caveat(
-            "met_at_start", met, f"set target.mode=min if the metric should fall, or else raise {target.setting}"
+            "met_at_start", sentence, f"set target.mode=min if the metric should fall, or else raise {target.setting}"
         )
-    return Caveat("met_at_start", met, f"set target.mode=max if the metric should rise, or else lower {target.setting}")
+    return Caveat(
+        "met_at_start", sentence, f"set target.mode=max if the metric should rise, or else lower {target.setting}"
+    )
 
 
 def _describe_shared_state(summary: Summary) -> Caveat | None:
@@ -153,10 +155,10 @@ def _warn_about_early_end(setup: Setup, summary: Summary) -> Caveat | None:
 
 def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) -> Caveat | None:
     """Return a warning if far fewer samples were observed than the workers got."""
-    seen = summary["progress/sample"]
-    if setup.algorithm.takes == "own" or "run/deaths" in summary or 2 * seen > budget_samples:
+    samples = summary["progress/sample"]
+    if setup.algorithm.takes == "own" or "run/deaths" in summary or 2 * samples > budget_samples:
         return None
-    observed = f"`train` observed {seen:,} of {budget_samples:,} samples, so that times are wrong"
+    observed = f"`train` observed {samples:,} of {budget_samples:,} samples, so that times are wrong"
     return Caveat("miscounted", observed, "call worker.observe(model, samples=len(batch)) after each update")
 
 
@@ -170,9 +172,9 @@ def _warn_about_readers(setup: Setup, summary: Summary) -> Caveat | None:
         return Caveat("samples", f"{cause}, so workers that must agree on their samples did not", GIVE_A_SEED)
     if OVERLAP not in summary or summary[OVERLAP] < 2 * measure_copies([stream[at] for at in range(len(stream))]):
         return None
-    what = f"about {summary[OVERLAP]:.0%} of the samples went to several workers or loaders in one pass"
+    overlap = f"about {summary[OVERLAP]:.0%} of the samples went to several workers or loaders in one pass"
     fix = "shuffle with the same seed on all ranks, and then divide the samples or files among them"
-    return Caveat("samples", f"{what}, so the shares of {stream.field} probably overlap", fix)
+    return Caveat("samples", f"{overlap}, so the shares of {stream.field} probably overlap", fix)
 
 
 def warn_about_repeats(setup: Setup, summary: Summary) -> str:

@@ -89,18 +89,18 @@ def check_budget(setup: Setup) -> list[str]:
 
 def check_micro_batches(setup: Setup) -> list[str]:
     """Refuse too many micro-batches in a step."""
-    known = setup.algorithm.known_settings
-    MICRO_BATCHES.check(known.accumulate * known.micro_batches, "algorithm.accumulate")
+    known_settings = setup.algorithm.known_settings
+    MICRO_BATCHES.check(known_settings.accumulate * known_settings.micro_batches, "algorithm.accumulate")
     return []
 
 
 def check_scheduler(setup: Setup) -> Findings:
     """Test only the first rate of a torch scheduler, since a prediction never steps it."""
-    chosen = setup.algorithm.known_settings.schedule
-    if not isinstance(chosen, TorchSchedule):
+    torch_schedule = setup.algorithm.known_settings.schedule
+    if not isinstance(torch_schedule, TorchSchedule):
         return []
-    scheduler = Scheduler(chosen, setup.algorithm, setup.problem, setup.update_samples, setup.allowed_samples)
-    return schedule.try_steps(setup, chosen, scheduler, steps=0)
+    scheduler = Scheduler(torch_schedule, setup.algorithm, setup.problem, setup.update_samples, setup.allowed_samples)
+    return schedule.try_steps(setup, torch_schedule, scheduler, steps=0)
 
 
 def check_replica_settings(setup: Setup) -> list[str]:

@@ -18,8 +18,8 @@ def predict_eagerly(setup: Setup) -> Summary:
     if not is_priced_as_fused(setup):
         return {}
     machine: Any = setup.machine
-    others = {rank: replace(each, fused=False) for rank, each in machine.compute_from_rank.items()}
-    machine = replace(machine, compute=replace(machine.compute, fused=False), compute_from_rank=others)
+    by_rank = {rank: replace(device, fused=False) for rank, device in machine.compute_from_rank.items()}
+    machine = replace(machine, compute=replace(machine.compute, fused=False), compute_from_rank=by_rank)
     execution = machine.execute(make_program(setup), lambda samples: None)
     if isinstance(execution.failure, KeyboardInterrupt):
         raise execution.failure

@@ -53,11 +53,11 @@ def evaluates_on_workers(setup: Setup) -> bool:
     """
     if list_steering_metrics(setup):
         return setup.hardware.clock_kind == "wall"
-    wanted = setup.settings.evaluate_on
+    evaluate_on = setup.settings.evaluate_on
     if setup.settings.evaluate_replicas and setup.algorithm.decentralised:
-        check_own_models(wanted, setup.algorithm)
+        check_own_models(evaluate_on, setup.algorithm)
         return False
-    return is_on_workers(wanted, setup.algorithm, setup.problem, setup.data, setup.hardware, setup.choices)
+    return is_on_workers(evaluate_on, setup.algorithm, setup.problem, setup.data, setup.hardware, setup.choices)
 
 
 def get_metric_schedule(setup: Setup) -> TorchSchedule | None:
@@ -148,6 +148,6 @@ def _why_not_on_workers(algorithm: Algorithm, problem: Problem, data: DataPolicy
 @cached_on_problem
 def _why_model_stays(problem: Problem) -> str:
     model = on_meta(problem, 0, torch.device("cpu")).model
-    if any(isinstance(each, torch.jit.ScriptModule) for each in model.modules()):
+    if any(isinstance(module, torch.jit.ScriptModule) for module in model.modules()):
         return "the model has TorchScript modules"
     return "" if set(map(type, model.parameters())) == {nn.Parameter} else "parameters are of a subclass of Tensor"

@@ -40,8 +40,8 @@ def summarize_timed_as(setup: Setup, summary: Summary) -> Summary:
     """Return the extra summary entries of a run with `timed_as`, by keys of docs/reference/metrics.md."""
     if setup.timed_as is None:
         return {}
-    found: Summary = {"timed_as/problem": setup.choices["timed_as"], "timed_as/note": describe_sources(setup)}
+    entries: Summary = {"timed_as/problem": setup.choices["timed_as"], "timed_as/note": describe_sources(setup)}
     if rate := summary.get("perf/samples_per_s"):
         batches = setup.preflight.batch_of(0, setup.num_workers)[1]
-        found["timed_as/step_s"] = setup.algorithm.count_batch_samples(setup.problem) * batches / rate
-    return found
+        entries["timed_as/step_s"] = setup.algorithm.count_batch_samples(setup.problem) * batches / rate
+    return entries

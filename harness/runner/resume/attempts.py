@@ -41,7 +41,7 @@ class Attempts:
         self.spent = start.spent if start else Spent()
         self.was_told_to_stop = False
         self._schedule = self._settings.schedule(setup.settings.seed, setup.machine.hosts)
-        self._fault = next((each for each in self._schedule if each.time_s > self.spent.total_s), None)
+        self._fault = next((fault for fault in self._schedule if fault.time_s > self.spent.total_s), None)
         self.attempt = Attempt(setup.settings.checkpoint, folder, start, self.spent, self._fault)
 
     def execute(
@@ -83,10 +83,10 @@ class Attempts:
         if not (self._folder or self._settings.is_on) or spent.total_s <= 0:
             return {}
         latest = self._folder.latest() if self._folder else None
-        found = {"goodput/frac": spent.productive_s / spent.total_s, "goodput/faults": spent.faults}
-        found |= {f"goodput/{part}": getattr(spent, part) for part in PARTS}
+        entries = {"goodput/frac": spent.productive_s / spent.total_s, "goodput/faults": spent.faults}
+        entries |= {f"goodput/{part}": getattr(spent, part) for part in PARTS}
         hosts = len(set(self._setup.machine.hosts))
-        return found | {"goodput/checkpoints": latest.number if latest else 0, "goodput/hosts": hosts}
+        return entries | {"goodput/checkpoints": latest.number if latest else 0, "goodput/hosts": hosts}
 
     def _count_lost_time(self, before: Spent, load_s: float | None, noticed_s: float) -> None:
         """Account for the time of an execution that a fault has ended.
@@ -134,8 +134,8 @@ class Attempts:
         if self.was_told_to_stop:
             return KeyboardInterrupt("between two attempts")
         if is_real:
-            whence = f"checkpoint {start.number}" if start else "the beginning"
-            say(f"note: rank {fault.rank} was killed at {fault.time_s:.4g} s: the run restarts from {whence}")
+            origin = f"checkpoint {start.number}" if start else "the beginning"
+            say(f"note: rank {fault.rank} was killed at {fault.time_s:.4g} s: the run restarts from {origin}")
             time.sleep(self.spent.total_s - waited_from_s)
         since_host_s = time.perf_counter() if is_real else None
         self.attempt = replace(self.attempt, spent=self.spent, fault=self._fault, restart_host_s=since_host_s)
@@ -178,11 +178,11 @@ class Attempts:
             raise UserError(unwritable(folder.path, error)) from error
         folder.tidy()
         is_main = threading.current_thread() is threading.main_thread()
-        before = signal.signal(signal.SIGTERM, stop) if is_main else None
+        previous_handler = signal.signal(signal.SIGTERM, stop) if is_main else None
         try:
             yield
         finally:
             if is_main:
-                signal.signal(signal.SIGTERM, before or signal.SIG_DFL)
+                signal.signal(signal.SIGTERM, previous_handler or signal.SIG_DFL)
             with suppress(UserError):
                 folder.tidy()

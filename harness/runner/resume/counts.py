@@ -28,7 +28,7 @@ def count_worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> l
     """Return each rank's number of claimed batches over the whole run; [] if the earlier counts are unknown."""
     if not decided or (attempt.start is not None and attempt.counted is None):
         return []
-    return (Counts(batches=[each.num_claims for each in decided]) + (attempt.counted or Counts())).batches
+    return (Counts(batches=[decisions.num_claims for decisions in decided]) + (attempt.counted or Counts())).batches
 
 
 def add_counts_(execution: Execution, counted: Counts | None) -> None:
@@ -45,6 +45,8 @@ def add_counts_(execution: Execution, counted: Counts | None) -> None:
         execution.workers = [replace(first, sent_bytes=first.sent_bytes + more(SENT)), *others]
     if host_bytes := execution.metrics.pop(HOST_BYTES, 0) + more(THROUGH_HOST):
         execution.metrics[HOST_BYTES] = host_bytes
-    own = [{key: each for key, each in rank.items() if isinstance(each, list | Tally)} for rank in execution.measures]
+    measures = [
+        {key: values for key, values in rank.items() if isinstance(values, list | Tally)} for rank in execution.measures
+    ]
     earlier = {key: Tally(pairs) for key, pairs in counted.measures.items()}
-    execution.metrics |= distributions([earlier, *map(counted.new_of, own)])
+    execution.metrics |= distributions([earlier, *map(counted.new_of, measures)])

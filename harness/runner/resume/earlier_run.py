@@ -45,20 +45,26 @@ def identify_command(config: DictConfig, setup: Setup) -> Command:
         UserError: for `resume=auto` without checkpoints.
     """
     invocation = setup.invocation
-    saves = setup.settings.checkpoint.is_on
-    asks = config.get("resume") == AUTO
-    require(saves or not asks, f"resume={AUTO}", "needs checkpoints: set checkpoint.every_s, such as to 600", None)
-    jobs = [Job(AUTO)] if asks else jobs_of(os.environ)
-    if not (saves and jobs and invocation.has_new_directory):
+    has_checkpoints = setup.settings.checkpoint.is_on
+    is_auto = config.get("resume") == AUTO
+    require(
+        has_checkpoints or not is_auto,
+        f"resume={AUTO}",
+        "needs checkpoints: set checkpoint.every_s, such as to 600",
+        None,
+    )
+    jobs = [Job(AUTO)] if is_auto else jobs_of(os.environ)
+    if not (has_checkpoints and jobs and invocation.has_new_directory):
         return Command(Path(), None, [])
     runs_dir = Path(invocation.hydra.runtime.cwd, setup.settings.runs_dir)
     identity = {
         "overrides": sorted(_drop_resume(invocation.overrides)),
         "options": [invocation.choices[group] for group in NAMING],
         "folders": [
-            os.path.relpath(each, runs_dir) for each in (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
+            os.path.relpath(folder, runs_dir)
+            for folder in (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
         ],
-        "environment": {dotted(each.key): each.value for each in setup.from_environment},
+        "environment": {dotted(setting.key): setting.value for setting in setup.from_environment},
     }
     return Command(runs_dir, identity, jobs)
 
@@ -96,7 +102,7 @@ class Earlier(Record):
 
     def has_same_settings(self) -> bool:
         """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
-        manifest, others = self._compare_environment()
+        manifest, changed_keys = self._compare_environment()
         derived = list_derived_settings(self.setup, manifest)
         if sorted(manifest.get("arguments", ())) == sorted(_drop_resume(self.setup.invocation.arguments)):
             # The same command may have had other defaults in an earlier version.
@@ -104,14 +110,14 @@ class Earlier(Record):
             derived += list_settings_kept_off(manifest["config"], self.config)
         if self.setup.settings.checkpoint.resume_from is None:
             derived.append("checkpoint.resume_from")
-        found = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)
-        known = (key for key in found if _has_setting(manifest["config"], key) or _is_argument(self.setup, key))
-        return not others and all(key.startswith("tracking") for key in known)
+        different = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)
+        relevant = (key for key in different if _has_setting(manifest["config"], key) or _is_argument(self.setup, key))
+        return not changed_keys and all(key.startswith("tracking") for key in relevant)
 
     def notes(self) -> list[str]:
         """Return one line for each change to the environment or the code since the run last started."""
-        manifest, others = self._compare_environment()
-        notes = [f"{key} comes from the environment, and has another value than before" for key in others]
+        manifest, changed_keys = self._compare_environment()
+        notes = [f"{key} comes from the environment, and has another value than before" for key in changed_keys]
         if files := users_code.changed_files(manifest.get("code", {})):
             notes.append(f"your code has changed since the run last started: {', '.join(map(shown, files))}")
         return notes
@@ -124,24 +130,24 @@ class Earlier(Record):
     def _compare_environment(self) -> tuple[dict[str, Any], list[str]]:
         """Return the updated manifest, and the settings from the environment whose values have changed."""
         manifest = state_old_behaviour(super().manifest(), self.config)
-        others = list[str]()
-        read = {dotted(each.key): each for each in self.setup.from_environment}
+        changed_keys = list[str]()
+        from_environment = {dotted(setting.key): setting for setting in self.setup.from_environment}
 
         def updated(then: Any, now: Any, key: Key) -> Any:
-            setting = read.get(dotted(key))
+            setting = from_environment.get(dotted(key))
             if setting and (is_hidden(setting.recorded) or then == setting.recorded):
                 if then not in (setting.recorded, now) and not stands_for(then, now):
-                    others.append(dotted(key))
+                    changed_keys.append(dotted(key))
                 return now
             if isinstance(then, dict) and isinstance(now, dict):
                 return {name: updated(value, now.get(name), (*key, name)) for name, value in then.items()}
             if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
                 return [updated(*pair, (*key, index)) for index, pair in enumerate(zip(then, now, strict=True))]
-            is_other_path = then != now and all(isinstance(each, str) and os.path.isabs(each) for each in (then, now))
+            is_other_path = then != now and all(isinstance(path, str) and os.path.isabs(path) for path in (then, now))
             has_moved = is_other_path and Places.of(self.directory, manifest).found(then) == Path(now)
             return now if has_moved or stands_for(then, now) else then
 
-        return manifest | {"config": updated(manifest.get("config", {}), plain(self.config), ())}, others
+        return manifest | {"config": updated(manifest.get("config", {}), plain(self.config), ())}, changed_keys
 
 
 def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["start", "resume", "done"]:
@@ -154,26 +160,28 @@ def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal
     setup = earlier.setup
     directory = earlier.directory
     is_job = setup.invocation.is_job
-    saves = setup.settings.checkpoint.is_on
+    has_checkpoints = setup.settings.checkpoint.is_on
     in_resumed_sweep = is_job and bool(setup.invocation.hydra.sweeper.get("resume"))
     if not has_run(directory):
-        if is_asked or (saves and CheckpointFolder(directory).latest()):
+        if is_asked or (has_checkpoints and CheckpointFolder(directory).latest()):
             return "resume"  # the resume reports what is wrong with the record
         with suppress(UserError):
-            if (saves or is_job) and "config" in Record(directory).manifest():  # the run was refused, or killed at once
+            if (has_checkpoints or is_job) and "config" in Record(
+                directory
+            ).manifest():  # the run was refused, or killed at once
                 (directory / "manifest.json").unlink()
         return "start"
     status = earlier.summary()["run/status"]
     is_same = earlier.has_same_settings()
     if is_job and (is_same or in_resumed_sweep):
-        if status == "finished" and (is_same or saves):  # the job may have been resumed alone, with changes
+        if status == "finished" and (is_same or has_checkpoints):  # the job may have been resumed alone, with changes
             return "done"
         if status not in ("finished", "diverged") and CheckpointFolder(directory).latest():
             return "resume"
         CheckpointFolder(directory).delete()
         earlier.clear()
         return "start"
-    if not (is_asked or is_restart or (saves and is_same)):
+    if not (is_asked or is_restart or (has_checkpoints and is_same)):
         return "start"  # `Record.start` then refuses to overwrite the run
     is_repeated = not is_asked or bool(jobs_of(os.environ))
     return "done" if status in ("finished", "diverged") and is_same and is_repeated else "resume"
@@ -187,9 +195,9 @@ def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path,
         earlier: the hashes of the user's code that the manifest has so far.
     """
     opened = (entry.partition(":")[2] for entry in reads.first_stamps())
-    own = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
+    users_files = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
     settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
-    places = places_entry(directory, _list_users_folders(setup.invocation), settings, own)
+    places = places_entry(directory, _list_users_folders(setup.invocation), settings, users_files)
     return {"arguments": _drop_resume(setup.invocation.arguments), "code": users_code.hashes(earlier)} | places
 
 
@@ -221,7 +229,7 @@ def _list_users_folders(invocation: Invocation) -> list[Path]:
 
 
 def _drop_resume(arguments: Sequence[str]) -> list[str]:
-    return [each for each in arguments if not each.lstrip("+").startswith(("resume=", "checkpoint.resume_from="))]
+    return [word for word in arguments if not word.lstrip("+").startswith(("resume=", "checkpoint.resume_from="))]
 
 
 def _is_argument(setup: Setup, key: str) -> bool:

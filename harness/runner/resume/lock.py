@@ -116,10 +116,10 @@ def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
 
 @contextmanager
 def _beat_as_holder(path: Path) -> Iterator[None]:
-    over = threading.Event()
+    has_ended = threading.Event()
 
     def beat() -> None:
-        while not over.wait(BEAT_S):
+        while not has_ended.wait(BEAT_S):
             with suppress(OSError):
                 os.utime(path)
 
@@ -130,7 +130,7 @@ def _beat_as_holder(path: Path) -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
+        has_ended.set()
         thread.join()
         with suppress(OSError):
             path.unlink()

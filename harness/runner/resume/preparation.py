@@ -38,26 +38,30 @@ def prepare_resume(
     """
     manifest = record.manifest()
     folder = CheckpointFolder(record.directory)
-    size = setup.problem.num_samples
+    num_samples = setup.problem.num_samples
     resume = Resume(setup, info, folder, manifest, record.summary().get("run/status"))
     if not setup.settings.checkpoint.is_on:
         raise UserError(f"{resume.field} names a run without checkpoints: start a new one with checkpoint.every_s=600")
     resume.check()
     rule = f"names a run on {manifest.get('num_samples')} training samples: restore its data, or start a new run"
-    require(manifest.get("num_samples", size) == size, resume.field, rule, size)
+    require(manifest.get("num_samples", num_samples) == num_samples, resume.field, rule, num_samples)
     start = resume.start
-    whence = f"epoch {start.samples / size:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
-    notes = [RESUMING + whence]
-    notes += [f"{key} was {old!r}, and is {new!r} from {whence}" for key, old, new in resume.changes]
-    notes += [f"the number of hosts was {old}, and is {new} from {whence}" for _, old, new in resume.rehosting]
+    origin = (
+        f"epoch {start.samples / num_samples:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
+    )
+    notes = [RESUMING + origin]
+    notes += [f"{key} was {old!r}, and is {new!r} from {origin}" for key, old, new in resume.changes]
+    notes += [f"the number of hosts was {old}, and is {new} from {origin}" for _, old, new in resume.rehosting]
     edited_files = _select_edited_files(resume, changed_files)
     edited = name_files(edited_files)
     if edited:
-        notes.append(_describe_edit(edited_files, f"from epoch {resume.samples / size:.3g} on"))
+        notes.append(_describe_edit(edited_files, f"from epoch {resume.samples / num_samples:.3g} on"))
     notes += describe_changed_files(changed_files, edited_files)
     if manifest["problem_id"] != info.problem_id and not changed_files:
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
-    if later := [str(each.number) for each in folder.kept() if each.number > (start.number if start else 0)]:
+    if later := [
+        str(checkpoint.number) for checkpoint in folder.kept() if checkpoint.number > (start.number if start else 0)
+    ]:
         notes.append(f"the checkpoints after it are deleted: {', '.join(later)}")
     notes += _describe_changes(resume)
     folder.go_back(start)
@@ -122,26 +126,34 @@ def _identify_run(resume: Resume, edited: str) -> RunInfo:
     """
     manifest = resume.manifest
     info = resume.info
-    new = [*resume.moving, *resume.rehosting, *resume.steering, *(resume.limits if _bends_schedule(resume) else ())]
+    new_changes = [
+        *resume.moving,
+        *resume.rehosting,
+        *resume.steering,
+        *(resume.limits if _bends_schedule(resume) else ()),
+    ]
     epoch = resume.samples / resume.setup.problem.num_samples
-    changes = [*manifest.get("changes", ()), *([f"at epoch {epoch:.3g}, {format_changes(new)}"] if new else [])]
+    changes = [
+        *manifest.get("changes", ()),
+        *([f"at epoch {epoch:.3g}, {format_changes(new_changes)}"] if new_changes else []),
+    ]
     if edited:
         changes.append(f"at epoch {epoch:.3g}, an edit of {edited}")
     changes = changes if resume.start else []
-    kept = {key: manifest[key] for key in ("id", "group", "problem_id", "varied")}
-    if not new and changes == manifest.get("changes", []):
-        kept |= {key: manifest[key] for key in ("name", "pair_id")}
+    identity = {key: manifest[key] for key in ("id", "group", "problem_id", "varied")}
+    if not new_changes and changes == manifest.get("changes", []):
+        identity |= {key: manifest[key] for key in ("name", "pair_id")}
     elif changes:
-        kept |= {"name": f"{info.name}-{CHANGED}", "pair_id": digest([manifest["id"], changes])}
+        identity |= {"name": f"{info.name}-{CHANGED}", "pair_id": digest([manifest["id"], changes])}
     mixes_clocks = bool(changes) and (manifest.get("mixes_clocks", False) or manifest["kind"] != info.kind)
     tags = [*info.tags, *([CHANGED] if changes else [])]
-    return replace(info, **kept, tags=tags, changes=changes, mixes_clocks=mixes_clocks)
+    return replace(info, **identity, tags=tags, changes=changes, mixes_clocks=mixes_clocks)
 
 
 def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> dict[str, Any]:
     """Return the manifest entries that describe a resumed run's identity, given the result of `prepare_resume`."""
-    found = {"name": info.name, "kind": info.kind, "clock": info.clock_kind, "pair_id": info.pair_id}
-    tags = list(dict.fromkeys([*info.tags, *(each for each in manifest["tags"][3:] if each != CHANGED)]))
+    entries = {"name": info.name, "kind": info.kind, "clock": info.clock_kind, "pair_id": info.pair_id}
+    tags = list(dict.fromkeys([*info.tags, *(tag for tag in manifest["tags"][3:] if tag != CHANGED)]))
     changed: dict[str, Any] = {}
     if info.changes or "changes" in manifest:
         changed = {"changes": info.changes, "mixes_clocks": info.mixes_clocks}
@@ -152,4 +164,4 @@ def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> 
         changed["was_resharded"] = True
     if info.num_hosts or "num_hosts" in manifest:
         changed["num_hosts"] = info.num_hosts
-    return found | changed | {"num_workers": info.num_workers, "tags": tags, "step_samples": setup.update_samples}
+    return entries | changed | {"num_workers": info.num_workers, "tags": tags, "step_samples": setup.update_samples}

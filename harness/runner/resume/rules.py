@@ -52,28 +52,30 @@ class Resume:
         setup = self.setup
         then = {key: manifest[key] for key in ("num_workers", "kind")} | {"hardware": manifest["tags"][1]}
         now = {"num_workers": info.num_workers, "kind": info.kind, "hardware": setup.choices["hardware"]}
-        named = list(differences(then, now))
+        placement_changes = list(differences(then, now))
         typed = Typed(setup, manifest)
         config = plain(info.config)
         replaced = ("hardware.",) if then["hardware"] != now["hardware"] else ("hardware.num_workers",)
-        classes = [{"_target_": each["algorithm"].get("_target_")} for each in (manifest["config"], config)]
-        is_other = any(differences(classes[0], classes[1]))
+        classes = [{"_target_": settings["algorithm"].get("_target_")} for settings in (manifest["config"], config)]
+        is_other_algorithm = any(differences(classes[0], classes[1]))
 
         def counts(key: str, old: Any, new: Any) -> bool:
             if _has_setting(manifest["config"], key) and _has_setting(config, key):
                 return True
-            if is_other and key.startswith("algorithm."):  # only one of the two algorithms has this setting
+            if is_other_algorithm and key.startswith("algorithm."):  # only one of the two algorithms has this setting
                 return key.split(".")[1] not in LAYOUT and not (_is_off(old) and _is_off(new))
             return typed.covers(key) and not _is_default(setup, key)
 
-        found = differences(manifest["config"], config)
+        config_changes = differences(manifest["config"], config)
         left_out = ("resume", "checkpoint.resume_from", *replaced)
-        return named + [each for each in found if not each[0].startswith(left_out) and counts(*each)]
+        return placement_changes + [
+            change for change in config_changes if not change[0].startswith(left_out) and counts(*change)
+        ]
 
     @cached_property
     def moving(self) -> list[Change]:
         """The changed settings that decide which rank computes what."""
-        return [each for each in self.changes if each[0] in MOVING or _find_algorithm_field(each[0]) in LAYOUT]
+        return [change for change in self.changes if change[0] in MOVING or _find_algorithm_field(change[0]) in LAYOUT]
 
     @cached_property
     def rehosting(self) -> list[Change]:
@@ -88,16 +90,20 @@ class Resume:
 
         A new learning rate that only compensates for `linear_scaling` does not count.
         """
-        found = [each for each in self.changes if _find_algorithm_field(each[0]) in STEERING[1:]]
+        step_changes = [change for change in self.changes if _find_algorithm_field(change[0]) in STEERING[1:]]
         if not has_other_rate(self.setup, self.manifest):
-            return found
-        own = [each for each in self.changes if each[0] in ("algorithm.learning_rate", "algorithm.linear_scaling")]
-        return [*(own or self.moving)[:1], *found]
+            return step_changes
+        rate_changes = [
+            change for change in self.changes if change[0] in ("algorithm.learning_rate", "algorithm.linear_scaling")
+        ]
+        return [*(rate_changes or self.moving)[:1], *step_changes]
 
     @cached_property
     def limits(self) -> list[Change]:
         """The changed settings that decide the run's length."""
-        return [each for each in self.changes if each[0].startswith("budget.") and each[0] != "budget.observations"]
+        return [
+            change for change in self.changes if change[0].startswith("budget.") and change[0] != "budget.observations"
+        ]
 
     @cached_property
     def budget_samples(self) -> int:
@@ -122,27 +128,34 @@ class Resume:
     @cached_property
     def start(self) -> Checkpoint | None:
         """The checkpoint to resume from; None to start from the beginning."""
-        kept = self.folder.kept()
+        checkpoints = self.folder.kept()
         budget = self.setup.settings.budget
         size = self.setup.problem.num_samples
-        usable = [each for each in kept if not each.follows_last_step]
-        left = [
-            each
-            for each in usable
-            if self._has_budget_after(each) and each.spent.total_s < (budget.seconds or float("inf"))
+        usable = [checkpoint for checkpoint in checkpoints if not checkpoint.follows_last_step]
+        candidates = [
+            checkpoint
+            for checkpoint in usable
+            if self._has_budget_after(checkpoint) and checkpoint.spent.total_s < (budget.seconds or float("inf"))
         ]
         if self.asked is not None:
-            listed = ", ".join(f"{each.number} (epoch {each.samples / size:.3g})" for each in left) or "it has none"
-            found = [each for each in left if each.number == self.asked]
-            require(bool(found), "checkpoint.resume_from", f"must name a checkpoint of the run: {listed}", self.asked)
-            return found[0]
-        if self.limits and kept and (not self._has_budget_after(kept[-1]) or usable[-1:] != left[-1:]):
+            listed = (
+                ", ".join(f"{checkpoint.number} (epoch {checkpoint.samples / size:.3g})" for checkpoint in candidates)
+                or "it has none"
+            )
+            matches = [checkpoint for checkpoint in candidates if checkpoint.number == self.asked]
+            require(bool(matches), "checkpoint.resume_from", f"must name a checkpoint of the run: {listed}", self.asked)
+            return matches[0]
+        if (
+            self.limits
+            and checkpoints
+            and (not self._has_budget_after(checkpoints[-1]) or usable[-1:] != candidates[-1:])
+        ):
             key, _, new = self.limits[0]
-            done = f"{kept[-1].samples / size:.4g} epochs, {kept[-1].updates} steps and {kept[-1].spent.total_s:.4g} s"
+            done = f"{checkpoints[-1].samples / size:.4g} epochs, {checkpoints[-1].updates} steps and {checkpoints[-1].spent.total_s:.4g} s"
             fix = "raise each limit that it has reached, or set it to null"
             raise UserError(f"{key}={new} leaves nothing to do for {self.field}, which is at {done}: {fix}")
-        finite = [each for each in left if each.is_finite or self.status != "diverged"]
-        return (finite or left)[-1] if left else None
+        finite = [checkpoint for checkpoint in candidates if checkpoint.is_finite or self.status != "diverged"]
+        return (finite or candidates)[-1] if candidates else None
 
     @property
     def samples(self) -> int:
@@ -185,21 +198,23 @@ class Resume:
         changed = list(self.moving)
         for key, old, new in self.changes:
             if key == "loader.num_workers":
-                divisions = [divide_stream(self.setup, max(1, each or 0)) for each in (old, new)]
+                divisions = [divide_stream(self.setup, max(1, loaders or 0)) for loaders in (old, new)]
                 if divisions[0] != divisions[1]:
                     changed.append((key, old, new))
         if changed:
-            what = "who reads the stream, since each worker and loader has a position in its own share"
-            raise UserError(f"{self._make_refusal(changed[0], what)} with weights.load={shown(self.folder.run)}")
+            subject = "who reads the stream, since each worker and loader has a position in its own share"
+            raise UserError(f"{self._make_refusal(changed[0], subject)} with weights.load={shown(self.folder.run)}")
 
     def _check_moving(self) -> None:
         setup = self.setup
         start = self.start
         first = self.moving[0]
         if not setup.algorithm.reshards or (start is not None and start.unmovable):
-            own = f"a state of its own ({', '.join(start.unmovable[:3])})" if start and start.unmovable else ""
+            rank_state = f"a state of its own ({', '.join(start.unmovable[:3])})" if start and start.unmovable else ""
             other = f"algorithm={setup.choices['algorithm']} cannot take over another layout's state"
-            raise self._make_refusal(first, f"the layout, since {f'each rank has {own}' if own else other}")
+            raise self._make_refusal(
+                first, f"the layout, since {f'each rank has {rank_state}' if rank_state else other}"
+            )
         if start is not None and start.format == 1:
             fix = "resume it as it was until it has saved again"
             raise self._make_refusal(first, "the layout of a checkpoint that an earlier version wrote", fix)
@@ -243,18 +258,24 @@ def explain_rollback(setup: Setup, folder: CheckpointFolder, diverged_at: float 
         diverged_at: the sample count at the first loss that is not finite. Later weights may be finite, but are
             useless.
     """
-    kept = [each for each in folder.kept() if not each.is_last]
-    before = [each for each in kept if each.samples < diverged_at]
+    checkpoints = [checkpoint for checkpoint in folder.kept() if not checkpoint.is_last]
+    before = [checkpoint for checkpoint in checkpoints if checkpoint.samples < diverged_at]
     if not before or setup.algorithm.plans_by_budget:
         return (
-            "all its checkpoints are later: raise checkpoint.keep to keep earlier ones" if kept and not before else ""
+            "all its checkpoints are later: raise checkpoint.keep to keep earlier ones"
+            if checkpoints and not before
+            else ""
         )
-    usual, start = (([each for each in some if each.is_finite] or some)[-1] for some in (kept, before))
+    default_start, start = (
+        ([checkpoint for checkpoint in group if checkpoint.is_finite] or group)[-1] for group in (checkpoints, before)
+    )
     rate = setup.algorithm.learning_rate / 4
     command = f"{shlex.quote(f'resume={shown(folder.run)}')} algorithm.learning_rate={rate:.3g}"
-    if start is not usual:
+    if start is not default_start:
         command += f" checkpoint.resume_from={start.number}"
-    earlier = f" (checkpoint.resume_from={kept[0].number} goes further back)" if kept[0] is not start else ""
+    earlier = (
+        f" (checkpoint.resume_from={checkpoints[0].number} goes further back)" if checkpoints[0] is not start else ""
+    )
     return f"to go back to epoch {start.samples / setup.problem.num_samples:.3g}, run with {command}{earlier}"
 
 
@@ -287,5 +308,5 @@ def _is_default(setup: Setup, key: str) -> bool:
     holder = getattr(setup, group, None) or getattr(setup.settings, group, None)
     for name in path[:-1]:
         holder = getattr(holder, name, None)
-    found = [each for each in fields(holder) if [each.name] == path[-1:]] if is_dataclass(holder) else []
-    return any(getattr(holder, each.name) == each.metadata.get("default", each.default) for each in found)
+    matches = [field for field in fields(holder) if [field.name] == path[-1:]] if is_dataclass(holder) else []
+    return any(getattr(holder, field.name) == field.metadata.get("default", field.default) for field in matches)

@@ -129,8 +129,10 @@ class RunFolder:
         info = describe_run(setup, settings, invocation.directory.parent.name if invocation.is_job else None)
         info = replace(info, calibration=self._calibration or info.calibration)
         if self.resumes:
-            kept, changes = prepare_resume(setup, replace(info, config=settings), earlier, earlier.list_changed_files())
-            info = replace(kept, config=info.config)
+            resumed, changes = prepare_resume(
+                setup, replace(info, config=settings), earlier, earlier.list_changed_files()
+            )
+            info = replace(resumed, config=info.config)
             notes = [*notes, *self._notes, *changes, *earlier.notes()]
         elif self._command.is_repeated:
             notes = [*notes, "the job has restarted, but this command has not begun a run in it: a new run begins"]
@@ -145,13 +147,15 @@ class RunFolder:
         """Record why the run was refused, or delete its folder. An existing run is left untouched."""
         invocation = Invocation.current()
         config = self._config
-        read = self._setup.from_environment if self._setup else with_types(settings_from_environment(config), {})
+        from_environment = (
+            self._setup.from_environment if self._setup else with_types(settings_from_environment(config), {})
+        )
         if isinstance(error, FolderInUse) or has_run(invocation.directory):
             return
         if isinstance(error, UserError) and not invocation.is_job:
             delete_run_folder()
         elif invocation.choices["tracking"] != "none":
-            Record(invocation.directory).refuse(recorded_config(self._resolve_settings(), read), str(error))
+            Record(invocation.directory).refuse(recorded_config(self._resolve_settings(), from_environment), str(error))
 
     def _lock(self, setup: Setup) -> None:
         if setup.tracking.writes_files and not self._is_locked:

@@ -46,8 +46,8 @@ class Typed:
     """The settings and options that the user has typed now, but not when the run last started."""
 
     def __init__(self, setup: Setup, manifest: Mapping[str, Any]) -> None:
-        new = [each for each in setup.invocation.arguments if each not in manifest.get("arguments", ())]
-        keys = (each.partition("=")[0].lstrip("+~").rpartition("@")[2] for each in new if is_override(each))
+        new = [word for word in setup.invocation.arguments if word not in manifest.get("arguments", ())]
+        keys = (word.partition("=")[0].lstrip("+~").rpartition("@")[2] for word in new if is_override(word))
         self.keys = {key.replace("/", ".") for key in keys}
 
     def covers(self, key: str) -> bool:
@@ -55,13 +55,13 @@ class Typed:
 
         Typing `algorithm=...` covers only the algorithm's class and its `LAYOUT` settings.
         """
-        own = self.keys - {"algorithm"}
+        keys = self.keys - {"algorithm"}
         is_layout = key.removeprefix("algorithm.").partition(".")[0] in ("_target_", *LAYOUT)
         return (
-            any(f"{key}.".startswith(f"{each}.") or each.startswith(f"{key}.") for each in own)
+            any(f"{key}.".startswith(f"{typed}.") or typed.startswith(f"{key}.") for typed in keys)
             or ("algorithm" in self.keys and key.startswith("algorithm.") and is_layout)
-            or (key == "budget.epochs" and not own.isdisjoint(_LIMITS))
-            or "experiment" in own
+            or (key == "budget.epochs" and not keys.isdisjoint(_LIMITS))
+            or "experiment" in keys
         )
 
 
@@ -86,7 +86,7 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
             OmegaConf.update(config, key, place, force_add=True)
             setup = rebuild_setup(config, setup)
     setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
-    for group in (each for each in KEPT if each in stored and each in config):
+    for group in (name for name in KEPT if name in stored and name in config):
         component = getattr(setup.settings if group in ("seed", "budget") else setup, group)
         for key, old, new in list(_find_untyped_changes(stored[group], config, group, component, typed)):
             with open_dict(config):
@@ -173,15 +173,15 @@ def _find_untyped_changes(
         if now.keys() - {"_target_"} <= names.keys() and (
             is_same or (key == "algorithm" and "algorithm" in typed.keys)
         ):
-            for name in (each for each in stored if each in names):
+            for name in (name for name in stored if name in names):
                 yield from _find_untyped_changes(
                     stored[name], config, f"{key}.{name}", getattr(component, names[name]), typed
                 )
             return
     parent, _, name = key.rpartition(".")
     written = str(OmegaConf.to_container(OmegaConf.select(config, parent) if parent else config).get(name))  # type: ignore[union-attr]
-    follows = "${" in written and any(each in written for each in ("oc.env", "hardware"))
-    follows = follows or any(is_hidden(each) for _, each in leaves(stored))  # the record hides the value
+    follows = "${" in written and any(source in written for source in ("oc.env", "hardware"))
+    follows = follows or any(is_hidden(leaf) for _, leaf in leaves(stored))  # the record hides the value
     if not typed.covers(key) and not follows:
         yield key, stored, now
 
@@ -190,28 +190,28 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
     """Return the batch size and learning rate that keep the steps the same in a new layout, each with a note."""
     manifest = record.manifest()
     algorithm = setup.algorithm
-    found = {}
+    derived = {}
     then = manifest["config"]["algorithm"]
     latest = CheckpointFolder(record.directory).latest()
-    is_moved = manifest["num_workers"] != setup.num_workers or any(each.startswith("algorithm") for each in typed.keys)
+    is_moved = manifest["num_workers"] != setup.num_workers or any(key.startswith("algorithm") for key in typed.keys)
     if not (algorithm.reshards and is_moved) or (latest and (latest.unmovable or latest.format == 1)):
         return {}
     total = manifest.get("step_samples") or (latest.step_samples if latest else 0)
     if total and "algorithm.batch_size" not in typed.keys and (now := setup.update_samples) != total:
         batches = now // (algorithm.batch_size or setup.problem.num_samples)
         if total % batches:
-            fitting = ", ".join(str(each) for each in range(1, min(total, 4 * batches) + 1) if total % each == 0)
+            fitting = ", ".join(str(count) for count in range(1, min(total, 4 * batches) + 1) if total % count == 0)
             keeps = f"resume={shown(record.directory)} keeps the global batch of {total} samples"
             raise UserError(f"{keeps}, which {batches} data parallel workers cannot divide: use {fitting} of them")
         size = total // batches
-        found["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
+        derived["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
     rate = compute_applied_rate(then, manifest["num_workers"])
     factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)
     is_free = not any(key.endswith("learning_rate") for key in typed.keys)
     if is_free and _find_scaling_factor(then, manifest["num_workers"]) != factor:
         note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"
-        found["learning_rate"] = rate / factor, note
-    return found
+        derived["learning_rate"] = rate / factor, note
+    return derived
 
 
 def compute_applied_rate(algorithm: Mapping[str, Any], num_workers: int) -> float:
@@ -241,7 +241,7 @@ def keep_earlier_values_(config: DictConfig, setup: Setup, record: Record) -> bo
     This is needed only if the problem's id differs, as when a BOS token now precedes each document.
     """
     manifest = record.manifest()
-    earlier = {each.name: each.metadata.get("earlier", MISSING) for each in fields(setup.problem)}
+    earlier = {field.name: field.metadata.get("earlier", MISSING) for field in fields(setup.problem)}
     lacking = {
         key: value
         for key, value in earlier.items()

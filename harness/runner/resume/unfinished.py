@@ -45,21 +45,23 @@ def describe_interrupt(outcome: Outcome, directory: Path | None, has_checkpoint:
 
 def _describe_kept_results(outcome: Outcome, directory: Path) -> str:
     """Return a phrase that says which results of an unfinished run are kept, and where."""
-    times = len(outcome.rows) - 1  # the first row is the initial model
+    num_points = len(outcome.rows) - 1  # the first row is the initial model
     lacks = ""
     trials = outcome.summary.get("search/trials", 0)
-    found = f"{trials:,} finished trial{'s' if trials > 1 else ''}"
-    if times > 0:
+    trials_text = f"{trials:,} finished trial{'s' if trials > 1 else ''}"
+    if num_points > 0:
         epochs = outcome.rows[-1]["progress/epoch"]
-        kept = f"the results up to epoch {epochs:.3g} ({times} evaluation point{'s' if times > 1 else ''}) "
-        kept += f"and {found} are" if trials else "are"
+        results = (
+            f"the results up to epoch {epochs:.3g} ({num_points} evaluation point{'s' if num_points > 1 else ''}) "
+        )
+        results += f"and {trials_text} are" if trials else "are"
         lacks = f"; the last {outcome.unevaluated} have no losses yet" if outcome.unevaluated else ""
     elif trials:
-        kept = f"{found} {'are' if trials > 1 else 'is'}"
+        results = f"{trials_text} {'are' if trials > 1 else 'is'}"
     elif outcome.rows and "train/loss" in outcome.rows[0]:
-        kept = "the settings and the loss of the initial model are"
+        results = "the settings and the loss of the initial model are"
     elif any(key.startswith("primitives/") for key in outcome.summary):
-        kept = "the measurements up to then are"
+        results = "the measurements up to then are"
     else:
-        kept = "only the settings are"
-    return f"{kept} in {shown(directory)}{lacks}"
+        results = "only the settings are"
+    return f"{results} in {shown(directory)}{lacks}"

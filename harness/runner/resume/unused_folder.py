@@ -13,6 +13,6 @@ def delete_run_folder() -> None:
     if not invocation.has_own_directory:
         return
     with suppress(OSError):  # keep a folder that has more than Hydra's settings
-        if {each.name for each in invocation.directory.iterdir()} - {lock.FILE} == {".hydra"}:
+        if {path.name for path in invocation.directory.iterdir()} - {lock.FILE} == {".hydra"}:
             shutil.rmtree(invocation.directory)
             invocation.directory.parent.rmdir()
