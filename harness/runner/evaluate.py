@@ -245,11 +245,11 @@ def write_final_weights(setup: Setup, last: Point, home: Path | None, folder: Pa
     )
 
 
-def _save_weights(weights: Callable[[Path], None], folder: Path) -> BaseException | None:
+def _save_weights(write_weights: Callable[[Path], None], folder: Path) -> BaseException | None:
     """Write the final model before the last evaluations, which may be long. Return any error or interrupt."""
     try:
         with deferred() as interrupts:
-            add_files(folder, weights)
+            add_files(folder, write_weights)
     except Exception as error:
         return error if isinstance(error, TwinclockError) else Unexpected.of(error)
     return KeyboardInterrupt("after the model was saved") if interrupts else None

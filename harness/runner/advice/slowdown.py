@@ -89,7 +89,7 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
         better = describe_better_problem(setup, throughput)
         if better:
             advice["speedup/better_problem"] = better
-        if not _mends_typed_settings(setup, settings):
+        if not _has_remedy_for_typed_settings(setup, settings):
             settings = suggest_gaining_run(setup, throughput) or settings
     if "algorithm.sharing=replica_per_worker" in settings:
         sentences.append(f"replicas avoid that, but more than {REPLICAS} of them can blow up")
@@ -100,7 +100,7 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     return {"speedup/cause": "; ".join(sentences)} | advice
 
 
-def _mends_typed_settings(setup: Setup, settings: Sequence[str]) -> bool:
+def _has_remedy_for_typed_settings(setup: Setup, settings: Sequence[str]) -> bool:
     """Return whether a parallel remedy exists for a run whose algorithm has typed settings, which may be the cause."""
     has_typed = any(word.lstrip("+~").startswith(("algorithm.", "algorithm/")) for word in setup.invocation.overrides)
     return has_typed and bool(settings) and "hardware.num_workers=1" not in settings
@@ -190,7 +190,7 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
         yield Cause(cost, "oversubscription", _FEW_CORES)
     elif contention > 1 + spread:
         longer = f"a sample took {written(contention, 2)}x as much compute time as with one worker"
-        yield Cause(cost, "contention", longer + _why_longer(setup))
+        yield Cause(cost, "contention", longer + _explain_contention(setup))
 
 
 def _charge_interruptions_(shares: _Shares, run: Summary) -> list[Cause]:
@@ -276,7 +276,7 @@ def _find_kernel_frac(run: Summary) -> float:
     return in_kernels / (in_kernels + in_python) if min(in_kernels, in_python) > 0 else 1.0
 
 
-def _why_longer(setup: Setup) -> str:
+def _explain_contention(setup: Setup) -> str:
     algorithm = setup.algorithm
     if algorithm.needs_shared_memory and algorithm.known_settings.sharing != "replica_per_worker":
         locks = algorithm.known_settings.locking not in ("none", "atomic")

@@ -3,7 +3,7 @@
 from harness.errors import UserError, require
 from harness.runner.evaluation.live import EVERY_S
 from harness.runner.evaluation.snapshots import Evaluator
-from harness.runner.program.evaluation_place import why_workers_cannot_wait
+from harness.runner.program.evaluation_place import find_obstacle_to_waiting
 from harness.runner.setup import Setup
 from harness.settings.build import class_path
 from harness.settings.folders import CONF
@@ -72,7 +72,7 @@ def check_metric(setup: Setup, field: str, metric: str) -> None:
 def _note_late_stop(setup: Setup) -> list[str]:
     """Return a note if real workers go on for a while after the patience has run out."""
     patience = setup.settings.budget.patience
-    reason = why_workers_cannot_wait(setup)[0] if patience and setup.hardware.clock_kind == "wall" else ""
+    reason = find_obstacle_to_waiting(setup)[0] if patience and setup.hardware.clock_kind == "wall" else ""
     return [f"budget.patience={patience} may end the run about {EVERY_S:g} s late, since {reason}"] if reason else []
 
 

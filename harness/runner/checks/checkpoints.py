@@ -14,7 +14,7 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
     """
     checkpoint = setup.settings.checkpoint
     faults = setup.settings.faults
-    settings = _list_asked_settings(setup)
+    settings = _list_enabled_settings(setup)
     if not settings:
         return []
     algorithm, hardware = (f"{group}={setup.choices[group]}" for group in ("algorithm", "hardware"))
@@ -33,7 +33,7 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
         return [
             f"{settings[0]} without checkpoint.every_s or checkpoint.every_epochs: each fault restarts the whole run"
         ]
-    if reason := _why_no_checkpoints(setup):
+    if reason := _explain_no_checkpoints(setup):
         raise UserError(f"{settings[0]} cannot be set, since {reason}")
     unsaved = join_names(find_changed_attributes(setup.problem).unsaved)
     if not unsaved:
@@ -45,11 +45,11 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
 
 def refuse_checkpoints(setup: Setup, reason: str) -> None:
     """Refuse a run for this reason if it has checkpoints or faults."""
-    if settings := _list_asked_settings(setup):
+    if settings := _list_enabled_settings(setup):
         raise UserError(f"{settings[0]} cannot be set, since {reason}: leave out one of them")
 
 
-def _list_asked_settings(setup: Setup) -> list[str]:
+def _list_enabled_settings(setup: Setup) -> list[str]:
     checkpoint = setup.settings.checkpoint
     settings = [f"checkpoint.{key}" for key in ("every_epochs", "every_s") if getattr(checkpoint, key) is not None]
     if checkpoint.keep:
@@ -57,7 +57,7 @@ def _list_asked_settings(setup: Setup) -> list[str]:
     return settings + [f"faults.{key}" for key in ("times_s", "mtbf_s") if getattr(setup.settings.faults, key)]
 
 
-def _why_no_checkpoints(setup: Setup) -> str:
+def _explain_no_checkpoints(setup: Setup) -> str:
     kind = type(setup.algorithm)
     if not kind.tracks_state:
         fix = "call worker.state.track(...) in `train`, and set tracks_state = True (docs/guides/algorithms.md)"

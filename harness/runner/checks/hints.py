@@ -77,6 +77,6 @@ def _correct_key(component: Any, key: str) -> str:
     return "" if name in getattr(component, "options", ()) else _suggest_name(name, names)  # an argument for torch
 
 
-def _suggest_name(name: str, known: Collection[str]) -> str:
-    close = nearest(name, list(known))
-    return f"did you mean {close}?" if close else f"use one of {', '.join(sorted(known))}"
+def _suggest_name(name: str, valid_names: Collection[str]) -> str:
+    close = nearest(name, list(valid_names))
+    return f"did you mean {close}?" if close else f"use one of {', '.join(sorted(valid_names))}"

@@ -85,7 +85,7 @@ def check_rows(setup: Setup) -> list[str]:
         return []
     setting = f"data={policy}" if data.per_node else "data.order=permuted"
     instead = "data=partitioned" if data.per_node else "data.order=index"
-    if reason := _why_rows_stay(setup):
+    if reason := _explain_unmovable_rows(setup):
         raise UserError(f"{setting} moves the rows of a native kernel, and {reason}: use {instead}")
     if not setup.hardware.shares_memory:
         hardware = setup.choices["hardware"]
@@ -96,7 +96,7 @@ def check_rows(setup: Setup) -> list[str]:
     return []
 
 
-def _why_rows_stay(setup: Setup) -> str:
+def _explain_unmovable_rows(setup: Setup) -> str:
     """Return why the rows of a kernel cannot be moved, or "" if they can."""
     algorithm = setup.algorithm
     problem = setup.problem

@@ -48,11 +48,11 @@ def find_missing_weights(home: Path | None) -> WorkerFailed | None:
     return WorkerFailed(f"the final model was not saved in {home}, since the workers did not report it: {fix}")
 
 
-def find_divergence(found: Observation | None, num_samples: int) -> Diverged | None:
-    """Return an error if `found` is a snapshot, whose loss is then not finite."""
-    if found is None:
+def find_divergence(snapshot: Observation | None, num_samples: int) -> Diverged | None:
+    """Return an error if `snapshot` is a snapshot, whose loss is then not finite."""
+    if snapshot is None:
         return None
-    epoch = found.samples / num_samples
+    epoch = snapshot.samples / num_samples
     return Diverged(f"the loss is nan or infinite after {epoch:.3g} epochs: lower algorithm.learning_rate")
 
 

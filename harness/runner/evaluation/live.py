@@ -103,7 +103,7 @@ class Live(Monitor):
             setup.num_workers,
             evaluate,
             self.initial_metrics,
-            self._probe_row,
+            self._make_probe_row,
             self.evaluator.look_ahead,
             may_give_up=setup.settings.budget.until_target,
             evaluated=self._points,
@@ -168,7 +168,7 @@ class Live(Monitor):
             self._start_host_s -= self.rows[-1]["time/wall_s"] if self.rows else 0.0
         self._waiting = WaitingPoints(self._setup.num_workers, None if self.rows else self._initial)
         self._metrics: dict[Key, dict[str, float]] = {}
-        self._last_row, self._rates = self.rows[-1] if self.rows else None, self._new_rates()
+        self._last_row, self._rates = self.rows[-1] if self.rows else None, self._make_rates()
         if self._patience is not None:
             self._feedback = Feedback([self._patience.metric], self._patience)
             for row in self.rows:
@@ -208,21 +208,21 @@ class Live(Monitor):
         if not observation.is_probe and (self._patience is not None or self.probes.are_waiting):
             self.write_rows()  # rows come first, since only they keep what the metrics log
         elif self.probes.are_waiting:
-            self._in_another_thread(self.probes.evaluate)
+            self._run_in_another_thread(self.probes.evaluate)
 
     @override
     def write_rows(self) -> None:
         has_any = self.knows_initial_metrics or self._waiting.has_trained
         if self.trains and has_any and not self._is_stopping:
-            self._in_another_thread(self.evaluate)
+            self._run_in_another_thread(self.evaluate)
 
     @override
     def evaluate_snapshots(self) -> Mapping[str, float]:
         if self._waiting.points:
-            self._in_another_thread(self.evaluate)
+            self._run_in_another_thread(self.evaluate)
         return self._last_row or {}
 
-    def _in_another_thread(self, evaluate: Callable[[], None]) -> None:
+    def _run_in_another_thread(self, evaluate: Callable[[], None]) -> None:
         threads = torch.get_num_threads()
         self._probing = self._probing or ThreadPoolExecutor(1, "probes", torch.set_num_threads, (threads,))
         self._probing.submit(evaluate).result()
@@ -306,7 +306,7 @@ class Live(Monitor):
         failure = self._evaluate_rest(label) if has_rest else None
         self.probes.conclude(observations)
         observations = [snapshot for snapshot in observations if not snapshot.is_probe]
-        self._rates = self._new_rates()
+        self._rates = self._make_rates()
         points = [*([] if self.rows else [self._initial]), *group_by_point(observations, self._setup.num_workers)]
         with deferred() as interrupts:  # defer Ctrl-C until the rows are built
             for point in points:
@@ -378,12 +378,12 @@ class Live(Monitor):
             row["time/left_s"] = min(left_s, max(0.0, (self._setup.settings.budget.seconds or math.inf) - stamp.time_s))
         return row
 
-    def _probe_row(self, stamp: Observation, values: Mapping[str, float]) -> Row:
+    def _make_probe_row(self, stamp: Observation, values: Mapping[str, float]) -> Row:
         stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)
         stamp = self.sent_notes.correct_bytes(stamp, self._setup.num_workers)
         return next_row(None, add_in_flight(stamp), values, self._setup.problem.num_samples, self._start_host_s)
 
-    def _new_rates(self) -> SteadyRates:
+    def _make_rates(self) -> SteadyRates:
         return SteadyRates([(row["time/run_s"], row["progress/sample"], row["progress/update"]) for row in self.rows])
 
 

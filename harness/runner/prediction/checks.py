@@ -58,12 +58,12 @@ def check_fake_tensors(setup: Setup) -> list[str]:
         raise UserError(f"{cause}, and {_name_choice(setup, 'hardware')} {reason}: use hardware=sim_dgx")
     if not setup.algorithm.supports_fake_tensors:
         able = names_of("algorithm", lambda option: option.supports_fake_tensors)
-        rule = f"and {_name_choice(setup, 'algorithm')} is not predicted, as {_why_not_predicted(setup.algorithm)}"
+        rule = f"and {_name_choice(setup, 'algorithm')} is not predicted, as {_explain_no_prediction(setup.algorithm)}"
         raise UserError(f"{cause}, {rule}: use algorithm={able}")
     return []
 
 
-def _why_not_predicted(refused: Algorithm) -> str:
+def _explain_no_prediction(refused: Algorithm) -> str:
     if refused.needs_shared_memory:
         return "its workers share memory, whose cost depends on values"
     if refused.compared_with == "nothing":

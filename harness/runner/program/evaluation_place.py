@@ -77,17 +77,17 @@ def list_steering_metrics(setup: Setup) -> tuple[str, ...]:
     schedule = get_metric_schedule(setup)
     metrics = [schedule.metric] if schedule and schedule.metric else []
     metrics += [setup.settings.target.metric] if setup.settings.budget.patience else []
-    reason, fix = why_workers_cannot_wait(setup) if metrics else ("", "")
+    reason, fix = find_obstacle_to_waiting(setup) if metrics else ("", "")
     if reason and schedule:
         needs = f"algorithm.schedule.metric={schedule.metric} needs all workers to wait for each evaluation"
         raise UserError(f"{needs}, and {reason}: {fix}, or use a schedule without a metric")
     return () if reason else tuple(dict.fromkeys(metrics))
 
 
-def why_workers_cannot_wait(setup: Setup) -> tuple[str, str]:
+def find_obstacle_to_waiting(setup: Setup) -> tuple[str, str]:
     """Return why the workers cannot all wait for an evaluation after the same step, and the fix; else two ""."""
     settings = setup.settings
-    if reason := _why_not_on_workers(setup.algorithm, setup.problem, setup.data, setup.choices):
+    if reason := _explain_not_on_workers(setup.algorithm, setup.problem, setup.data, setup.choices):
         return reason, "train a plain model with algorithm=ddp and data=partitioned"
     if setup.hardware.known_settings.deaths:
         return "a rank that hardware.deaths kills would never come", "leave out hardware.deaths"
@@ -120,33 +120,35 @@ def is_on_workers(
     gains = algorithm.splits_model or problem.evaluates_on_device  # otherwise one CPU evaluates the whole model anyway
     if wanted == "auto" and not ((gains and problem.is_large) or problem.dry_run_device.type != "cpu"):
         return False
-    reason = _why_not_on_workers(algorithm, problem, data, choices)
+    reason = _explain_not_on_workers(algorithm, problem, data, choices)
     if reason and wanted == "workers":
         raise UserError(f"evaluate_on=workers is not possible, as {reason}: set evaluate_on=main")
     return not reason
 
 
-def check_own_models(wanted: EvaluateOn, algorithm: Algorithm) -> None:
+def check_own_models(evaluate_on: EvaluateOn, algorithm: Algorithm) -> None:
     """Refuse `evaluate_replicas=true` if the main process would get no snapshots of the replicas' own models."""
     needs = "evaluate_replicas=true needs a snapshot of each replica's own model"
-    if wanted == "workers":
+    if evaluate_on == "workers":
         raise UserError(f"{needs}, and evaluate_on=workers takes none: set evaluate_on=main")
     if algorithm.known_settings.evaluate == "outer":
         raise UserError(f"{needs}, and algorithm.evaluate=outer takes none: set algorithm.evaluate=mean")
 
 
-def _why_not_on_workers(algorithm: Algorithm, problem: Problem, data: DataPolicy, choices: Mapping[str, str]) -> str:
+def _explain_not_on_workers(
+    algorithm: Algorithm, problem: Problem, data: DataPolicy, choices: Mapping[str, str]
+) -> str:
     if not algorithm.observes_together:
         return f"the workers of algorithm={choices['algorithm']} do not stop after the same step"
     if algorithm.releases_gil(problem):
         return f"the workers of algorithm={choices['algorithm']} are threads of the main process"
     if data.servers():
         return f"the servers of data={choices['data']} would wait for them"
-    return _why_model_stays(problem)
+    return _explain_unsupported_model(problem)
 
 
 @cached_on_problem
-def _why_model_stays(problem: Problem) -> str:
+def _explain_unsupported_model(problem: Problem) -> str:
     model = on_meta(problem, 0, torch.device("cpu")).model
     if any(isinstance(module, torch.jit.ScriptModule) for module in model.modules()):
         return "the model has TorchScript modules"

@@ -53,7 +53,7 @@ class Attempts:
             say: prints a line.
             execute: takes the place of `Hardware.execute`.
         """
-        with self._saving_on_sigterm(live):
+        with self._save_on_sigterm(live):
             while True:
                 self.attempt = restore_counts(self.attempt, program, self._setup.machine.workers_offered)
                 live.begin(self.attempt)
@@ -157,7 +157,7 @@ class Attempts:
         self._fault = next(self._schedule, None)
 
     @contextmanager
-    def _saving_on_sigterm(self, live: Live) -> Iterator[None]:
+    def _save_on_sigterm(self, live: Live) -> Iterator[None]:
         """Within this block, SIGTERM requests a last checkpoint. Slurm and torchrun may each send one."""
         folder = self._folder
         if folder is None:

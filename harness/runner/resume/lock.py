@@ -46,11 +46,11 @@ def lock_folder(directory: Path, what: str = "run") -> Iterator[None]:
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         is_locked = _is_locked(descriptor)
-        holder = _describe_holder(directory)
+        holder = _read_holder(directory)
         if _is_alive(holder, is_locked, directory) if holder else is_locked:
             where = f" (process {holder.pid} on {holder.host})" if holder else ""
             raise FolderInUse(f"the {what} in {shown(directory)} is still running{where}: end it before it is resumed")
-        with _beat_as_holder(directory.absolute() / FILE):
+        with _keep_heartbeat(directory.absolute() / FILE):
             yield
     finally:
         os.close(descriptor)
@@ -61,7 +61,7 @@ def has_live_holder(directory: Path) -> bool | None:
 
     This neither waits nor tries the lock, which would make a process that takes it at the same moment fail.
     """
-    holder = _describe_holder(directory)
+    holder = _read_holder(directory)
     if holder is None:
         return None
     if holder.host == platform.node():
@@ -87,7 +87,7 @@ def _is_locked(descriptor: int) -> bool | None:
     return False
 
 
-def _describe_holder(directory: Path) -> _Holder | None:
+def _read_holder(directory: Path) -> _Holder | None:
     try:
         with (directory / FILE).open(encoding="utf-8") as file:  # NFS refreshes a file's times on open
             host, pid = file.read().split()
@@ -109,23 +109,23 @@ def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
         f"note: waiting up to {SILENCE_S:g} s for a sign of life of process {holder.pid} on {holder.host}", flush=True
     )
     deadline_s = time.monotonic() + SILENCE_S
-    while (now := _describe_holder(directory)) == holder and time.monotonic() < deadline_s:
+    while (now := _read_holder(directory)) == holder and time.monotonic() < deadline_s:
         time.sleep(BEAT_S / 10)
     return now not in (holder, None)
 
 
 @contextmanager
-def _beat_as_holder(path: Path) -> Iterator[None]:
+def _keep_heartbeat(path: Path) -> Iterator[None]:
     has_ended = threading.Event()
 
-    def beat() -> None:
+    def touch_until_end() -> None:
         while not has_ended.wait(BEAT_S):
             with suppress(OSError):
                 os.utime(path)
 
     with suppress(OSError):  # the record reports an unwritable folder later
         path.write_text(f"{platform.node()} {os.getpid()}\n", encoding="utf-8")
-    thread = threading.Thread(target=beat, name="sign of life", daemon=True)
+    thread = threading.Thread(target=touch_until_end, name="sign of life", daemon=True)
     thread.start()
     try:
         yield

@@ -105,7 +105,7 @@ def _describe_changes(resume: Resume) -> list[str]:
         return []
     if resume.moving and setup.problem.traits.is_random:
         notes.append("in another layout, dropout and augmentation draw other random numbers")
-    if _bends_schedule(resume):
+    if _changes_schedule(resume):
         then = "the learning rate may jump, since the steps so far followed the earlier budget"
         notes.append(f"algorithm/schedule follows the budget: from here on it follows the new one; {then}")
     if resume.limits and resume.start.is_last and setup.algorithm.takes == "own":
@@ -113,7 +113,7 @@ def _describe_changes(resume: Resume) -> list[str]:
     return notes
 
 
-def _bends_schedule(resume: Resume) -> bool:
+def _changes_schedule(resume: Resume) -> bool:
     schedule = resume.setup.algorithm.known_settings.schedule
     return bool(resume.limits and schedule is not None and schedule.follows_budget)
 
@@ -130,7 +130,7 @@ def _identify_run(resume: Resume, edited: str) -> RunInfo:
         *resume.moving,
         *resume.rehosting,
         *resume.steering,
-        *(resume.limits if _bends_schedule(resume) else ()),
+        *(resume.limits if _changes_schedule(resume) else ()),
     ]
     epoch = resume.samples / resume.setup.problem.num_samples
     changes = [

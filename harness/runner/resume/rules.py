@@ -244,10 +244,10 @@ class Resume:
                 first, f"a learning rate that {fixed[0]} of algorithm.schedule sets", f"change {fixed[0]}"
             )
 
-    def _make_refusal(self, change: Change, what: str, fix: str = "keep the setting") -> UserError:
+    def _make_refusal(self, change: Change, subject: str, fix: str = "keep the setting") -> UserError:
         key, old, new = change
         return UserError(
-            f"{self.field} cannot change {what} ({key} was {old!r}, is {new!r}): {fix}, or start a new run"
+            f"{self.field} cannot change {subject} ({key} was {old!r}, is {new!r}): {fix}, or start a new run"
         )
 
 
