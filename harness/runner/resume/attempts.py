@@ -41,6 +41,7 @@ class Attempts:
         self.spent = start.spent if start else Spent()
         self.was_told_to_stop = False
         self._schedule = self._settings.schedule(setup.settings.seed, setup.machine.hosts)
+        # `_fault` is always the next fault. A resumed run skips those that it has had.
         self._fault = next((fault for fault in self._schedule if fault.time_s > self.spent.total_s), None)
         self.attempt = Attempt(setup.settings.checkpoint, folder, start, self.spent, self._fault)
 
@@ -70,6 +71,7 @@ class Attempts:
                 failure = self._prepare_restart(execution, live, say)
                 if failure is not None:
                     return Execution(failure=failure)
+        # No fault has ended this execution, so the time beyond loading and saving was productive.
         add_counts_(execution, self.attempt.counted)
         self.spent = before.plus(restart_s=load_s or 0.0, save_s=save_s)
         self.spent = self.spent.until(before.total_s + execution.run_s, "productive_s")
@@ -99,13 +101,15 @@ class Attempts:
         fault = self.attempt.fault
         latest = self._folder.latest() if self._folder else None
         assert fault is not None
+        has_saved = latest != self.attempt.start
         # No step follows the final checkpoint, so go back one.
-        if self._folder and latest and latest.is_last and latest != self.attempt.start:
-            latest = [None, *self._folder.kept()][-2]
+        if self._folder and latest and latest.is_last and has_saved:
+            checkpoints = self._folder.kept()
+            latest = checkpoints[-2] if len(checkpoints) > 1 else None
             self._folder.go_back(latest)
-        if latest is not None and latest != self.attempt.start:
+        if latest is not None and latest != self.attempt.start:  # the time up to the new checkpoint is not lost
             spent = latest.spent
-        elif load_s is None and latest is not None:
+        elif load_s is None and latest is not None:  # the fault came while the checkpoint was loaded
             spent = before.until(fault.time_s, "restart_s")
         else:
             spent = before.plus(restart_s=load_s or 0.0)
@@ -147,7 +151,7 @@ class Attempts:
             fault_s = self._fault.time_s if self._fault else float("inf")
             for part, seconds in (("detect_s", self._settings.detect_s), ("restart_s", self._settings.restart_s)):
                 self.spent = self.spent.until(min(fault_s, self.spent.total_s + seconds), part)
-            if self.spent.total_s < fault_s * (1 - 1e-12):
+            if self.spent.total_s < fault_s * (1 - 1e-12):  # the restart has ended before the next fault
                 return
             self._count_fault()
 

@@ -7,7 +7,7 @@ from hardware.base import Execution
 from harness.core.checkpoints.attempt import Attempt
 from harness.core.checkpoints.counts import REPEATED, SENT, THROUGH_HOST, Counts
 from harness.core.contract.interleaving import Interleaving
-from harness.core.measuring.measures import distributions
+from harness.core.measuring.measures import Measures, distributions
 from harness.core.measuring.tally import Tally
 from harness.core.program.program import Program
 
@@ -28,7 +28,8 @@ def count_worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> l
     """Return each rank's number of claimed batches over the whole run; [] if the earlier counts are unknown."""
     if not decided or (attempt.start is not None and attempt.counted is None):
         return []
-    return (Counts(batches=[decisions.num_claims for decisions in decided]) + (attempt.counted or Counts())).batches
+    counts = Counts(batches=[decisions.num_claims for decisions in decided])
+    return (counts + (attempt.counted or Counts())).batches
 
 
 def add_counts_(execution: Execution, counted: Counts | None) -> None:
@@ -38,6 +39,7 @@ def add_counts_(execution: Execution, counted: Counts | None) -> None:
         return
 
     def more(name: str) -> int:
+        """Return the earlier bytes under a name, less those that the restart has sent again."""
         return counted.totals.get(name, 0) - sum(size for key, size in repeated.items() if name in key)
 
     if execution.workers:
@@ -45,8 +47,8 @@ def add_counts_(execution: Execution, counted: Counts | None) -> None:
         execution.workers = [replace(first, sent_bytes=first.sent_bytes + more(SENT)), *others]
     if host_bytes := execution.metrics.pop(HOST_BYTES, 0) + more(THROUGH_HOST):
         execution.metrics[HOST_BYTES] = host_bytes
-    measures = [
-        {key: values for key, values in rank.items() if isinstance(values, list | Tally)} for rank in execution.measures
-    ]
-    earlier = {key: Tally(pairs) for key, pairs in counted.measures.items()}
-    execution.metrics |= distributions([earlier, *map(counted.new_of, measures)])
+    measures: list[Measures] = [{key: Tally(pairs) for key, pairs in counted.measures.items()}]
+    for of_rank in execution.measures:
+        series = {key: values for key, values in of_rank.items() if isinstance(values, list | Tally)}
+        measures.append(counted.new_of(series))
+    execution.metrics |= distributions(measures)

@@ -25,7 +25,7 @@ from harness.records.manifest import read_num_hosts
 from harness.records.mentions import texts_in
 from harness.records.places import MOST_FILES, Places, places_entry
 from harness.records.record import Record, has_run
-from harness.runner.resume.stored_settings import list_derived_settings
+from harness.runner.resume.stored_settings import has_setting, list_derived_settings
 from harness.runner.resume.unused_folder import delete_run_folder
 from harness.runner.setup import Setup
 from harness.settings.build import setting_names
@@ -47,24 +47,19 @@ def identify_command(config: DictConfig, setup: Setup) -> Command:
     invocation = setup.invocation
     has_checkpoints = setup.settings.checkpoint.is_on
     is_auto = config.get("resume") == AUTO
-    require(
-        has_checkpoints or not is_auto,
-        f"resume={AUTO}",
-        "needs checkpoints: set checkpoint.every_s, such as to 600",
-        None,
-    )
+    rule = "needs checkpoints: set checkpoint.every_s, such as to 600"
+    require(has_checkpoints or not is_auto, f"resume={AUTO}", rule, None)
     jobs = [Job(AUTO)] if is_auto else jobs_of(os.environ)
     if not (has_checkpoints and jobs and invocation.has_new_directory):
         return Command(Path(), None, [])
     runs_dir = Path(invocation.hydra.runtime.cwd, setup.settings.runs_dir)
+    users_folders = (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
+    environment = {dotted(setting.key): setting.value for setting in setup.from_environment}
     identity = {
         "overrides": sorted(_drop_resume(invocation.overrides)),
         "options": [invocation.choices[group] for group in NAMING],
-        "folders": [
-            os.path.relpath(folder, runs_dir)
-            for folder in (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
-        ],
-        "environment": {dotted(setting.key): setting.value for setting in setup.from_environment},
+        "folders": [os.path.relpath(folder, runs_dir) for folder in users_folders],
+        "environment": environment,
     }
     return Command(runs_dir, identity, jobs)
 
@@ -110,8 +105,9 @@ class Earlier(Record):
             derived += list_settings_kept_off(manifest["config"], self.config)
         if self.setup.settings.checkpoint.resume_from is None:
             derived.append("checkpoint.resume_from")
+        # A field that was added since is no difference, but a new free-form argument is one.
         different = (key for key, _, _ in differences(manifest["config"], plain(self.config)) if key not in derived)
-        relevant = (key for key in different if _has_setting(manifest["config"], key) or _is_argument(self.setup, key))
+        relevant = (key for key in different if has_setting(manifest["config"], key) or _is_argument(self.setup, key))
         return not changed_keys and all(key.startswith("tracking") for key in relevant)
 
     def notes(self) -> list[str]:
@@ -134,6 +130,7 @@ class Earlier(Record):
         from_environment = {dotted(setting.key): setting for setting in self.setup.from_environment}
 
         def updated(then: Any, now: Any, key: Key) -> Any:
+            """Return the stored value `then`, with the present values of hidden settings and of moved paths."""
             setting = from_environment.get(dotted(key))
             if setting and (is_hidden(setting.recorded) or then == setting.recorded):
                 if then not in (setting.recorded, now) and not stands_for(then, now):
@@ -143,8 +140,8 @@ class Earlier(Record):
                 return {name: updated(value, now.get(name), (*key, name)) for name, value in then.items()}
             if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
                 return [updated(*pair, (*key, index)) for index, pair in enumerate(zip(then, now, strict=True))]
-            is_other_path = then != now and all(isinstance(path, str) and os.path.isabs(path) for path in (then, now))
-            has_moved = is_other_path and Places.of(self.directory, manifest).found(then) == Path(now)
+            are_paths = all(isinstance(path, str) and os.path.isabs(path) for path in (then, now))
+            has_moved = are_paths and then != now and Places.of(self.directory, manifest).found(then) == Path(now)
             return now if has_moved or stands_for(then, now) else then
 
         return manifest | {"config": updated(manifest.get("config", {}), plain(self.config), ())}, changed_keys
@@ -162,29 +159,33 @@ def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal
     is_job = setup.invocation.is_job
     has_checkpoints = setup.settings.checkpoint.is_on
     in_resumed_sweep = is_job and bool(setup.invocation.hydra.sweeper.get("resume"))
+    # Case 1: the folder has no record of a run that has begun.
     if not has_run(directory):
         if is_asked or (has_checkpoints and CheckpointFolder(directory).latest()):
             return "resume"  # the resume reports what is wrong with the record
-        with suppress(UserError):
-            if (has_checkpoints or is_job) and "config" in Record(
-                directory
-            ).manifest():  # the run was refused, or killed at once
+        with suppress(UserError):  # a manifest is left if the run was refused, or killed at once
+            if (has_checkpoints or is_job) and "config" in Record(directory).manifest():
                 (directory / "manifest.json").unlink()
         return "start"
     status = earlier.summary()["run/status"]
     is_same = earlier.has_same_settings()
+    has_ended = status in ("finished", "diverged")
+    # Case 2: a sweep repeats its job.
     if is_job and (is_same or in_resumed_sweep):
         if status == "finished" and (is_same or has_checkpoints):  # the job may have been resumed alone, with changes
             return "done"
-        if status not in ("finished", "diverged") and CheckpointFolder(directory).latest():
+        if not has_ended and CheckpointFolder(directory).latest():
             return "resume"
         CheckpointFolder(directory).delete()
         earlier.clear()
         return "start"
-    if not (is_asked or is_restart or (has_checkpoints and is_same)):
+    # Case 3: any other command finds a run in its folder.
+    continues = is_asked or is_restart
+    if not continues and not (has_checkpoints and is_same):
         return "start"  # `Record.start` then refuses to overwrite the run
     is_repeated = not is_asked or bool(jobs_of(os.environ))
-    return "done" if status in ("finished", "diverged") and is_same and is_repeated else "resume"
+    is_done = has_ended and is_same and is_repeated
+    return "done" if is_done else "resume"
 
 
 def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path, earlier: Any = None) -> dict[str, Any]:
@@ -194,7 +195,7 @@ def describe_resumable(setup: Setup, config: Mapping[str, Any], directory: Path,
         config: the configuration as it is recorded.
         earlier: the hashes of the user's code that the manifest has so far.
     """
-    opened = (entry.partition(":")[2] for entry in reads.first_stamps())
+    opened = (entry.partition(":")[2] for entry in reads.first_stamps())  # each entry is "kind:name"
     users_files = islice((path for path in opened if not path.startswith(LIBRARIES)), MOST_FILES)
     settings = texts_in({key: config.get(key) for key in ("problem", "algorithm", "weights")})
     places = places_entry(directory, _list_users_folders(setup.invocation), settings, users_files)
@@ -225,7 +226,7 @@ def explain_resuming(setup: Setup, directory: Path, failure: BaseException | Non
 
 
 def _list_users_folders(invocation: Invocation) -> list[Path]:
-    return folders(invocation.arguments)[1:]
+    return folders(invocation.arguments)[1:]  # the first is our own conf/
 
 
 def _drop_resume(arguments: Sequence[str]) -> list[str]:
@@ -236,14 +237,11 @@ def _is_argument(setup: Setup, key: str) -> bool:
     """Return whether a setting is a free-form argument, such as a model's, and not a field of a component."""
     group, *path = key.split(".")
     holder = getattr(setup, group) if group in NAMING else None
-    for name in path if holder is not None else ():
-        if not is_dataclass(holder) or name not in (names := setting_names(type(holder))):
+    if holder is None:
+        return False
+    for name in path:
+        names = setting_names(type(holder)) if is_dataclass(holder) else {}
+        if name not in names:
             return name != "_target_"
         holder = getattr(holder, names[name])
     return False
-
-
-def _has_setting(config: Any, key: str) -> bool:
-    """Return whether a stored configuration has a setting, given its dotted name from `differences`."""
-    name, _, rest = key.partition(".")
-    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has_setting(config[name], rest))

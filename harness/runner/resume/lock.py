@@ -47,7 +47,8 @@ def lock_folder(directory: Path, what: str = "run") -> Iterator[None]:
     try:
         is_locked = _is_locked(descriptor)
         holder = _read_holder(directory)
-        if _is_alive(holder, is_locked, directory) if holder else is_locked:
+        is_in_use = _is_alive(holder, is_locked, directory) if holder else is_locked
+        if is_in_use:
             where = f" (process {holder.pid} on {holder.host})" if holder else ""
             raise FolderInUse(f"the {what} in {shown(directory)} is still running{where}: end it before it is resumed")
         with _keep_heartbeat(directory.absolute() / FILE):
@@ -97,6 +98,7 @@ def _read_holder(directory: Path) -> _Holder | None:
 
 
 def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
+    """Return whether a holder lives. If the lock and its pid do not decide that, wait for its next heartbeat."""
     if holder.host == platform.node():
         exists = psutil.pid_exists(holder.pid)
         if is_locked is False or (is_locked is None and not exists):
@@ -111,11 +113,12 @@ def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
     deadline_s = time.monotonic() + SILENCE_S
     while (now := _read_holder(directory)) == holder and time.monotonic() < deadline_s:
         time.sleep(BEAT_S / 10)
-    return now not in (holder, None)
+    return now not in (holder, None)  # a heartbeat has changed the file, and the holder has not deleted it
 
 
 @contextmanager
 def _keep_heartbeat(path: Path) -> Iterator[None]:
+    """Write this process's host and pid into a file, and touch it from a thread until the block ends."""
     has_ended = threading.Event()
 
     def touch_until_end() -> None:

@@ -26,7 +26,7 @@ CHANGED = "changed"  # the tag of a run whose settings changed at a resume
 def prepare_resume(
     setup: Setup, info: RunInfo, record: Record, changed_files: Sequence[ChangedFile] = ()
 ) -> tuple[RunInfo, list[str]]:
-    """Make the checkpoint to resume from the latest in the run's folder. Return the run's identity, and notes.
+    """Rewind a run's folder to the checkpoint that it resumes from. Return the run's identity, and notes.
 
     Args:
         info: the identity that `setup` would have as a new run.
@@ -45,30 +45,33 @@ def prepare_resume(
     resume.check()
     rule = f"names a run on {manifest.get('num_samples')} training samples: restore its data, or start a new run"
     require(manifest.get("num_samples", num_samples) == num_samples, resume.field, rule, num_samples)
+
+    # Tell the user where the run continues, and what has changed.
     start = resume.start
-    origin = (
-        f"epoch {start.samples / num_samples:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
-    )
+    epoch = resume.samples / num_samples
+    origin = f"epoch {epoch:.3g}, checkpoint {start.number}" if start else "the start: none was saved"
     notes = [RESUMING + origin]
     notes += [f"{key} was {old!r}, and is {new!r} from {origin}" for key, old, new in resume.changes]
     notes += [f"the number of hosts was {old}, and is {new} from {origin}" for _, old, new in resume.rehosting]
     edited_files = _select_edited_files(resume, changed_files)
     edited = name_files(edited_files)
     if edited:
-        notes.append(_describe_edit(edited_files, f"from epoch {resume.samples / num_samples:.3g} on"))
+        notes.append(_describe_edit(edited_files, f"from epoch {epoch:.3g} on"))
     notes += describe_changed_files(changed_files, edited_files)
     if manifest["problem_id"] != info.problem_id and not changed_files:
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
-    if later := [
-        str(checkpoint.number) for checkpoint in folder.kept() if checkpoint.number > (start.number if start else 0)
-    ]:
+    start_number = start.number if start else 0
+    later = [str(checkpoint.number) for checkpoint in folder.kept() if checkpoint.number > start_number]
+    if later:
         notes.append(f"the checkpoints after it are deleted: {', '.join(later)}")
     notes += _describe_changes(resume)
+
+    # Delete what the run has saved after that checkpoint.
     folder.go_back(start)
     if edited and start is None:  # the run starts again, and its baselines may have read the earlier content
         (record.directory / KEPT_BASELINES).unlink(missing_ok=True)
-    # Drop later rows, so that the tracker gets new ones.
-    if resume.status == "diverged" or resume.steering or resume.asked or edited:
+    is_retry = resume.status == "diverged" or resume.asked
+    if is_retry or resume.steering or edited:  # the later rows are dropped, so that the tracker gets new ones
         Record(record.directory).rewrite([row for row in record.rows() if row["progress/sample"] <= resume.samples])
     identity = _identify_run(resume, edited)
     if identity.changes and setup.settings.baseline != "none":
@@ -77,7 +80,7 @@ def prepare_resume(
 
 
 def describe_changed_files(files: Sequence[ChangedFile], edited: Sequence[ChangedFile] = ()) -> list[str]:
-    """Return a note that names changed files, if any are left without the edited ones and their folders."""
+    """Return a note that names the changed files other than the edited ones and their folders; [] if there are none."""
     others = []
     for file in files:
         if not any(edit.path.is_relative_to(file.path) for edit in edited):
@@ -99,6 +102,7 @@ def _select_edited_files(resume: Resume, changed_files: Sequence[ChangedFile]) -
 
 
 def _describe_changes(resume: Resume) -> list[str]:
+    """Return a note for each way in which the resumed run may differ from one that had its new settings all along."""
     setup = resume.setup
     notes = []
     if resume.start is None:
@@ -126,41 +130,37 @@ def _identify_run(resume: Resume, edited: str) -> RunInfo:
     """
     manifest = resume.manifest
     info = resume.info
-    new_changes = [
-        *resume.moving,
-        *resume.rehosting,
-        *resume.steering,
-        *(resume.limits if _changes_schedule(resume) else ()),
-    ]
+    new_changes = [*resume.moving, *resume.rehosting, *resume.steering]
+    if _changes_schedule(resume):
+        new_changes += resume.limits
     epoch = resume.samples / resume.setup.problem.num_samples
-    changes = [
-        *manifest.get("changes", ()),
-        *([f"at epoch {epoch:.3g}, {format_changes(new_changes)}"] if new_changes else []),
-    ]
+    changes = list(manifest.get("changes", ()))
+    if new_changes:
+        changes.append(f"at epoch {epoch:.3g}, {format_changes(new_changes)}")
     if edited:
         changes.append(f"at epoch {epoch:.3g}, an edit of {edited}")
-    changes = changes if resume.start else []
+    changes = changes if resume.start else []  # a run that starts again has its new settings all along
     identity = {key: manifest[key] for key in ("id", "group", "problem_id", "varied")}
     if not new_changes and changes == manifest.get("changes", []):
         identity |= {key: manifest[key] for key in ("name", "pair_id")}
     elif changes:
         identity |= {"name": f"{info.name}-{CHANGED}", "pair_id": digest([manifest["id"], changes])}
     mixes_clocks = bool(changes) and (manifest.get("mixes_clocks", False) or manifest["kind"] != info.kind)
-    tags = [*info.tags, *([CHANGED] if changes else [])]
+    tags = [*info.tags, CHANGED] if changes else list(info.tags)
     return replace(info, **identity, tags=tags, changes=changes, mixes_clocks=mixes_clocks)
 
 
 def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> dict[str, Any]:
     """Return the manifest entries that describe a resumed run's identity, given the result of `prepare_resume`."""
     entries = {"name": info.name, "kind": info.kind, "clock": info.clock_kind, "pair_id": info.pair_id}
-    tags = list(dict.fromkeys([*info.tags, *(tag for tag in manifest["tags"][3:] if tag != CHANGED)]))
+    # The first three tags name the algorithm, the hardware and the problem, which `info` has up to date.
+    other_tags = [tag for tag in manifest["tags"][3:] if tag != CHANGED]
+    tags = list(dict.fromkeys([*info.tags, *other_tags]))
     changed: dict[str, Any] = {}
     if info.changes or "changes" in manifest:
         changed = {"changes": info.changes, "mixes_clocks": info.mixes_clocks}
-    if (info.num_workers, info.tags[0]) != (
-        manifest["num_workers"],
-        manifest["tags"][0],
-    ) or setup.algorithm.batch_size != manifest["config"]["algorithm"]["batch_size"]:
+    has_moved = info.num_workers != manifest["num_workers"] or info.tags[0] != manifest["tags"][0]
+    if has_moved or setup.algorithm.batch_size != manifest["config"]["algorithm"]["batch_size"]:
         changed["was_resharded"] = True
     if info.num_hosts or "num_hosts" in manifest:
         changed["num_hosts"] = info.num_hosts

@@ -14,14 +14,14 @@ from harness.errors import UserError, require
 from harness.records.canonical import differences, is_same_class, plain
 from harness.records.manifest import RunInfo, read_num_hosts
 from harness.runner.program.stream_division import divide_stream, is_divided
-from harness.runner.resume.stored_settings import KEPT, LAYOUT, Typed, has_other_rate
+from harness.runner.resume.stored_settings import KEPT, LAYOUT, Typed, has_other_rate, has_setting
 from harness.runner.setup import Setup
 from harness.sampling.policies import Partitioned
 from harness.settings.folders import shown
 
 # The algorithm's settings that a resume may change, since no saved state depends on them.
 STEERING = ("learning_rate", "schedule", "max_grad_norm")
-MOVING = ("num_workers", "hardware", "kind", "algorithm._target_")
+MOVING = ("num_workers", "hardware", "kind", "algorithm._target_")  # these, and `LAYOUT`, move work between ranks
 Change = tuple[str, Any, Any]  # a setting, its earlier value and its present one
 
 
@@ -55,22 +55,22 @@ class Resume:
         placement_changes = list(differences(then, now))
         typed = Typed(setup, manifest)
         config = plain(info.config)
+        # `placement_changes` has the number of workers already. Other hardware is one change, whatever its settings.
         replaced = ("hardware.",) if then["hardware"] != now["hardware"] else ("hardware.num_workers",)
         classes = [{"_target_": settings["algorithm"].get("_target_")} for settings in (manifest["config"], config)]
         is_other_algorithm = any(differences(classes[0], classes[1]))
 
         def counts(key: str, old: Any, new: Any) -> bool:
-            if _has_setting(manifest["config"], key) and _has_setting(config, key):
+            if has_setting(manifest["config"], key) and has_setting(config, key):
                 return True
             if is_other_algorithm and key.startswith("algorithm."):  # only one of the two algorithms has this setting
-                return key.split(".")[1] not in LAYOUT and not (_is_off(old) and _is_off(new))
+                return _find_algorithm_field(key) not in LAYOUT and not (_is_off(old) and _is_off(new))
             return typed.covers(key) and not _is_default(setup, key)
 
-        config_changes = differences(manifest["config"], config)
         left_out = ("resume", "checkpoint.resume_from", *replaced)
-        return placement_changes + [
-            change for change in config_changes if not change[0].startswith(left_out) and counts(*change)
-        ]
+        config_changes = differences(manifest["config"], config)
+        candidates = [(key, old, new) for key, old, new in config_changes if not key.startswith(left_out)]
+        return placement_changes + [change for change in candidates if counts(*change)]
 
     @cached_property
     def moving(self) -> list[Change]:
@@ -90,20 +90,20 @@ class Resume:
 
         A new learning rate that only compensates for `linear_scaling` does not count.
         """
-        step_changes = [change for change in self.changes if _find_algorithm_field(change[0]) in STEERING[1:]]
+        other_fields = STEERING[1:]  # all but the learning rate
+        step_changes = [(key, old, new) for key, old, new in self.changes if _find_algorithm_field(key) in other_fields]
         if not has_other_rate(self.setup, self.manifest):
             return step_changes
-        rate_changes = [
-            change for change in self.changes if change[0] in ("algorithm.learning_rate", "algorithm.linear_scaling")
-        ]
-        return [*(rate_changes or self.moving)[:1], *step_changes]
+        rate_keys = ("algorithm.learning_rate", "algorithm.linear_scaling")
+        rate_changes = [(key, old, new) for key, old, new in self.changes if key in rate_keys]
+        causes = rate_changes or self.moving  # with `linear_scaling`, the number of workers changes the rate too
+        return causes[:1] + step_changes
 
     @cached_property
     def limits(self) -> list[Change]:
         """The changed settings that decide the run's length."""
-        return [
-            change for change in self.changes if change[0].startswith("budget.") and change[0] != "budget.observations"
-        ]
+        budget_changes = [(key, old, new) for key, old, new in self.changes if key.startswith("budget.")]
+        return [(key, old, new) for key, old, new in budget_changes if key != "budget.observations"]
 
     @cached_property
     def budget_samples(self) -> int:
@@ -122,40 +122,36 @@ class Resume:
         """The checkpoint that `resume_from` asks for; None if a repeated command has gone back to it already."""
         has_ended = self.status in ("finished", "diverged")
         number = self.setup.settings.checkpoint.resume_from
-        then = self.manifest["config"].get("checkpoint", {})
-        return None if number == then.get("resume_from") and not (has_ended or self.steering) else number
+        earlier_number = self.manifest["config"].get("checkpoint", {}).get("resume_from")
+        is_repeated = number == earlier_number and not has_ended and not self.steering
+        return None if is_repeated else number
 
     @cached_property
     def start(self) -> Checkpoint | None:
         """The checkpoint to resume from; None to start from the beginning."""
         checkpoints = self.folder.kept()
-        budget = self.setup.settings.budget
+        limit_s = self.setup.settings.budget.seconds or math.inf
         size = self.setup.problem.num_samples
+        # The end of the earlier budget may have changed the last step, so a resume begins before that step.
         usable = [checkpoint for checkpoint in checkpoints if not checkpoint.follows_last_step]
-        candidates = [
-            checkpoint
-            for checkpoint in usable
-            if self._has_budget_after(checkpoint) and checkpoint.spent.total_s < (budget.seconds or float("inf"))
-        ]
+        candidates = [checkpoint for checkpoint in usable if self._has_budget_after(checkpoint)]
+        candidates = [checkpoint for checkpoint in candidates if checkpoint.spent.total_s < limit_s]
         if self.asked is not None:
-            listed = (
-                ", ".join(f"{checkpoint.number} (epoch {checkpoint.samples / size:.3g})" for checkpoint in candidates)
-                or "it has none"
-            )
+            labels = [f"{checkpoint.number} (epoch {checkpoint.samples / size:.3g})" for checkpoint in candidates]
+            rule = f"must name a checkpoint of the run: {', '.join(labels) or 'it has none'}"
             matches = [checkpoint for checkpoint in candidates if checkpoint.number == self.asked]
-            require(bool(matches), "checkpoint.resume_from", f"must name a checkpoint of the run: {listed}", self.asked)
+            require(bool(matches), "checkpoint.resume_from", rule, self.asked)
             return matches[0]
-        if (
-            self.limits
-            and checkpoints
-            and (not self._has_budget_after(checkpoints[-1]) or usable[-1:] != candidates[-1:])
-        ):
-            key, _, new = self.limits[0]
-            done = f"{checkpoints[-1].samples / size:.4g} epochs, {checkpoints[-1].updates} steps and {checkpoints[-1].spent.total_s:.4g} s"
-            fix = "raise each limit that it has reached, or set it to null"
-            raise UserError(f"{key}={new} leaves nothing to do for {self.field}, which is at {done}: {fix}")
-        finite = [checkpoint for checkpoint in candidates if checkpoint.is_finite or self.status != "diverged"]
-        return (finite or candidates)[-1] if candidates else None
+        if self.limits and checkpoints:  # refuse a new budget that the run has spent already
+            last = checkpoints[-1]
+            if not self._has_budget_after(last) or usable[-1:] != candidates[-1:]:
+                key, _, new = self.limits[0]
+                done = f"{last.samples / size:.4g} epochs, {last.updates} steps and {last.spent.total_s:.4g} s"
+                fix = "raise each limit that it has reached, or set it to null"
+                raise UserError(f"{key}={new} leaves nothing to do for {self.field}, which is at {done}: {fix}")
+        if not candidates:
+            return None
+        return _find_last_finite(candidates) if self.status == "diverged" else candidates[-1]
 
     @property
     def samples(self) -> int:
@@ -182,6 +178,7 @@ class Resume:
             self._check_steering()
 
     def _check_status(self) -> None:
+        """Refuse a run that has finished or diverged, unless the resume changes how it goes on."""
         if self.status == "finished" and self.folder.latest() is None:
             fix = f"start a new run with weights.load={shown(self.folder.run)}; checkpoint.keep=1 keeps a checkpoint"
             raise UserError(f"{self.field} names a run that has finished, and has no checkpoint left: {fix}")
@@ -206,32 +203,30 @@ class Resume:
             raise UserError(f"{self._make_refusal(changed[0], subject)} with weights.load={shown(self.folder.run)}")
 
     def _check_moving(self) -> None:
+        """Refuse another layout if the saved state cannot be moved to it, or if the steps would get other samples."""
         setup = self.setup
         start = self.start
         first = self.moving[0]
-        if not setup.algorithm.reshards or (start is not None and start.unmovable):
-            rank_state = f"a state of its own ({', '.join(start.unmovable[:3])})" if start and start.unmovable else ""
-            other = f"algorithm={setup.choices['algorithm']} cannot take over another layout's state"
-            raise self._make_refusal(
-                first, f"the layout, since {f'each rank has {rank_state}' if rank_state else other}"
-            )
+        if start is not None and start.unmovable:
+            reason = f"each rank has a state of its own ({', '.join(start.unmovable[:3])})"
+            raise self._make_refusal(first, f"the layout, since {reason}")
+        if not setup.algorithm.reshards:
+            reason = f"algorithm={setup.choices['algorithm']} cannot take over another layout's state"
+            raise self._make_refusal(first, f"the layout, since {reason}")
         if start is not None and start.format == 1:
             fix = "resume it as it was until it has saved again"
             raise self._make_refusal(first, "the layout of a checkpoint that an earlier version wrote", fix)
         if not isinstance(setup.data.at_hand(), Partitioned):
-            raise self._make_refusal(
-                first, f"the layout, since with data={setup.choices['data']} each worker has its own samples"
-            )
-        total = self.manifest.get("step_samples") or (start.step_samples if start else None)
-        if total != setup.update_samples:
-            fix = (
-                "leave out algorithm.batch_size, which is then derived from the global batch"
-                if total
-                else "keep the setting"
-            )
-            raise self._make_refusal(("the global batch", total, setup.update_samples), "how the run trains", fix)
+            reason = f"with data={setup.choices['data']} each worker has its own samples"
+            raise self._make_refusal(first, f"the layout, since {reason}")
+        global_batch = self.manifest.get("step_samples") or (start.step_samples if start else None)
+        if global_batch != setup.update_samples:
+            change = ("the global batch", global_batch, setup.update_samples)
+            fix = "leave out algorithm.batch_size, which is then derived from the global batch"
+            raise self._make_refusal(change, "how the run trains", fix if global_batch else "keep the setting")
 
     def _check_steering(self) -> None:
+        """Refuse a new learning rate or schedule if an old checkpoint or the scheduler's own rate would override it."""
         algorithm = self.setup.algorithm
         first = self.steering[0]
         if self.start is not None and self.start.format == 1 and not algorithm.uses_standard_step:
@@ -240,9 +235,8 @@ class Resume:
         options = getattr(algorithm.known_settings.schedule, "options", {})
         fixed = [key for key in ("max_lr", "base_lr") if options.get(key) is not None]
         if fixed and not any(_find_algorithm_field(key) == "schedule" for key, _, _ in self.steering):
-            raise self._make_refusal(
-                first, f"a learning rate that {fixed[0]} of algorithm.schedule sets", f"change {fixed[0]}"
-            )
+            subject = f"a learning rate that {fixed[0]} of algorithm.schedule sets"
+            raise self._make_refusal(first, subject, f"change {fixed[0]}")
 
     def _make_refusal(self, change: Change, subject: str, fix: str = "keep the setting") -> UserError:
         key, old, new = change
@@ -260,23 +254,18 @@ def explain_rollback(setup: Setup, folder: CheckpointFolder, diverged_at: float 
     """
     checkpoints = [checkpoint for checkpoint in folder.kept() if not checkpoint.is_last]
     before = [checkpoint for checkpoint in checkpoints if checkpoint.samples < diverged_at]
+    if checkpoints and not before:
+        return "all its checkpoints are later: raise checkpoint.keep to keep earlier ones"
     if not before or setup.algorithm.plans_by_budget:
-        return (
-            "all its checkpoints are later: raise checkpoint.keep to keep earlier ones"
-            if checkpoints and not before
-            else ""
-        )
-    default_start, start = (
-        ([checkpoint for checkpoint in group if checkpoint.is_finite] or group)[-1] for group in (checkpoints, before)
-    )
+        return ""
+    start = _find_last_finite(before)
     rate = setup.algorithm.learning_rate / 4
     command = f"{shlex.quote(f'resume={shown(folder.run)}')} algorithm.learning_rate={rate:.3g}"
-    if start is not default_start:
+    if start is not _find_last_finite(checkpoints):  # a resume takes that one by itself
         command += f" checkpoint.resume_from={start.number}"
-    earlier = (
-        f" (checkpoint.resume_from={checkpoints[0].number} goes further back)" if checkpoints[0] is not start else ""
-    )
-    return f"to go back to epoch {start.samples / setup.problem.num_samples:.3g}, run with {command}{earlier}"
+    oldest = checkpoints[0]
+    further = "" if oldest is start else f" (checkpoint.resume_from={oldest.number} goes further back)"
+    return f"to go back to epoch {start.samples / setup.problem.num_samples:.3g}, run with {command}{further}"
 
 
 def format_changes(changes: Sequence[Change]) -> str:
@@ -289,9 +278,10 @@ def _find_algorithm_field(key: str) -> str:
     return key.split(".")[1] if key.startswith("algorithm.") else ""
 
 
-def _has_setting(config: Any, key: str) -> bool:
-    name, _, rest = key.partition(".")
-    return key in config or (bool(rest) and isinstance(config.get(name), dict) and _has_setting(config[name], rest))
+def _find_last_finite(checkpoints: Sequence[Checkpoint]) -> Checkpoint:
+    """Return the last checkpoint whose values are all finite, or else the last one."""
+    finite = [checkpoint for checkpoint in checkpoints if checkpoint.is_finite]
+    return (finite or checkpoints)[-1]
 
 
 def _is_off(value: Any) -> bool:
@@ -308,5 +298,7 @@ def _is_default(setup: Setup, key: str) -> bool:
     holder = getattr(setup, group, None) or getattr(setup.settings, group, None)
     for name in path[:-1]:
         holder = getattr(holder, name, None)
-    matches = [field for field in fields(holder) if [field.name] == path[-1:]] if is_dataclass(holder) else []
+    if not path or not is_dataclass(holder):
+        return False
+    matches = [field for field in fields(holder) if field.name == path[-1]]
     return any(getattr(holder, field.name) == field.metadata.get("default", field.default) for field in matches)

@@ -129,9 +129,8 @@ class RunFolder:
         info = describe_run(setup, settings, invocation.directory.parent.name if invocation.is_job else None)
         info = replace(info, calibration=self._calibration or info.calibration)
         if self.resumes:
-            resumed, changes = prepare_resume(
-                setup, replace(info, config=settings), earlier, earlier.list_changed_files()
-            )
+            changed_files = earlier.list_changed_files()
+            resumed, changes = prepare_resume(setup, replace(info, config=settings), earlier, changed_files)
             info = replace(resumed, config=info.config)
             notes = [*notes, *self._notes, *changes, *earlier.notes()]
         elif self._command.is_repeated:
@@ -147,15 +146,13 @@ class RunFolder:
         """Record why the run was refused, or delete its folder. An existing run is left untouched."""
         invocation = Invocation.current()
         config = self._config
-        from_environment = (
-            self._setup.from_environment if self._setup else with_types(settings_from_environment(config), {})
-        )
+        variables = self._setup.from_environment if self._setup else with_types(settings_from_environment(config), {})
         if isinstance(error, FolderInUse) or has_run(invocation.directory):
             return
         if isinstance(error, UserError) and not invocation.is_job:
             delete_run_folder()
         elif invocation.choices["tracking"] != "none":
-            Record(invocation.directory).refuse(recorded_config(self._resolve_settings(), from_environment), str(error))
+            Record(invocation.directory).refuse(recorded_config(self._resolve_settings(), variables), str(error))
 
     def _lock(self, setup: Setup) -> None:
         if setup.tracking.writes_files and not self._is_locked:
@@ -164,6 +161,7 @@ class RunFolder:
             self._is_locked = True
 
     def _restore_settings(self, setup: Setup) -> Setup:
+        """Return the setup with the stored run's settings, and with the behaviour of the version that began it."""
         record = Record(setup.invocation.directory)
         setup, self._notes = restore_settings(self._config, setup, self._read_earlier(setup))
         if keep_earlier_values_(self._config, setup, record):
@@ -171,7 +169,7 @@ class RunFolder:
         return replace(setup, problem=keep_definition(setup.problem, record.manifest()))
 
     def _restore_steps(self, setup: Setup) -> Setup:
-        """Return the setup with the steps that a twin has timed, unless the resume gives it other devices."""
+        """Return the setup with the step times that a twin has measured, unless the resume gives it other devices."""
         directory = setup.invocation.directory
         if not (steps := read_recorded_steps(directory)):
             return setup

@@ -47,6 +47,7 @@ class Typed:
 
     def __init__(self, setup: Setup, manifest: Mapping[str, Any]) -> None:
         new = [word for word in setup.invocation.arguments if word not in manifest.get("arguments", ())]
+        # An override has the form `+key=value`, `group/part=option` or `group@key=option`.
         keys = (word.partition("=")[0].lstrip("+~").rpartition("@")[2] for word in new if is_override(word))
         self.keys = {key.replace("/", ".") for key in keys}
 
@@ -56,13 +57,12 @@ class Typed:
         Typing `algorithm=...` covers only the algorithm's class and its `LAYOUT` settings.
         """
         keys = self.keys - {"algorithm"}
-        is_layout = key.removeprefix("algorithm.").partition(".")[0] in ("_target_", *LAYOUT)
-        return (
-            any(f"{key}.".startswith(f"{typed}.") or typed.startswith(f"{key}.") for typed in keys)
-            or ("algorithm" in self.keys and key.startswith("algorithm.") and is_layout)
-            or (key == "budget.epochs" and not keys.isdisjoint(_LIMITS))
-            or "experiment" in keys
-        )
+        if any(f"{key}.".startswith(f"{typed}.") or typed.startswith(f"{key}.") for typed in keys):
+            return True
+        is_layout = key.startswith("algorithm.") and key.split(".")[1] in ("_target_", *LAYOUT)
+        follows_algorithm = is_layout and "algorithm" in self.keys
+        follows_limit = key == "budget.epochs" and not keys.isdisjoint(_LIMITS)
+        return follows_algorithm or follows_limit or "experiment" in keys
 
 
 def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[Setup, list[str]]:
@@ -85,8 +85,12 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
         if not typed.covers(key) and OmegaConf.select(config, key) != place:
             OmegaConf.update(config, key, place, force_add=True)
             setup = rebuild_setup(config, setup)
+
+    # Undo every difference from the stored settings that the user has not typed.
     setup = replace(setup, suited=dict.fromkeys(manifest.get("suited", ()), ""))
-    for group in (name for name in KEPT if name in stored and name in config):
+    for group in KEPT:
+        if group not in stored or group not in config:
+            continue
         component = getattr(setup.settings if group in ("seed", "budget") else setup, group)
         for key, old, new in list(_find_untyped_changes(stored[group], config, group, component, typed)):
             with open_dict(config):
@@ -94,7 +98,10 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
             setup = rebuild_setup(config, setup)
             if key not in list_derived_settings(setup, manifest) and "algorithm" not in typed.keys:
                 notes.append(f"{key} stays {old!r} as in the run so far, though the files now say {new!r}")
-    if derived := _keep_global_batch(apply_checks(setup, [fit_workers_to_layers])[0], record, typed):
+
+    # In another layout, derive the batch size and the rate that give the same steps.
+    fitted, _ = apply_checks(setup, [fit_workers_to_layers])
+    if derived := _keep_global_batch(fitted, record, typed):
         config.algorithm.update({key: value for key, (value, _) in derived.items()})
         setup = rebuild_setup(config, setup)
     setup = split_as_saved(_use_first_weights(setup, record), record)
@@ -108,7 +115,7 @@ def _has_used_slow_cores(setup: Setup, manifest: Mapping[str, Any]) -> bool:
 
 
 def _keep_gloo_(config: DictConfig, manifest: Mapping[str, Any], typed: Typed) -> bool:
-    """Keep a run on gloo that has used it so far, as all runs without `hardware.transport` did. Return whether it did.
+    """Keep a run on gloo if it has used gloo, as all without `hardware.transport` did. Return whether `config` changed.
 
     Shared memory would change its speed in mid-run, and the last bits of its sums.
     """
@@ -144,19 +151,28 @@ def _use_first_weights(setup: Setup, record: Record) -> Setup:
     """Return a setup that loads the run's own copy of its initial weights, since their source may have changed."""
     name = record.manifest().get("first_weights")
     settings = setup.settings
-    if not (name and settings.weights.load and (file := Path(settings.runs_dir, name).absolute()).is_file()):
+    file = Path(settings.runs_dir, name).absolute() if name and settings.weights.load else None
+    if file is None or not file.is_file():
         return setup
     settings = replace(settings, weights=replace(settings.weights, load=str(file)))
     return replace(setup, settings=settings, problem=setup.problem.starting_from(file))
 
 
 def list_derived_settings(setup: Setup, manifest: Mapping[str, Any]) -> list[str]:
-    """Return the settings that a resume has derived or kept, and that may so differ from the command's."""
+    """Return the settings that a resume has derived or kept, and that therefore may differ from the command's."""
     keys = ["algorithm.batch_size", "algorithm.learning_rate"] if manifest.get("was_resharded") else []
     if manifest["config"].get("hardware", {}).get("transport") == "gloo":
         keys.append("hardware.transport")
     keys += _find_servers_place(manifest)
     return [key for key in keys if key not in Typed(setup, manifest).keys]
+
+
+def has_setting(config: Any, key: str) -> bool:
+    """Return whether a configuration has a setting, given its dotted name from `differences`."""
+    if key in config:
+        return True
+    name, _, rest = key.partition(".")
+    return bool(rest) and isinstance(config.get(name), dict) and has_setting(config[name], rest)
 
 
 def _find_untyped_changes(
@@ -167,22 +183,23 @@ def _find_untyped_changes(
     now = plain(OmegaConf.to_container(node, resolve=True) if OmegaConf.is_config(node) else node)
     if not any(differences({"": stored}, {"": now})):
         return
+    # A component is compared setting by setting if its class has stayed, or if the user has typed another algorithm.
     if is_dataclass(component) and isinstance(stored, dict) and isinstance(now, dict):
         names = setting_names(type(component))
-        is_same = not any(differences({"_target_": stored.get("_target_")}, {"_target_": now.get("_target_")}))
-        if now.keys() - {"_target_"} <= names.keys() and (
-            is_same or (key == "algorithm" and "algorithm" in typed.keys)
-        ):
-            for name in (name for name in stored if name in names):
-                yield from _find_untyped_changes(
-                    stored[name], config, f"{key}.{name}", getattr(component, names[name]), typed
-                )
+        has_only_fields = now.keys() - {"_target_"} <= names.keys()
+        is_same_class = not any(differences({"_target_": stored.get("_target_")}, {"_target_": now.get("_target_")}))
+        is_typed_algorithm = key == "algorithm" and "algorithm" in typed.keys
+        if has_only_fields and (is_same_class or is_typed_algorithm):
+            for name in stored:
+                if name in names:
+                    part = getattr(component, names[name])
+                    yield from _find_untyped_changes(stored[name], config, f"{key}.{name}", part, typed)
             return
     parent, _, name = key.rpartition(".")
     written = str(OmegaConf.to_container(OmegaConf.select(config, parent) if parent else config).get(name))  # type: ignore[union-attr]
-    follows = "${" in written and any(source in written for source in ("oc.env", "hardware"))
-    follows = follows or any(is_hidden(leaf) for _, leaf in leaves(stored))  # the record hides the value
-    if not typed.covers(key) and not follows:
+    follows_machine = "${" in written and ("oc.env" in written or "hardware" in written)
+    is_unknown = any(is_hidden(leaf) for _, leaf in leaves(stored))  # the record hides the value
+    if not typed.covers(key) and not follows_machine and not is_unknown:
         yield key, stored, now
 
 
@@ -194,11 +211,12 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
     then = manifest["config"]["algorithm"]
     latest = CheckpointFolder(record.directory).latest()
     is_moved = manifest["num_workers"] != setup.num_workers or any(key.startswith("algorithm") for key in typed.keys)
-    if not (algorithm.reshards and is_moved) or (latest and (latest.unmovable or latest.format == 1)):
+    is_stuck = latest and (latest.unmovable or latest.format == 1)
+    if not algorithm.reshards or not is_moved or is_stuck:
         return {}
     total = manifest.get("step_samples") or (latest.step_samples if latest else 0)
-    if total and "algorithm.batch_size" not in typed.keys and (now := setup.update_samples) != total:
-        batches = now // (algorithm.batch_size or setup.problem.num_samples)
+    if total and "algorithm.batch_size" not in typed.keys and setup.update_samples != total:
+        batches = setup.update_samples // (algorithm.batch_size or setup.problem.num_samples)
         if total % batches:
             fitting = ", ".join(str(count) for count in range(1, min(total, 4 * batches) + 1) if total % count == 0)
             keeps = f"resume={shown(record.directory)} keeps the global batch of {total} samples"
@@ -207,8 +225,8 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
         derived["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
     rate = compute_applied_rate(then, manifest["num_workers"])
     factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)
-    is_free = not any(key.endswith("learning_rate") for key in typed.keys)
-    if is_free and _find_scaling_factor(then, manifest["num_workers"]) != factor:
+    is_rate_typed = any(key.endswith("learning_rate") for key in typed.keys)
+    if not is_rate_typed and _find_scaling_factor(then, manifest["num_workers"]) != factor:
         note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"
         derived["learning_rate"] = rate / factor, note
     return derived
@@ -222,9 +240,8 @@ def compute_applied_rate(algorithm: Mapping[str, Any], num_workers: int) -> floa
 def has_other_rate(setup: Setup, manifest: Mapping[str, Any]) -> bool:
     """Return whether a setup trains at another learning rate than a stored run."""
     now = compute_applied_rate(_describe_scaling(setup, setup.algorithm.learning_rate), setup.num_workers)
-    return not math.isclose(
-        now, compute_applied_rate(manifest["config"]["algorithm"], manifest["num_workers"]), rel_tol=1e-12
-    )
+    then = compute_applied_rate(manifest["config"]["algorithm"], manifest["num_workers"])
+    return not math.isclose(now, then, rel_tol=1e-12)
 
 
 def _describe_scaling(setup: Setup, learning_rate: float) -> dict[str, Any]:
@@ -242,11 +259,8 @@ def keep_earlier_values_(config: DictConfig, setup: Setup, record: Record) -> bo
     """
     manifest = record.manifest()
     earlier = {field.name: field.metadata.get("earlier", MISSING) for field in fields(setup.problem)}
-    lacking = {
-        key: value
-        for key, value in earlier.items()
-        if value is not MISSING and key not in manifest["config"]["problem"]
-    }
+    earlier = {key: value for key, value in earlier.items() if value is not MISSING}
+    lacking = {key: value for key, value in earlier.items() if key not in manifest["config"]["problem"]}
     if not lacking or manifest["problem_id"] == identify_problem(setup):
         return False
     with open_dict(config):

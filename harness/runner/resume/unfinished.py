@@ -51,9 +51,8 @@ def _describe_kept_results(outcome: Outcome, directory: Path) -> str:
     trials_text = f"{trials:,} finished trial{'s' if trials > 1 else ''}"
     if num_points > 0:
         epochs = outcome.rows[-1]["progress/epoch"]
-        results = (
-            f"the results up to epoch {epochs:.3g} ({num_points} evaluation point{'s' if num_points > 1 else ''}) "
-        )
+        points_text = f"{num_points} evaluation point{'s' if num_points > 1 else ''}"
+        results = f"the results up to epoch {epochs:.3g} ({points_text}) "
         results += f"and {trials_text} are" if trials else "are"
         lacks = f"; the last {outcome.unevaluated} have no losses yet" if outcome.unevaluated else ""
     elif trials:
