@@ -120,22 +120,24 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
         copy = choose_kind(components["problem"]).copy_weights(*arguments)
         if copy is not None:
             settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
-    if settings.weights.file is not None:
-        components["problem"] = components["problem"].starting_from(settings.weights.file)
-    if settings.weights.large_bytes is not None:
-        components["problem"] = components["problem"].large_from(settings.weights.large_bytes)
-    if settings.target.metric.startswith("eval/"):
-        components["problem"] = components["problem"].with_test_target()
+    components["problem"] = _adapt_problem(components["problem"], settings)
     choices = {group: option for group, option in invocation.choices.items() if group in GROUPS}
     if config.get("timed_as") is not None:
         choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"
         components["timed_as"] = built_large_problem(config.timed_as)
-    from_environment = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
-    setup = Setup(
-        settings=settings, choices=choices, invocation=invocation, from_environment=from_environment, **components
-    )
+    variables = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
+    setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=variables, **components)
     setup = replace(setup, divided_totals=find_divided_totals(config))
     return _calibrate_hardware(setup, config) if is_calibrated(config.hardware) else setup
+
+
+def _adapt_problem(problem: Problem, settings: Settings) -> Problem:
+    """Return the problem with the run's initial weights, its limit for large models, and its kind of target."""
+    if settings.weights.file is not None:
+        problem = problem.starting_from(settings.weights.file)
+    if settings.weights.large_bytes is not None:
+        problem = problem.large_from(settings.weights.large_bytes)
+    return problem.with_test_target() if settings.target.metric.startswith("eval/") else problem
 
 
 def _calibrate_hardware(setup: Setup, config: DictConfig) -> Setup:

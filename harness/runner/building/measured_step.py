@@ -4,6 +4,7 @@ Only computing is scaled, of devices and of their hosts. A step on one device sa
 factor that included the network would carry a framework's slow kernels over to the links of another cluster.
 """
 
+import math
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -151,7 +152,8 @@ def _check_devices(setup: Setup, reference: Setup) -> None:
 def name_device(setup: Setup) -> str:
     """Return the name of a simulated run's first kind of device."""
     gpu = getattr(setup.hardware.known_settings.compute, "gpu", None)
-    return gpu.name if gpu else "a GPU" if setup.hardware.has_gpus else "a CPU"
+    kind = "a GPU" if setup.hardware.has_gpus else "a CPU"
+    return gpu.name if gpu else kind
 
 
 def _describe_step(setup: Setup) -> _Step:
@@ -171,9 +173,8 @@ def _describe_step(setup: Setup) -> _Step:
     if isinstance(problem, Sized) and isinstance(reference.problem, Sized):
         size = reference.problem.batch_size
         field = "timed_as.batch_size" if setup.timed_as else "problem.batch_size"
-        require(
-            problem.batch_size == size, field, f"must be {size}, the batch of the measured step", problem.batch_size
-        )
+        rule = f"must be {size}, the batch of the measured step"
+        require(problem.batch_size == size, field, rule, problem.batch_size)
     return _Step(reference, measured.step_s, f"with {measured.settings}")
 
 
@@ -215,9 +216,8 @@ def _read_run(setup: Setup) -> _Step:
     gpus = " and ".join(sorted({device["name"] for device in manifest.get("facts", {}).get("devices", [])}))
     if bool(gpus) != setup.hardware.has_gpus:
         raise UserError(f"a step on {gpus or 'a CPU'} does not predict {name_device(setup)}: choose such hardware")
-    overrides = [
-        word for word in setup.invocation.overrides if word.lstrip("+~").startswith(("hardware", "experiment"))
-    ]
+    of_hardware = ("hardware", "experiment")
+    overrides = [word for word in setup.invocation.overrides if word.lstrip("+~").startswith(of_hardware)]
     config = _compose_config(setup, _split_settings(measured.settings) if measured.settings else overrides)
     with open_dict(config):
         config.algorithm = stored["algorithm"]
@@ -309,7 +309,7 @@ def _predict_step(setup: Setup, factor: float) -> float:
     setup = replace(setup, hardware=Scaling(compute_factor=factor).scale_hardware(setup.hardware))
     if not setup.problem.is_fake:
         period = setup.preflight.period or 1
-        steps = -(-_STEPS // period) * period
+        steps = math.ceil(_STEPS / period) * period
         return (_time_steps(setup, 2 * steps) - _time_steps(setup, steps)) / steps
     execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if "predicted/step_s" not in execution.metrics:

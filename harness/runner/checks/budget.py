@@ -105,7 +105,7 @@ def note_borrowed_target(setup: Setup) -> list[str]:
     """Say where a default target comes from, if it was chosen for other data than the run's."""
     problem = setup.problem
     target = setup.settings.target
-    data_settings = {name: value for name in _DATA if (value := getattr(problem, name, None)) is not None}
+    data_settings = {name: getattr(problem, name) for name in _DATA if getattr(problem, name, None) is not None}
     is_typed = any(override.lstrip("+").startswith(_TARGETS) for override in setup.invocation.overrides)
     if not data_settings or is_typed or target.metric != LOSS or target.level is None:
         return []
@@ -115,9 +115,8 @@ def note_borrowed_target(setup: Setup) -> list[str]:
         for option, node in files.items()
         if (node.get("_target_"), node.get("target_loss")) == (class_path(problem), target.level)
     }
-    if not sources or any(
-        data_settings.items() <= dict(node.items_ex(resolve=False)).items() for node in sources.values()
-    ):
+    source_settings = (dict(node.items_ex(resolve=False)) for node in sources.values())
+    if not sources or any(data_settings.items() <= settings.items() for settings in source_settings):
         return []
     option, node = next(iter(sources.items()))
     chosen_for = f"problem.path={node.path}" if node.get("path") else f"the synthetic data of problem={option}"

@@ -23,16 +23,15 @@ def check_checkpoint_settings(setup: Setup) -> list[str]:
         "replay= repeats a run without checkpoints or faults": setup.settings.replay is not None,
         "hardware.deaths lets the other ranks go on without a restart": setup.hardware.known_settings.deaths,
     }
-    for reason in (reason for reason, holds in reasons.items() if holds):
-        refuse_checkpoints(setup, reason)
+    for reason, holds in reasons.items():
+        if holds:
+            refuse_checkpoints(setup, reason)
     if faults.is_on and setup.hardware.joins_world:
-        raise UserError(
-            f"{settings[-1]} cannot be set with {hardware}, whose launcher starts the ranks: use hardware=cpu"
-        )
+        refusal = f"{settings[-1]} cannot be set with {hardware}, whose launcher starts the ranks"
+        raise UserError(f"{refusal}: use hardware=cpu")
     if not checkpoint.is_on:
-        return [
-            f"{settings[0]} without checkpoint.every_s or checkpoint.every_epochs: each fault restarts the whole run"
-        ]
+        effect = "each fault restarts the whole run"
+        return [f"{settings[0]} without checkpoint.every_s or checkpoint.every_epochs: {effect}"]
     if reason := _explain_no_checkpoints(setup):
         raise UserError(f"{settings[0]} cannot be set, since {reason}")
     unsaved = join_names(find_changed_attributes(setup.problem).unsaved)

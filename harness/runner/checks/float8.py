@@ -11,9 +11,8 @@ def check_float8(setup: Setup) -> list[str]:
     if name is None:
         return []
     hardware = setup.hardware.known_settings
-    devices = [
-        device for device in (hardware.compute, *hardware.compute_from_rank.values()) if device and device.streams
-    ]
+    computes = filter(None, (hardware.compute, *hardware.compute_from_rank.values()))
+    devices = [compute for compute in computes if compute.streams]
     for device in devices:
         gpu = getattr(device, "gpu", None)
         supported = [recipe.name for recipe in RECIPES.values() if gpu is None or recipe.capability <= gpu.capability]
@@ -23,9 +22,8 @@ def check_float8(setup: Setup) -> list[str]:
             field = "algorithm.inner.float8" if setup.algorithm.known_settings.inner else "algorithm.float8"
             lacks = f"{field}={name} needs tensor cores for it, which {gpu.name if gpu else 'hardware.compute'} lacks"
             other = "b200" if name == "mxfp8" else "h100"
-            raise UserError(
-                f"{lacks}: set {field}={supported[0] if supported else 'false'}, or hardware/compute={other}"
-            )
+            fallback = supported[0] if supported else "false"
+            raise UserError(f"{lacks}: set {field}={fallback}, or hardware/compute={other}")
     if devices:
         return []
     where = "CPUs, on GPUs without float8, with scales of blocks, and in experts" if setup.hardware.has_gpus else "CPUs"

@@ -63,7 +63,8 @@ def _find_unknown_algorithms(setup: Setup) -> Iterator[str]:
                 if fix := _correct_key(setup.algorithm, key):
                     yield f"algorithms.{option}.{key} has no effect, since the algorithm has no such setting: {fix}"
         elif option not in options:
-            yield f"algorithms.{option} has no effect, since no algorithm has that name: {_suggest_name(option, options)}"
+            fix = _suggest_name(option, options)
+            yield f"algorithms.{option} has no effect, since no algorithm has that name: {fix}"
 
 
 def _correct_key(component: Any, key: str) -> str:

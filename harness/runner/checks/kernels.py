@@ -70,11 +70,9 @@ def _describe_simd(setup: Setup) -> str:
 
 
 def _suggest_kernel_hardware(setup: Setup) -> str:
-    return (
-        "hardware.simd=null"
-        if _describe_simd(setup)
-        else f"hardware={names_of('hardware', lambda option: option.runs_kernels)}"
-    )
+    if _describe_simd(setup):
+        return "hardware.simd=null"
+    return f"hardware={names_of('hardware', lambda option: option.runs_kernels)}"
 
 
 def check_rows(setup: Setup) -> list[str]:
@@ -88,11 +86,9 @@ def check_rows(setup: Setup) -> list[str]:
     if reason := _explain_unmovable_rows(setup):
         raise UserError(f"{setting} moves the rows of a native kernel, and {reason}: use {instead}")
     if not setup.hardware.shares_memory:
-        hardware = setup.choices["hardware"]
-        raise UserError(
-            f"{setting} needs memory that all workers share, which hardware={hardware} does not have: use {instead}, or "
-            f"hardware={names_of('hardware', lambda option: option.shares_memory and option.runs_kernels)}"
-        )
+        lacks = f"needs memory that all workers share, which hardware={setup.choices['hardware']} does not have"
+        suitable = names_of("hardware", lambda option: option.shares_memory and option.runs_kernels)
+        raise UserError(f"{setting} {lacks}: use {instead}, or hardware={suitable}")
     return []
 
 
@@ -111,11 +107,8 @@ def _explain_unmovable_rows(setup: Setup) -> str:
     if algorithm.takes != "rows":
         return f"{name} keeps a value for each sample, which cannot be moved with its row"
     kernel = problem.kernel
-    return (
-        f"the kernel of {problem_choice} reads no rows that could be moved"
-        if kernel is None or kernel.row_data is None
-        else ""
-    )
+    has_rows = kernel is not None and kernel.row_data is not None
+    return "" if has_rows else f"the kernel of {problem_choice} reads no rows that could be moved"
 
 
 def warn_about_kernels(setup: Setup) -> list[str]:

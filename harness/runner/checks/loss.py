@@ -68,5 +68,7 @@ def _count_averaging_ranks(setup: Setup) -> int:
     axes = setup.preflight.axes
     if not axes:
         return setup.num_workers if has_one_model else 1
-    inside = [axis.size for axis in axes if axis.own_batches and (has_one_model or axis.name != "replica")]
-    return prod(inside) if has_one_model or any(axis.name == "replica" for axis in axes) else 1
+    if not has_one_model and not any(axis.name == "replica" for axis in axes):
+        return 1
+    model_axes = axes if has_one_model else [axis for axis in axes if axis.name != "replica"]
+    return prod(axis.size for axis in model_axes if axis.own_batches)

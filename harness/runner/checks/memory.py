@@ -53,7 +53,8 @@ def _estimate_large_model(setup: Setup) -> tuple[float, str]:
     if not setup.algorithm.splits_model:
         copy_bytes = facts.total_bytes + (0 if _is_on_gpus(setup) else facts.trained_bytes)
         return num_copies * copy_bytes, f"the copies of {model} for {workers} take"
-    whole_bytes = facts.total_bytes * (1 if facts.key else num_copies) if facts.why_whole else 0
+    num_builds = 1 if facts.key else num_copies  # a model that cannot be pickled is built by each worker
+    whole_bytes = facts.total_bytes * num_builds if facts.why_whole else 0
     shard_bytes = 0 if _is_on_gpus(setup) else (facts.total_bytes + facts.trained_bytes) / setup.num_workers
     return whole_bytes + num_copies * (shard_bytes + facts.largest_bytes), f"the shards of {model} for {workers} take"
 

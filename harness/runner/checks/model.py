@@ -130,7 +130,9 @@ def _check_optimizer(
     for number, group in enumerate(optimizer.groups):
         for key in group:
             require(key in valid_keys, f"{field}.groups", f"must have only the keys {', '.join(valid_keys)}", key)
-        if not [unselected.pop(name) for name in list(unselected) if selects(group, name, unselected[name])]:
+        # Each parameter belongs to the first group that selects it.
+        selected = [unselected.pop(name) for name in list(unselected) if selects(group, name, unselected[name])]
+        if not selected:
             names = ", ".join(list(shapes)[:3])
             notes.append(f"{field}.groups[{number}]={group} selects no parameter; their names are like {names}")
     return notes

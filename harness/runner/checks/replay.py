@@ -28,10 +28,9 @@ def check_replay(setup: Setup) -> list[str]:
     workers = {"num_workers": other.get("num_workers")}
     config = other.get("config", {})
     config = {**config.get("settings", {}), **config}  # a baseline's manifest has these keys under `settings`
-    budgets = config.get("budget", {}), asdict(setup.settings.budget)
-    earlier_limits, limits = (
-        {key: budget.get(key) for key in ("epochs", "steps", "tokens", "rounds")} for budget in budgets
-    )
+    units = ("epochs", "steps", "tokens", "rounds")
+    earlier_limits = {unit: config.get("budget", {}).get(unit) for unit in units}
+    limits = {unit: getattr(setup.settings.budget, unit) for unit in units}
     if other.get("pair_id") == info.pair_id and earlier_limits == limits:
         return []
     parts = {group: getattr(setup, group) for group in ("algorithm", "problem", "data")}

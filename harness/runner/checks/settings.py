@@ -34,9 +34,8 @@ def warn_about_learning_rate(setup: Setup) -> list[str]:
         return []
     rate = setup.algorithm.learning_rate
     adams_rate = _find_adams_rate(setup)
-    is_known_to_work = adams_rate is not None and (
-        "algorithm.learning_rate" in setup.suited or rate < FAR_ABOVE * adams_rate
-    )
+    is_default = "algorithm.learning_rate" in setup.suited
+    is_known_to_work = adams_rate is not None and (is_default or rate < FAR_ABOVE * adams_rate)
     if is_known_to_work or rate < LONG_FOR_ADAM:
         return []
     fix = f"try algorithm.learning_rate={adams_rate or 1e-3:g}"

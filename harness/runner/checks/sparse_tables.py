@@ -39,14 +39,10 @@ def check_sparse_adam(
     rule = f"must be 0, since SparseAdam cannot decay its tables: give dense parameters {field}.groups such as {group}"
     require(not optimizer.weight_decay, f"{field}.weight_decay", rule, optimizer.weight_decay)
     for table in tables:
-        table_group = next(
-            (candidate for candidate in optimizer.groups if selects(candidate, table, shapes[table])), {}
-        )
+        table_group = next((keys for keys in optimizer.groups if selects(keys, table, shapes[table])), {})
         for key in filter(table_group.get, _ONLY_DENSE):
-            fix = "let that group select only dense parameters"
-            raise UserError(
-                f"{field}.groups gives {key}={table_group[key]} to the table {table}, but SparseAdam lacks it: {fix}"
-            )
+            cause = f"{field}.groups gives {key}={table_group[key]} to the table {table}, but SparseAdam lacks it"
+            raise UserError(f"{cause}: let that group select only dense parameters")
 
 
 def _warn_about_tables(setup: Setup) -> list[str]:

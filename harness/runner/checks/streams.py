@@ -27,20 +27,14 @@ def check_stream(setup: Setup) -> list[str]:
     if stream is None:
         return []
     algorithm = f"algorithm={setup.choices['algorithm']}"
-    is_a_stream = f"{stream.field} is a stream"
-    alternative = "problem.streaming=false" if getattr(setup.problem, "streaming", False) else "a map-style dataset"
+    cause = f"{stream.field} is a stream"
+    instead = "problem.streaming=false" if getattr(setup.problem, "streaming", False) else "a map-style dataset"
     if setup.algorithm.takes in ("own", "samples"):
-        obstacle = (
-            "picks its samples itself" if setup.algorithm.takes == "own" else "needs the same samples in every epoch"
-        )
-        raise UserError(
-            f"{algorithm} {obstacle}, and {is_a_stream}: use {alternative}, or an algorithm such as local_sgd"
-        )
+        need = "picks its samples itself" if setup.algorithm.takes == "own" else "needs the same samples in every epoch"
+        raise UserError(f"{algorithm} {need}, and {cause}: use {instead}, or an algorithm such as local_sgd")
     if not isinstance(setup.data, Partitioned | Sharded | Streamed):
-        obstacle = f"data={setup.choices['data']} chooses the samples of each worker"
-        raise UserError(
-            f"{obstacle}, and {is_a_stream}, which has one order: use data=partitioned, data=sharded or {alternative}"
-        )
+        need = f"data={setup.choices['data']} chooses the samples of each worker"
+        raise UserError(f"{need}, and {cause}, which has one order: use data=partitioned, data=sharded or {instead}")
     if setup.data.servers() and not stream.is_repeatable:
         raise UserError(f"data=streamed needs one order, and {stream.field} differs each time: {GIVE_A_SEED}")
     shard = f"{stream.field} asks for its rank but not for the world size, and all workers divide what rank 0 gets"
@@ -52,12 +46,10 @@ def check_stream(setup: Setup) -> list[str]:
     epochs = setup.settings.budget.epochs
     if epochs is not None and suggest_stream_length(setup):
         length = f"={stream.pass_samples}" if stream.pass_samples else " to the samples of an epoch"
-        raise UserError(
-            f"budget.epochs={epochs:g} needs a length, and {is_a_stream} without one: set budget.steps or budget.tokens in "
-            f"its place, or problem.epoch_samples{length}"
-        )
+        fix = f"set budget.steps or budget.tokens in its place, or problem.epoch_samples{length}"
+        raise UserError(f"budget.epochs={epochs:g} needs a length, and {cause} without one: {fix}")
     counts = f"settings and results count {stream.num_samples:,} samples as an epoch"
-    return [*notes, f"{is_a_stream} without a length: {counts}, unless problem.epoch_samples is set"]
+    return [*notes, f"{cause} without a length: {counts}, unless problem.epoch_samples is set"]
 
 
 def suggest_stream_length(setup: Setup) -> list[str]:

@@ -95,7 +95,9 @@ def limit_global_batch_(
 ) -> Setup:
     """Give many workers smaller batches, if the recipe has a `largest_batch`. `find_least` gives the smallest one."""
     recipe = find_batch_recipe(defaults, setup)
-    if recipe is None or recipe.largest_batch is None or not (_has_default_batch(defaults) or BATCH in defaults.notes):
+    if recipe is None or recipe.largest_batch is None:
+        return setup
+    if not _has_default_batch(defaults) and BATCH not in defaults.notes:  # the user has chosen the batch, and no rule
         return setup
     global_batch = count_global_batch(setup)
     if global_batch <= recipe.largest_batch:

@@ -92,9 +92,8 @@ def _find_users_hint(defaults: Defaults, setup: Setup) -> float | None:
     rates = get_hints(setup.problem).learning_rates or {}
     for optimizer_name in list_optimizer_names(setup):
         for name, rate in rates.items():
-            if name.lower() == optimizer_name.lower() and not defaults.has(
-                f"problem.training_hints.learning_rates.{name}"
-            ):
+            setting = f"problem.training_hints.learning_rates.{name}"
+            if name.lower() == optimizer_name.lower() and not defaults.has(setting):
                 return rate
     return None
 
@@ -142,11 +141,8 @@ def _scale_rate_(
     """Scale the problem's rate to the batch, limit it by trials, and divide it among stale updates."""
     algorithm = setup.algorithm
     problem = setup.problem
-    rate = problem.minibatch_learning_rate
-    exponent = 1.0
-    if recipe and has_recipes_optimizer:
-        rate = recipe.learning_rate
-        exponent = recipe.exponent
+    rate = recipe.learning_rate if recipe and has_recipes_optimizer else problem.minibatch_learning_rate
+    exponent = recipe.exponent if recipe and has_recipes_optimizer else 1.0
     is_sgd = type(algorithm.known_settings.optimizer or PlainSGD(0.0)) is PlainSGD
     needs_trial = is_sgd and doubts_rate(setup, algorithm)
     if not needs_trial and recipe is None:
@@ -154,6 +150,7 @@ def _scale_rate_(
     if not needs_trial and exponent == 0:  # this spares the dry run that counts the global batch of a split model
         return replace_setting_(defaults, setup, RATE, rate, "the problem's recipe gives it")
 
+    # These are steps 2 to 4 of the list at the top of this file.
     global_batch = algorithm.batch_size if algorithm.known_settings.linear_scaling else count_global_batch(setup)
     batch = count_averaged_batch(setup, global_batch)
     updates = _count_stale_updates(setup)
