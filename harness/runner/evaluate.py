@@ -196,9 +196,7 @@ def _finish_summary(
 
 def _can_replay(setup: Setup, execution: Execution, attempts: Attempts) -> bool:
     """Return whether timing has decided something in a run, and the recorded decisions suffice to repeat it."""
-    has_decisions = any(
-        decisions.claims or decisions.sources or decisions.times for decisions in execution.interleavings
-    )
+    has_decisions = any(rank.claims or rank.sources or rank.times for rank in execution.interleavings)
     return has_decisions and not setup.algorithm.needs_shared_memory and not attempts.goodput()
 
 
@@ -221,7 +219,10 @@ def _summarize_attempts(summary: Summary, attempts: Attempts, num_samples: int) 
     if attempts.attempt.spent.total_s:
         run_s = attempts.spent.total_s
         summary |= {"time/run_s": run_s} | rates(summary["progress/sample"], updates, run_s, num_samples)
-    if start is not None and attempts.attempt.counted is None and (sent_bytes := summary.pop("comm/bytes_total", None)):
+    if start is None or attempts.attempt.counted is not None:
+        return summary
+    # The checkpoint has no counts, so only the bytes since the resume are known.
+    if sent_bytes := summary.pop("comm/bytes_total", None):
         summary["comm/bytes_per_update"] = sent_bytes / max(1, updates - start.updates)
         summary.pop("comm/host_bytes_total", None)
     return summary
@@ -240,9 +241,8 @@ def write_final_weights(setup: Setup, last: Point, home: Path | None, folder: Pa
     """Write the model of the last snapshots into `folder`, whose files are then moved to `home`."""
     snapshot = join_snapshots(last)[0]
     models = Evaluator(setup.problem, setup.settings.seed).models(snapshot)
-    write_models(
-        setup.problem, models, {name for buffers in snapshot.buffers.values() for name in buffers}, home, folder
-    )
+    buffer_names = {name for buffers in snapshot.buffers.values() for name in buffers}
+    write_models(setup.problem, models, buffer_names, home, folder)
 
 
 def _save_weights(write_weights: Callable[[Path], None], folder: Path) -> BaseException | None:

@@ -58,11 +58,8 @@ def execute_run(
         parts = find_users_parts(setup.algorithm)
         initial_fingerprints = fingerprint_classes(parts)
         execution = attempts.execute(program, live, progress.say, execute)
-    changed_attributes = [
-        name
-        for name, fingerprint in fingerprint_classes(parts).items()
-        if fingerprint != initial_fingerprints.get(name)
-    ]
+    fingerprints = fingerprint_classes(parts)
+    changed_attributes = [name for name in fingerprints if fingerprints[name] != initial_fingerprints.get(name)]
     if changed_attributes:
         execution.metrics[SHARED_STATE] = changed_attributes
     return Executed(setup, program, execution, attempts, live, label, home)

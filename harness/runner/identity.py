@@ -158,9 +158,8 @@ def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, An
     unusual = {key: value for key, value in find_changed_settings(setup).items() if key not in setup.preflight.unused}
     workers = {"hardware.num_workers": setup.num_workers}  # the name always has the number of workers
     algorithm, hardware, others = for_name({key: value for key, value in varied.items() if workers.get(key) != value})
-    algorithm = {
-        key: value for key, value in algorithm.items() if not any(f"{name}.".startswith(f"{key}.") for name in unusual)
-    }
+    for name in unusual:  # a varied setting is left out if `unusual` has it, or a setting below it
+        algorithm = {key: value for key, value in algorithm.items() if not f"{name}.".startswith(f"{key}.")}
     algorithm = recorded_config({"algorithm": unusual | algorithm}, setup.from_environment)["algorithm"]
     return algorithm, hardware, others
 

@@ -1,5 +1,6 @@
 """The settings `measured.*`, and what these and a twin's own measurements change in a simulated machine."""
 
+import math
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -82,7 +83,7 @@ class Scaling:
         per_host = getattr(hardware.network, "devices_per_host", 1)
         timings = [Timings(**stored) for stored in self.timings]
         if per_host > _MOST_IN_A_HOST:
-            timings = [replace(timing, num_hosts=-(-timing.num_ranks // per_host)) for timing in timings]
+            timings = [replace(timing, num_hosts=math.ceil(timing.num_ranks / per_host)) for timing in timings]
         most_per_host = max(timing.ranks_per_host for timing in timings)
         rule = f"must be at least {most_per_host}, the GPUs of a host in measured.collectives"
         require(per_host >= most_per_host, "hardware.network.devices_per_host", rule, per_host)

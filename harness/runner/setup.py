@@ -203,10 +203,8 @@ class Setup:
         algorithm = self.algorithm
         known_settings = algorithm.known_settings
         reading = self.problem, self.data.at_hand(), self.settings.loader
-        settings = [
-            describe_component(known_settings.optimizer or PlainSGD(0.0)),
-            known_settings.accumulate * known_settings.micro_batches,
-        ]
+        num_passes = known_settings.accumulate * known_settings.micro_batches
+        settings = [describe_component(known_settings.optimizer or PlainSGD(0.0)), num_passes]
         if isinstance(algorithm, GradientAlgorithm):
             settings += [algorithm.max_grad_norm, algorithm.autocast]
         return Work(

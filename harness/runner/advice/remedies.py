@@ -73,9 +73,12 @@ def suggest_remedy(
     """
     if kind == "disturbance":
         return []
-    if (kind == "epochs" or not reached) and describe_unequal_shards(setup) and not find_obstacle(setup):
+    needs_more_epochs = kind == "epochs" or not reached
+    if needs_more_epochs and describe_unequal_shards(setup) and not find_obstacle(setup):
         return [BY_SIZE]
-    overrides = _remove_delay(kind, setup) or (reached and _suggest_parallel_run(kind, setup, cost, run or {}))
+    overrides = _remove_delay(kind, setup)
+    if not overrides and reached:
+        overrides = _suggest_parallel_run(kind, setup, cost, run or {})
     return overrides or _suggest_sequential_run(setup, is_faster_alone)
 
 
@@ -87,22 +90,16 @@ def merge_overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]
     >>> merge_overrides(["algorithm=fsdp", "+algorithm.prefetch=1", "seed=1", "replay=runs/a"], ["algorithm=ddp"])
     ['seed=1', 'algorithm=ddp']
     """
-    keys = "|".join(
-        [*EARLIER_RUN, *(re.escape(setting.partition("=")[0]).replace("/", "[/.]") for setting in settings)]
-    )
-    return [
-        *(override for override in before if not of_hydra(override) and not re.match(rf"[+~]*({keys})\b", override)),
-        *settings,
-    ]
+    new_keys = [re.escape(setting.partition("=")[0]).replace("/", "[/.]") for setting in settings]
+    dropped = re.compile(rf"[+~]*({'|'.join([*EARLIER_RUN, *new_keys])})\b")
+    remaining = [override for override in before if not (of_hydra(override) or dropped.match(override))]
+    return [*remaining, *settings]
 
 
 def format_command(setup: Setup, settings: Sequence[str]) -> str:
     """Return the command line of this run with new settings, quoted for a shell."""
-    folders = [shown(Path(folder)) for folder in setup.invocation.config_dirs]
-    arguments = [
-        *(f"--config-dir={folder}" for folder in folders),
-        *merge_overrides(setup.invocation.overrides, settings),
-    ]
+    arguments = [f"--config-dir={shown(Path(folder))}" for folder in setup.invocation.config_dirs]
+    arguments += merge_overrides(setup.invocation.overrides, settings)
     if setup.invocation.slurm_overrides:
         return f"{typed('run')} -m {shlex.join([*arguments, *_size_launcher(setup, settings)])}"
     keeps_workers = not any(setting.startswith("hardware.num_workers=") for setting in settings)
@@ -148,9 +145,11 @@ def _suggest_one_worker(setup: Setup) -> list[str]:
 
 def _empty_mappings(setup: Setup, names: Sequence[str]) -> list[str]:
     """Return the overrides that empty these settings of the hardware."""
-    filled = [name for name in names if getattr(setup.hardware.known_settings, name)]
-    # Hydra merges mappings, so one must be deleted before it can be emptied.
-    return [override for name in filled for override in (f"~hardware.{name}", f"hardware.{name}={{}}")]
+    overrides: list[str] = []
+    for name in names:
+        if getattr(setup.hardware.known_settings, name):  # Hydra merges mappings, so one must be deleted first
+            overrides += [f"~hardware.{name}", f"hardware.{name}={{}}"]
+    return overrides
 
 
 def _remove_delay(kind: Kind, setup: Setup) -> list[str]:

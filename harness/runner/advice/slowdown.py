@@ -74,7 +74,11 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
     has_lost = is_slower(summary, baseline)
     if not (has_lost and summary.get("perf/samples_per_s") and alone.get("perf/samples_per_s")):
         return {}
+    return _summarize_slowdown(setup, summary, baseline, alone)
 
+
+def _summarize_slowdown(setup: Setup, summary: Summary, baseline: Summary, alone: Summary) -> Summary:
+    """Return the causes of a slow run and the command to try, given its baseline and its run with one worker."""
     main_cause, *other_causes = find_causes(setup, summary, baseline, alone)
     sentences = [main_cause.sentence] + [cause.sentence for cause in other_causes if cause.cost >= NOTABLE]
     if setup.num_workers == 1:
@@ -263,9 +267,8 @@ def _describe_epochs(run: Summary, baseline: Summary) -> Iterator[Cause]:
 
 def _compare_work(run: Summary, other: Summary) -> float:
     """Return a run's compute time per sample over another's; 1 if either has measured none."""
-    return (
-        _compute_work_s(run) / _compute_work_s(other) if min(_compute_work_s(run), _compute_work_s(other)) > 0 else 1.0
-    )
+    is_measured = min(_compute_work_s(run), _compute_work_s(other)) > 0
+    return _compute_work_s(run) / _compute_work_s(other) if is_measured else 1.0
 
 
 def _find_kernel_frac(run: Summary) -> float:

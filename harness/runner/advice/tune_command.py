@@ -117,11 +117,8 @@ def _list_tuning_settings(setup: Setup) -> list[str]:
     """Return a run's overrides without those that a tuning chooses by itself."""
     budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "sweep=", "checkpoint.", "faults.", "faults/")
-    settings = [
-        override
-        for override in merge_overrides(setup.invocation.overrides, [])
-        if not override.lstrip("+").startswith(left_out)
-    ]
+    overrides = merge_overrides(setup.invocation.overrides, [])
+    settings = [override for override in overrides if not override.lstrip("+").startswith(left_out)]
     if lacks_length(setup) and not why_length_matters(setup):
         settings.append("budget.until_target=true")
     return [*settings, *setup.invocation.slurm_overrides]

@@ -1,5 +1,6 @@
 """The command that simulates a real run on a model of the machine that it ran on."""
 
+import math
 import os
 import re
 import shlex
@@ -66,7 +67,9 @@ def _summarize_command(setup: Setup, machine: list[str]) -> Summary:
         arguments = ["-m", *(word for word in arguments if word != "hydra.mode=RUN"), *setup.invocation.slurm_overrides]
     summary: Summary = {"run/twin_command": f"{typed('run')} {shlex.join(arguments)}"}
     lacking = [name for name, assumed in UNMODELLED.items() if getattr(setup.hardware, name, assumed) != assumed]
-    return summary | ({"run/twin_ignores": ", ".join(f"hardware.{name}" for name in lacking)} if lacking else {})
+    if lacking:
+        summary["run/twin_ignores"] = ", ".join(f"hardware.{name}" for name in lacking)
+    return summary
 
 
 def _advise_on_calibration(setup: Setup) -> str:
@@ -81,11 +84,12 @@ def _list_repeated_arguments(setup: Setup) -> list[str]:
     """Return the real run's arguments without its hardware, its place in a sweep and what names a real run."""
     names_run = setup.settings.baseline not in (*FOUND, "tuned", "none")
     folders = {folder: shown(Path(folder)) for folder in setup.invocation.config_dirs}
-    return [
-        folders.get(word, word)
-        for word in setup.invocation.arguments
-        if not (is_override(word) and (LEFT_OUT.match(word) or (names_run and word.startswith("baseline="))))
-    ]
+    arguments = []
+    for word in setup.invocation.arguments:
+        is_left_out = LEFT_OUT.match(word) or (names_run and word.startswith("baseline="))
+        if not (is_override(word) and is_left_out):
+            arguments.append(folders.get(word, word))
+    return arguments
 
 
 def _list_machine_settings(hardware: Hardware) -> list[str]:
@@ -113,7 +117,7 @@ def _list_seat_settings(machine: RealMachine) -> Iterator[str]:
     fills_sockets = topology.num_sockets > 1 and machine.pin_policy != "spread"
     if fills_sockets or topology != read_topology().group_nodes():
         yield f"hardware.memory.sockets={topology.num_sockets}"
-        yield f"hardware.memory.cores_per_socket={-(-topology.num_cores // topology.num_sockets)}"
+        yield f"hardware.memory.cores_per_socket={math.ceil(topology.num_cores / topology.num_sockets)}"
         if topology.num_cores < topology.num_sockets:
             yield f"hardware.cores={topology.num_cores}"
     yield from _list_pin_settings(machine.pin_policy)

@@ -49,6 +49,8 @@ class KeptBaselines:
         trained = bool(self._folder and CheckpointFolder(self._folder).latest())
         self.is_resumed = bool(stored) or trained
         self.predates = trained and not stored
+
+        # Find the settings that this resume or an earlier one has changed.
         mode = setup.settings.baseline
         now = _hash_settings(setup) if self._folder else {}
         self._content = stored or {"asked": mode, "settings": now, "changed": [], "begun": {}, "runs": {}}
@@ -57,13 +59,17 @@ class KeptBaselines:
             if before.get(group) == digest(class_path(getattr(setup, group))):
                 before[group] = now[group]  # releases up to 0.6 hashed the class with its module, which may move
         changed = self._content["changed"]
-        changed += [key for key, value in now.items() if before.get(key, value) != value and key not in changed]
-        if mode != self._content["asked"] and mode != "auto":  # the user now asks for other baselines
-            whole = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
-            runs = whole if mode == "full" else {role: run for role, run in whole.items() if role == "alone"}
+        different = [key for key, value in now.items() if before.get(key, value) != value]
+        changed += [key for key in different if key not in changed]
+
+        # If the user now asks for other baselines, keep only the whole runs that still serve.
+        if mode != self._content["asked"] and mode != "auto":
+            runs = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
+            if mode != "full":
+                runs = {role: run for role, run in runs.items() if role == "alone"}
             self._content |= {"asked": mode, "begun": {}, "runs": {} if mode == "fresh" else runs}
         if self.predates and mode in ("auto", "fresh", "tuned"):
-            self._content["begun"] = {"baseline": 2, "alone": 2}
+            self._content["begun"] = {"baseline": 2, "alone": 2}  # a baseline that was begun twice is left out
         self._changed: list[str] = changed
         self.were_cut = any(role not in self._content["runs"] for role in self._content["begun"])
         self._write_file()
@@ -141,6 +147,7 @@ def _hash_settings(setup: Setup) -> dict[str, str]:
 
 def _flatten_settings(settings: dict[Any, Any], prefix: str) -> Iterator[tuple[str, Any]]:
     for key, value in settings.items():
-        yield from (
-            _flatten_settings(value, f"{prefix}{key}.") if isinstance(value, dict) else [(f"{prefix}{key}", value)]
-        )
+        if isinstance(value, dict):
+            yield from _flatten_settings(value, f"{prefix}{key}.")
+        else:
+            yield f"{prefix}{key}", value

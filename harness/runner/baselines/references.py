@@ -59,7 +59,9 @@ class Reference:
     @property
     def extent(self) -> str:
         """The comparisons that this run supports: "full", "partial" for throughput only, or "none"."""
-        return "none" if not self.rows else "partial" if self.limit else "full"
+        if not self.rows:
+            return "none"
+        return "partial" if self.limit else "full"
 
     @property
     def evaluations(self) -> Sequence[Row]:
@@ -144,10 +146,8 @@ class References:
             reference = getattr(self, role)
             if reference and reference.limit:
                 unknown = f"; {_UNKNOWN[role, reference.extent]}" if (role, reference.extent) in _UNKNOWN else ""
-                entries |= {
-                    f"{key}_extent": reference.extent,
-                    f"{key}_limit": f"{ROLES[role]} {reference.limit}{unknown}",
-                }
+                entries[f"{key}_extent"] = reference.extent
+                entries[f"{key}_limit"] = f"{ROLES[role]} {reference.limit}{unknown}"
         return entries
 
 

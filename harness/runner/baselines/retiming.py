@@ -91,6 +91,7 @@ class CommandTimings:
         self._share({"run_id": run_id})
 
     def _measure(self, reference: Reference, role: str, may_repeat: bool) -> list[Timing]:
+        """Return a baseline's timings. Its recorded time is one of them only if this command has measured it."""
         assert reference.setup is not None
         summary = reference.summary
         timings = []

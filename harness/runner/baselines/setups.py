@@ -75,15 +75,10 @@ def _make_sgd_setup(setup: Setup, replaced: Mapping[str, Any]) -> Setup:
     else:
         optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
         schedule = algorithm.known_settings.schedule or CONSTANT
-        best = SGD(
-            algorithm.learning_rate,
-            algorithm.count_batch_samples(problem)
-            if algorithm.takes == "own"
-            else algorithm.batch_size,  # a client's 0 is its own data
-            accumulate=_count_micro_batches(setup),
-            optimizer=optimizer,
-            schedule=schedule,
-        )
+        # A client's batch size of 0 stands for all its own data.
+        size = algorithm.count_batch_samples(problem) if algorithm.takes == "own" else algorithm.batch_size
+        accumulate = _count_micro_batches(setup)
+        best = SGD(algorithm.learning_rate, size, accumulate=accumulate, optimizer=optimizer, schedule=schedule)
         if isinstance(algorithm, GradientAlgorithm):
             best = replace(best, max_grad_norm=algorithm.max_grad_norm, autocast=algorithm.autocast)
         best = _apply_recipe(replace(best, **replaced), setup)

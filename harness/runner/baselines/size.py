@@ -52,9 +52,8 @@ def why_no_room(wanted: Setup) -> str:
         return ""
     facts = wanted.problem.model_facts
     optimizer = wanted.algorithm.known_settings.optimizer
-    training_bytes = facts.total_bytes + facts.trained_bytes * (
-        1 + (_count_state_tensors(optimizer) if optimizer else 0)
-    )
+    num_states = _count_state_tensors(optimizer) if optimizer else 0
+    training_bytes = facts.total_bytes + facts.trained_bytes * (1 + num_states)  # the 1 is the gradient
     devices = cuda.devices() if wanted.hardware.kind == "real" and wanted.hardware.has_gpus else []
     if devices and training_bytes > (gpu_bytes := devices[0].memory_bytes):
         needs = f"weights, gradients and optimizer state take {training_bytes / 1e9:.3g} GB"
@@ -62,9 +61,8 @@ def why_no_room(wanted: Setup) -> str:
     host_bytes = facts.total_bytes if devices else training_bytes
     free = free_bytes()
     if host_bytes > free:
-        return (
-            f"does not fit: it takes {host_bytes / 1e9:.3g} GB of the host's memory, and {free / 1e9:.3g} GB are free"
-        )
+        needs = f"it takes {host_bytes / 1e9:.3g} GB of the host's memory"
+        return f"does not fit: {needs}, and {free / 1e9:.3g} GB are free"
     return ""
 
 
@@ -78,7 +76,9 @@ def _count_state_tensors(optimizer: Optimizer) -> int:
             bound.step(1e-3)
         except Exception:  # the optimizer needs the real model; a baseline that does not fit is dropped later
             return 0
-    tensors = [value for state in bound.state.values() for value in state.values() if isinstance(value, torch.Tensor)]
+    tensors: list[torch.Tensor] = []
+    for state in bound.state.values():
+        tensors += [value for value in state.values() if isinstance(value, torch.Tensor)]
     return sum(tensor.numel() == matrix.numel() for tensor in tensors)
 
 
@@ -169,7 +169,8 @@ class Pace:
         Raises:
             TooLong: if the remaining samples would take too long.
         """
-        before_s, self._last_s = self._last_s, time.perf_counter()
+        before_s = self._last_s
+        self._last_s = time.perf_counter()
         if not self._first:
             self._first = done
             return

@@ -48,11 +48,8 @@ def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
     values = dict(settings)
     size = int(values.get(BATCH, baseline.algorithm.batch_size))
     require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
-    smallest = (
-        1
-        if _runs_kernel(baseline)
-        else max(setup.problem.traits.min_batch_size, 1 + (setup.problem.kernel is not None))
-    )
+    without_kernel = 1 if setup.problem.kernel is None else 2  # the smallest batch that no native kernel takes
+    smallest = 1 if _runs_kernel(baseline) else max(setup.problem.traits.min_batch_size, without_kernel)
     require(size >= min(smallest, baseline.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
     return replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=values[RATE], batch_size=size))
 
@@ -143,14 +140,10 @@ def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
 def _make_origin(setup: Setup) -> Origin:
     """Return the `Origin` of a run's tuned baseline. The budget counts only if the schedule depends on it."""
     baseline = make_matching_baseline(setup)
-    baseline = replace(
-        baseline,
-        algorithm=replace(baseline.algorithm, learning_rate=1.0, batch_size=1 if _runs_kernel(baseline) else 2),
-    )
+    batch_size = 1 if _runs_kernel(baseline) else 2
+    baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=1.0, batch_size=batch_size))
     budget = Budget(keep_one_worker(setup).epochs if why_length_matters(baseline) else 1.0, 1)
-    baseline = replace(
-        baseline, scaling=Scaling()
-    )  # the best settings do not depend on the speed that a twin has measured
+    baseline = replace(baseline, scaling=Scaling())  # the best settings do not depend on a twin's measured speed
     origin = Origin(replace(baseline, settings=replace(baseline.settings, seed=0, budget=budget)))
     origin.key = key({"tuned": origin.key})
     return origin

@@ -168,7 +168,8 @@ class Live(Monitor):
             self._start_host_s -= self.rows[-1]["time/wall_s"] if self.rows else 0.0
         self._waiting = WaitingPoints(self._setup.num_workers, None if self.rows else self._initial)
         self._metrics: dict[Key, dict[str, float]] = {}
-        self._last_row, self._rates = self.rows[-1] if self.rows else None, self._make_rates()
+        self._last_row = self.rows[-1] if self.rows else None
+        self._rates = self._make_rates()
         if self._patience is not None:
             self._feedback = Feedback([self._patience.metric], self._patience)
             for row in self.rows:
@@ -302,12 +303,13 @@ class Live(Monitor):
         if self._probing is not None:
             self._probing.shutdown(wait=False)
             self._probing = None
-        has_rest = self.trains and self._can_evaluate and (self._waiting.points or self.probes.are_waiting)
-        failure = self._evaluate_rest(label) if has_rest else None
+        has_rest = self._waiting.points or self.probes.are_waiting
+        failure = self._evaluate_rest(label) if self.trains and self._can_evaluate and has_rest else None
         self.probes.conclude(observations)
         observations = [snapshot for snapshot in observations if not snapshot.is_probe]
         self._rates = self._make_rates()
-        points = [*([] if self.rows else [self._initial]), *group_by_point(observations, self._setup.num_workers)]
+        points = [] if self.rows else [self._initial]
+        points += group_by_point(observations, self._setup.num_workers)
         with deferred() as interrupts:  # defer Ctrl-C until the rows are built
             for point in points:
                 self.rows.append(self._make_row(self.rows[-1] if self.rows else None, stamp_point(point)))
@@ -315,7 +317,8 @@ class Live(Monitor):
             self.measured.fill_rows_(self.rows, _get_metrics)
         failure = failure or (KeyboardInterrupt() if interrupts else None)
         self._waiting.clear()
-        return sum(make_key(point) not in self._metrics for point in points) if self.trains else 0, failure
+        num_unevaluated = sum(make_key(point) not in self._metrics for point in points)
+        return (num_unevaluated if self.trains else 0), failure
 
     def _keep_rows(self, rows: Sequence[Row], probes: Sequence[Row], samples: int) -> None:
         """Discard the rows and probes after a checkpoint's sample count."""
@@ -326,6 +329,7 @@ class Live(Monitor):
         self.probes.restart([row for row in probes if row["progress/sample"] <= samples])
 
     def _evaluate_rest(self, label: str | None) -> BaseException | None:
+        """Evaluate all waiting points and probes. Return the error or the interrupt that has stopped that, or None."""
         count = self._waiting.sort()
         silent = nullcontext(lambda done: None)
         with self._console.phase(label, count, of="models evaluated", rate="") if label else silent as update:
@@ -362,6 +366,7 @@ class Live(Monitor):
         return values
 
     def _make_row(self, before: Row | None, stamp: Observation) -> Row:
+        """Return the row of a point, which follows the row `before`. Its time includes the earlier executions."""
         values = self._metrics.get(make_key([stamp]), {})
         if before is not None:
             stamp = replace(stamp, time_s=self._attempt.before(self.began_host_s).total_s + stamp.time_s)

@@ -98,7 +98,8 @@ def diagnose_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm
     # A straggler's own model may be observed so late that all evaluation points have the same epoch.
     if half[0][0] == epochs:
         return None
-    if len(half) < FEWEST or not rows[-2]["progress/update"] or min(target_loss, *(loss for _, loss in half)) <= 0:
+    lowest = min(target_loss, *(loss for _, loss in half))
+    if len(half) < FEWEST or not rows[-2]["progress/update"] or lowest <= 0:
         return None
     needed = extrapolate_epochs(half, target_loss)
     if needed is None:
@@ -202,12 +203,11 @@ def suggest_batch_size(times: float, batch: float, algorithm: Algorithm, num_wor
     if algorithm.known_settings.linear_scaling:
         return None
     batch_size = algorithm.batch_size
-    batches = (
-        min(batch / batch_size, num_workers) if batch_size else 1.0
-    )  # the number of batches that one update averages
+    batches = min(batch / batch_size, num_workers) if batch_size else 1.0  # the batches that one update averages
     size = math.floor(batch_size / min(times, batches))
-    enough = times <= batches or times == math.inf
-    return size if enough and algorithm.least_batch <= size < batch_size and algorithm.takes != "own" else None
+    is_enough = times <= batches or times == math.inf
+    is_possible = algorithm.least_batch <= size < batch_size and algorithm.takes != "own"
+    return size if is_enough and is_possible else None
 
 
 def format_epochs(epochs: float) -> str:

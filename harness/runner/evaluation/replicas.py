@@ -18,9 +18,8 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     """Return the mean and the worst value of each metric over the replicas' own models."""
     size = setup.preflight.replica_size
     target = setup.settings.target
-    ordered = sorted(
-        (snapshot for snapshot in point if not snapshot.has_died), key=lambda snapshot: snapshot.member or 0
-    )
+    alive = [snapshot for snapshot in point if not snapshot.has_died]
+    ordered = sorted(alive, key=lambda snapshot: snapshot.member or 0)
     with catch_logs():  # only the run's model logs pictures
         replicas = [evaluate(join_snapshots(ordered[at : at + size])[0]) for at in range(0, len(ordered), size)]
     row = {}

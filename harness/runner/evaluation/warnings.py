@@ -64,12 +64,10 @@ def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]
         return None
     sentence = f"the initial model already meets the target {target}, with {rows[0][target.metric]:.4g}"
     if target.rises:
-        return Caveat(
-            "met_at_start", sentence, f"set target.mode=min if the metric should fall, or else raise {target.setting}"
-        )
-    return Caveat(
-        "met_at_start", sentence, f"set target.mode=max if the metric should rise, or else lower {target.setting}"
-    )
+        fix = f"set target.mode=min if the metric should fall, or else raise {target.setting}"
+    else:
+        fix = f"set target.mode=max if the metric should rise, or else lower {target.setting}"
+    return Caveat("met_at_start", sentence, fix)
 
 
 def _describe_shared_state(summary: Summary) -> Caveat | None:
@@ -132,14 +130,13 @@ def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
     """Return a warning if workers that should train one model together exchanged nothing."""
     algorithm = setup.algorithm
     together = not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
-    if setup.num_workers == 1 or "comm/bytes_total" in summary or "comm/bytes_per_update" in summary or not together:
+    has_exchanged = "comm/bytes_total" in summary or "comm/bytes_per_update" in summary
+    if setup.num_workers == 1 or has_exchanged or not together:
         return None
     whose = "the average of their models" if algorithm.decentralised else "that of worker 0"
     if algorithm.known_settings.evaluate == "outer":
-        fix = "lower algorithm.period, or raise the budget"
-        return Caveat(
-            NO_EXCHANGE, "the workers exchanged nothing, so the outer weights are those of the initial model", fix
-        )
+        sentence = "the workers exchanged nothing, so the outer weights are those of the initial model"
+        return Caveat(NO_EXCHANGE, sentence, "lower algorithm.period, or raise the budget")
     return Caveat(NO_EXCHANGE, f"the workers exchanged nothing: each trained alone, and the result is {whose}")
 
 

@@ -32,9 +32,8 @@ def add_predicted_rates(summary: Summary, num_samples: int) -> Summary:
     """
     if reason := summary.get("predicted/unknown"):
         misleading = ("perf/", "comm/bytes_per_update")
-        return {key: value for key, value in summary.items() if not key.startswith(misleading)} | {
-            "run/warning": reason
-        }
+        summary = {key: value for key, value in summary.items() if not key.startswith(misleading)}
+        return summary | {"run/warning": reason}
     if "predicted/period" not in summary or "perf/samples_per_s" not in summary:
         return summary
     rate = summary["predicted/step_samples"] / summary["predicted/step_s"]
@@ -48,7 +47,8 @@ def describe_assumptions(setup: Setup) -> Summary:
     precision = getattr(setup.hardware.known_settings.compute, "matmul_precision", None)
     computes_in = precision or setup.preflight.compute_dtype or dtype
     rates = getattr(setup.hardware.known_settings.compute, "flops_per_s", ())
-    if computes_in == "float32" and not precision and setup.hardware.known_settings.tf32 and "tf32" in rates:
+    has_tf32 = setup.hardware.known_settings.tf32 and "tf32" in rates
+    if computes_in == "float32" and not precision and has_tf32:
         computes_in = "tf32"
     entries: Summary = {"predicted/parameter_dtype": dtype, "predicted/compute_dtype": computes_in}
     if experts_in(model_to_look_at(setup.problem)):

@@ -118,8 +118,10 @@ def is_on_workers(
     if wanted == "main" or not hardware.evaluates_on_workers or algorithm.compared_with == "nothing":
         return False
     gains = algorithm.splits_model or problem.evaluates_on_device  # otherwise one CPU evaluates the whole model anyway
-    if wanted == "auto" and not ((gains and problem.is_large) or problem.dry_run_device.type != "cpu"):
-        return False
+    if wanted == "auto":
+        is_worthwhile = gains and problem.is_large
+        if not is_worthwhile and problem.dry_run_device.type == "cpu":
+            return False
     reason = _explain_not_on_workers(algorithm, problem, data, choices)
     if reason and wanted == "workers":
         raise UserError(f"evaluate_on=workers is not possible, as {reason}: set evaluate_on=main")

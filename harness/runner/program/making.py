@@ -67,4 +67,5 @@ def _keep_last_of_each_step(milestones: list[int], step_samples: int) -> list[in
     >>> _keep_last_of_each_step([4, 8, 12, 16, 20, 24], 10)
     [8, 20, 24]
     """
-    return list({-(-samples // step_samples): samples for samples in milestones}.values())
+    last_by_step = {(samples + step_samples - 1) // step_samples: samples for samples in milestones}
+    return list(last_by_step.values())
