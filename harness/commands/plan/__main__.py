@@ -44,30 +44,23 @@ def _build_parser() -> argparse.ArgumentParser:
 def _parse_options() -> argparse.Namespace:
     """Return the arguments, once all that can be checked without torch has been."""
     options = _build_parser().parse_intermixed_args()
-    if (
-        options.html is not None
-        and "=" in options.html.name + str(options.html.parent)
-        and options.html.suffix != ".html"
-    ):
-        options.settings.append(str(options.html))  # a setting after a bare --html
+    html = options.html
+    if html is not None and "=" in html.name + str(html.parent) and html.suffix != ".html":
+        options.settings.append(str(html))  # argparse has taken the setting after a bare --html for a file
         options.html = Path("plan.html")
     for name in ("global_batch", "micro_batch", "top", "tokens", "price"):
         value = getattr(options, name)
         require(value is None or 0 < value < math.inf, f"--{name.replace('_', '-')}", "must be above 0", value)
-    require(
-        options.global_batch <= MOST_SAMPLES,
-        "--global-batch",
-        f"counts samples, at most {MOST_SAMPLES}",
-        options.global_batch,
-    )
+    rule = f"counts samples, at most {MOST_SAMPLES}"
+    require(options.global_batch <= MOST_SAMPLES, "--global-batch", rule, options.global_batch)
     rule = f"must divide --global-batch {options.global_batch}"
     require(options.global_batch % (options.micro_batch or 1) == 0, "--micro-batch", rule, options.micro_batch)
-    require(
-        options.price is None or options.tokens is not None, "--price", "needs --tokens, such as 15e12", options.price
-    )
+    rule = "needs --tokens, such as 15e12"
+    require(options.price is None or options.tokens is not None, "--price", rule, options.price)
     for flag, path in (("--json", options.json), ("--html", options.html)):
-        is_free = path is None or (not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK))
-        require(is_free, flag, "must name a file in a folder that can be written", str(path))
+        if path is not None:
+            is_writable = not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK)
+            require(is_writable, flag, "must name a file in a folder that can be written", str(path))
     return options
 
 
@@ -82,9 +75,8 @@ def main() -> int:
 
     query = question.asked(options.settings, options.global_batch, options.micro_batch, options.config_dir)
     rule = f"must be left out, since the samples of problem={query.setup.choices['problem']} are not tokens"
-    require(
-        options.tokens is None or query.setup.problem.tokens_per_sample is not None, "--tokens", rule, options.tokens
-    )
+    if options.tokens is not None:
+        require(query.setup.problem.tokens_per_sample is not None, "--tokens", rule, options.tokens)
     with rare_full_collections():
         console.say(answer.title(query))
         outcome = search.search(query, options.top, options.all, Progress(Terminal(stderr=True)))

@@ -30,15 +30,13 @@ def title(question: Question) -> str:
     hardware = question.hardware
     problem = setup.problem
     weights = list(shapes_of(setup.problem).parameters())
-    total, trainable = (
-        sum(weight.numel() for weight in weights if weight.requires_grad or frozen) for frozen in (True, False)
-    )
+    total = sum(weight.numel() for weight in weights)
+    trainable = sum(weight.numel() for weight in weights if weight.requires_grad)
     size = f"{_short(total)} parameters" + (f", {_short(trainable)} trainable" if trainable < total else "")
     first_ranks = [0, *sorted(hardware.compute_from_rank), question.gpus]
     names = [getattr(device.gpu, "name", "GPU") for device in hardware.devices]
-    gpus = " + ".join(
-        f"{end - begin} x {name}" for name, begin, end in zip(names, first_ranks, first_ranks[1:], strict=False)
-    )
+    kinds = zip(names, first_ranks, first_ranks[1:], strict=False)
+    gpus = " + ".join(f"{end - begin} x {name}" for name, begin, end in kinds)
     tokens = f" of {problem.tokens_per_sample:,} tokens" if problem.tokens_per_sample else ""
     assumptions = describe_assumptions(setup)
     preset = [setup.choices["algorithm"], assumptions["predicted/optimizer"], assumptions["predicted/compute_dtype"]]
@@ -79,6 +77,8 @@ class Answer:
         per_sample = question.setup.problem.tokens_per_sample
         tokens_per_s = None if per_sample is None else per_sample * question.global_batch / found.step_s
         days = self.tokens / tokens_per_s / _DAY_S if self.tokens and tokens_per_s else None
+        is_tie = found in fitting and found.step_s <= self._fastest.step_s * (1 + self._fastest.tie_frac)
+        cost = days * 24 * question.gpus * self.price if days and self.price else None
         return asdict(found.layout) | {
             "step_s": found.step_s,
             "tokens_per_s": tokens_per_s,
@@ -89,9 +89,9 @@ class Answer:
             "free_bytes": -found.missing_bytes,
             "free_frac": found.free_frac,
             "bottleneck": found.bottleneck,
-            "ties_with_best": found in fitting and found.step_s <= self._fastest.step_s * (1 + self._fastest.tie_frac),
+            "ties_with_best": is_tie,
             "days": days,
-            "cost": days * 24 * question.gpus * self.price if days and self.price else None,
+            "cost": cost,
             "scaled_by": question.setup.scaling.note or None,
             "command": " ".join([found.layout.command(question), *found.settings]),
         }
@@ -99,7 +99,8 @@ class Answer:
     def ranks(self) -> list[str]:
         """Return the ranks of the layouts that fit, with "=" after those that tie for the first."""
         ties = [entry["ties_with_best"] for entry in self.entries()]
-        return [f"{number}{'=' if is_tie and sum(ties) > 1 else ''}" for number, is_tie in enumerate(ties, start=1)]
+        mark = "=" if sum(ties) > 1 else ""
+        return [f"{number}{mark if is_tie else ''}" for number, is_tie in enumerate(ties, start=1)]
 
     def lines(self) -> list[str]:
         """Return the text below the title."""
@@ -107,8 +108,8 @@ class Answer:
         ranks = self.ranks()[: self.top]
         if self.found.larger is not None:
             entries.append(self.entry(self.found.larger[1], self.found.larger[0]))
-        if not self.found.fitting:
-            ranks = [counted(math.prod(entry[axis] for axis in AXES if axis != "expert"), "GPU") for entry in entries]
+        if not self.found.fitting:  # the rows are then labelled by the sizes of their clusters
+            ranks = [counted(_count_gpus(entry), "GPU") for entry in entries]
         commands = [f"{rank.rstrip('=')}: {entry['command']}" for rank, entry in zip(ranks, entries, strict=True)]
         return ["", *_format_table(ranks, entries), "", *commands, "", *self.remarks()]
 
@@ -120,14 +121,9 @@ class Answer:
         note = self.question.setup.scaling.note
         on_scaling = [f"Scaled by {note}."] if note else []
         missing = [describe_missing_tests(best.metrics) for best in self.found.fitting[:1]]
-        return [
-            *on_scaling,
-            *(f"In layout 1, {note}." for note in missing if note),
-            *(self._describe_ranking() if self.found.fitting else self._describe_shortage()),
-            *on_experts,
-            *self._eager,
-            *self._describe_coverage(),
-        ]
+        on_tests = [f"In layout 1, {note}." for note in missing if note]
+        verdict = self._describe_ranking() if self.found.fitting else self._describe_shortage()
+        return [*on_scaling, *on_tests, *verdict, *on_experts, *self._eager, *self._describe_coverage()]
 
     @cached_property
     def _eager(self) -> list[str]:
@@ -154,9 +150,8 @@ class Answer:
         else:
             error = f"the known error of a step is {fastest.error_frac:.0%} in the median,"
             error += f" and 8 in 10 were {error_range(fastest.metrics)} ({fastest['error_basis']})"
-            sentences.append(
-                f"The {self._ties} fastest (=) are a tie: {error}." if self._ties > 1 else f"No tie: {error}."
-            )
+            verdict = f"The {self._ties} fastest (=) are a tie" if self._ties > 1 else "No tie"
+            sentences.append(f"{verdict}: {error}.")
         if fastest.has_slow_pipeline and not first.has_slow_pipeline:
             sentences.append(
                 "Ties with a pipeline come last: on this many GPUs, this framework's were slower than predicted."
@@ -246,14 +241,16 @@ def cells(entry: dict[str, Any], among: Sequence[dict[str, Any]] = ()) -> dict[s
     """
     stages = f" x{entry['stages']}" if entry["stages"] > 1 else ""
     row = {"data": f"{entry['data']}", "tensor": f"{entry['tensor']}", "pipeline": f"{entry['pipeline']}{stages}"}
-    used = [axis for axis in ("context", "expert") if any(layout[axis] > 1 for layout in (entry, *among))]
-    row |= {axis: f"{entry[axis]}" for axis in used}
+    for axis in ("context", "expert"):
+        if any(layout[axis] > 1 for layout in (entry, *among)):
+            row[axis] = f"{entry[axis]}"
     row |= {"micro-batch": f"{entry['micro_batch']}", "sharding": entry["sharding"]}
     row["checkpointing"] = {"False": "none", "True": "full"}.get(str(entry["checkpointing"]), entry["checkpointing"])
     row["step, s"] = f"{entry['step_s']:.4g}"
     unit = "tokens" if entry["tokens_per_s"] else "samples"
     row[f"{unit}/s"] = _short(entry[f"{unit}_per_s"])
-    row |= {"MFU": f"{entry['mfu']:.1%}"} if entry["mfu"] else {}
+    if entry["mfu"]:
+        row["MFU"] = f"{entry['mfu']:.1%}"
     parts = " + ".join(f"{entry['memory_by_kind'][kind] / GIB:4.1f}" for kind in KINDS)
     row["GiB = weights + gradients + optimizer + activations"] = f"{entry['memory_bytes'] / GIB:.1f} = {parts}"
     row["free"] = f"{entry['free_frac']:.0%}"
@@ -273,18 +270,23 @@ def _format_cost(cost: float) -> str:
     return f"{cost:.2f}" if round(cost, 2) < 100 else f"{cost:,.0f}"
 
 
+def _count_gpus(entry: dict[str, Any]) -> int:
+    return math.prod(entry[axis] for axis in AXES if axis != "expert")  # expert parallelism adds no GPUs
+
+
 def _format_table(ranks: Sequence[str], entries: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the lines of the table of layouts. Its headings take two lines."""
     rows = [{"": rank} | cells(entry, entries) for rank, entry in zip(ranks, entries, strict=True)]
-    headings = {name: ("GiB = weights + gradients", "+ optimizer + activations") for name in rows[0] if "GiB" in name}
-    headings |= {"micro-batch": ("micro-", "batch"), "checkpointing": ("check-", "pointing")}
-    lines = [[headings.get(name, ("", name))[line] for name in rows[0]] for line in (0, 1)]
-    lines += [list(row.values()) for row in rows]
-    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    pads: list[Any] = [str.ljust if name in _LEFT else str.rjust for name in rows[0]]
-    return [
-        "  ".join(pad(cell, width) for pad, cell, width in zip(pads, line, widths, strict=True)).rstrip()
-        for line in lines
-    ]
+    broken = {name: ("GiB = weights + gradients", "+ optimizer + activations") for name in rows[0] if "GiB" in name}
+    broken |= {"micro-batch": ("micro-", "batch"), "checkpointing": ("check-", "pointing")}
+    by_column = zip(*(row.values() for row in rows), strict=True)
+    columns = []
+    for name, figures in zip(rows[0], by_column, strict=True):
+        texts = [*broken.get(name, ("", name)), *figures]
+        width = max(map(len, texts))
+        pad = str.ljust if name in _LEFT else str.rjust
+        columns.append([pad(text, width) for text in texts])
+    return ["  ".join(line).rstrip() for line in zip(*columns, strict=True)]
 
 
 def _short(number: float) -> str:

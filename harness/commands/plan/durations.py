@@ -25,12 +25,14 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
     flops_frac = max(rank.flops_frac for rank in model.ranks(layout.pipeline, layout.stages))
     trainable = max((rank.weights.trainable for rank in ranks), key=sum)
     num_local = sum(local(trainable, layout))
+    # The forward and backward pass of one micro-batch takes as long as the GPU, the host or the pipeline's link.
     samples = layout.micro_batch / layout.context
     sample_s, fixed_s = model.pass_s(layout.checkpointing)
     computing_s = flops_frac * samples * sample_s / layout.tensor + fixed_s * num_local / model.sizes[0]
     hidden_bytes = samples * model.boundary_bytes / layout.tensor
     pass_s = computing_s + flops_frac * hidden_bytes * _in_layers_s(model, network, layout)
     pass_s = max(pass_s, flops_frac * model.host_s(layout.checkpointing), _sending_s(network, layout, hidden_bytes))
+    # The data parallel replicas exchange gradients, and weights if these are sharded.
     weight_bytes = model.bytes_each["weights"]
     gradient_bytes = model.bytes_each["gradients"]
     byte_s = _data_s(network, layout, trainable)
@@ -40,12 +42,13 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
         data_s = summing_s - _hidden_s(model, hardware, layout, summing_s, pass_s)
     elif layout.sharding == "optimizer" and getattr(model.question.algorithm, "all_reduce_gradients", False):
         data_s = summing_s + weight_bytes * byte_s
-    if layout.sharding == "full" and layout.pipeline == 1:  # it gathers twice and reduces once in every pass
-        moving_s, data_s = data_s + weight_bytes * byte_s, 0.0
+    if layout.sharding == "full" and layout.pipeline == 1:  # FSDP gathers twice and reduces once in every pass
+        moving_s = data_s + weight_bytes * byte_s
+        data_s = 0.0
         pass_s = max(pass_s + getattr(hardware.protocol, "device_share", 0.0) * moving_s, moving_s)
-    update_s = (
-        model.optimizer_s * (num_local if layout.sharding == "none" else shard(trainable, layout)) / model.sizes[0]
-    )
+    num_updated = num_local if layout.sharding == "none" else shard(trainable, layout)
+    update_s = model.optimizer_s * num_updated / model.sizes[0]
+    # A pipeline adds the passes in which it fills and drains.
     return (layout.micro_batches + (layout.pipeline - 1) / layout.stages) * pass_s + data_s + update_s + 1e-9
 
 
@@ -68,7 +71,7 @@ def _in_layers_s(model: Model, network: _Links, layout: Layout) -> float:
     inside, outside, per_host = network
     routing_s = 2 * experts.chosen * _exchanging_s(network, layout.expert, 1)
     if model.question.algorithm.expert_dispatch == "per_token":  # once to each host, and from there to each GPU
-        hosts = -(-layout.expert // per_host)
+        hosts = math.ceil(layout.expert / per_host)
         near = min(layout.expert, per_host)
         between_s = _reached(hosts, experts.chosen) * (hosts - 1) / hosts / outside
         routing_s = 2 * (between_s + _reached(layout.expert, experts.chosen) * (near - 1) / near / inside)
@@ -103,7 +106,7 @@ def _gathering_s(network: _Links, size: int, stride: int) -> float:
 
 
 def _exchanging_s(network: _Links, size: int, stride: int) -> float:
-    """Return the same for an all-to-all, in which each GPU sends its own bytes to other hosts."""
+    """Return the seconds for each byte of a group's all-to-all. Each GPU sends its own bytes to other hosts."""
     inside, outside, per_host = network
     near = min(size, max(1, per_host // stride))
     return max((near - 1) / inside, (size - near) / outside) / size

@@ -11,12 +11,15 @@ from harness.commands.plan.model import Model
 from harness.commands.plan.question import Question
 from harness.commands.plan.weights import experts_of
 
-_BUDGET, _GPUS, _TOP = 60.0, 64, 5  # the effort of a search for this many layouts on up to this many GPUs
-_TENSOR, _FSDP_TENSOR = 0.005, 0.016  # of a parameter tensor
-_RANK = 0.4  # of a simulated rank, which builds its model
-_STAGE_PASS = 0.006  # of a micro-batch in a pipeline's stage
-_COLLECTIVE = 0.0008
-_COLLECTIVE_ALONE = 0.0001
+_BUDGET = 60.0  # the effort of a search for `_TOP` layouts on up to `_GPUS` GPUs
+_GPUS = 64
+_TOP = 5
+_TENSOR = 0.005  # the effort for a parameter tensor
+_FSDP_TENSOR = 0.016  # the effort for a parameter tensor that FSDP shards
+_RANK = 0.4  # the effort for a simulated rank, which builds its model
+_STAGE_PASS = 0.006  # the effort for a micro-batch in a pipeline's stage
+_COLLECTIVE = 0.0008  # the further effort for a collective that is simulated one by one
+_COLLECTIVE_ALONE = 0.0001  # the effort for any collective, even if it has its links to itself
 _RUN_PASSES = 3  # the first of each step, and one that is recorded
 
 
@@ -28,9 +31,10 @@ def budget(question: Question, top: int) -> float:
 def effort(model: Model, layout: Layout) -> float:
     """Return the effort of predicting a layout."""
     per_host = getattr(model.question.hardware.network, "devices_per_host", 1)
-    passes = 2 * layout.micro_batches
+    passes = 2 * layout.micro_batches  # a prediction simulates two steps
     is_sharded = layout.sharding == "full"
     gathers = is_sharded and layout.pipeline == 1
+    # These are the collectives of a pass in each layer, and the further ones in each layer with experts.
     in_layer = 8 * (layout.tensor > 1) + 4 * (layout.context - 1) + 3 * gathers
     routing = 10 * (layout.expert > 1) + 10 * (layout.expert > per_host)
     collectives = len(model.layers) * in_layer + experts_of(model.question.setup.problem).layers * routing

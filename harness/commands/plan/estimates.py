@@ -33,7 +33,7 @@ class Estimates:
         self.effort = partial(effort, model)
         self._steps_s: dict[tuple[Layout, float], float] = {}
         self._slower: dict[Hashable, float] = {}  # the least ratio of simulated to estimated time
-        self._fuller: dict[Hashable, float] = {}  # the same for the memory of activations
+        self._fuller: dict[Hashable, float] = {}  # the least such ratio for the memory of activations
 
     def learn(self, question: Question, found: Prediction) -> None:
         """Correct the estimates by a simulation."""
@@ -76,7 +76,7 @@ def _classify_for_time(layout: Layout) -> tuple[Hashable, ...]:
 
 
 def _classify_for_memory(layout: Layout) -> tuple[Hashable, ...]:
-    """Return the same for estimates of memory."""
+    """Return the keys of ever wider classes of layouts whose estimates of memory have the same error."""
     degrees = layout.tensor, layout.context, layout.expert, layout.pipeline, layout.stages
     kind = layout.sharding == "full", layout.checkpointing
     return (kind, degrees), (kind, *(degree > 1 for degree in degrees))

@@ -70,23 +70,23 @@ class Layout:
     def command(self, question: Question) -> str:
         """Return the command that predicts this layout."""
         mesh = question.algorithm.mesh
-        always_named = ("tensor", "pipeline")
-        degrees = {
-            axis: size for axis, size in self._degrees().items() if axis in always_named or size != getattr(mesh, axis)
-        }
-        degrees |= {"data": self.data} if mesh.data not in (None, self.data) else {}
+        degrees = {}
+        for axis, size in self._degrees().items():
+            if axis in ("tensor", "pipeline") or size != getattr(mesh, axis):
+                degrees[axis] = size
+        if mesh.data not in (None, self.data):
+            degrees["data"] = self.data
         values = {f"mesh.{axis}": size for axis, size in degrees.items()} | self._fields()
         changed = {key: value for key, value in values.items() if getattr(question.algorithm, key, None) != value}
         overrides = {f"algorithm.{key}": str(value).lower() for key, value in changed.items()}
         if self._interleaves(question):
-            overrides |= {
-                "algorithm/pipeline_schedule": "interleaved",
-                "algorithm.pipeline_schedule.stages": f"{self.stages}",
-            }
+            overrides["algorithm/pipeline_schedule"] = "interleaved"
+            overrides["algorithm.pipeline_schedule.stages"] = f"{self.stages}"
         overrides["budget.epochs"] = f"{self._compute_epochs(question)}"
         folder = ["--config-dir", str(question.config_dir)] if question.config_dir else []
         user_settings = [setting for setting in question.settings if setting.partition("=")[0] not in overrides]
-        return f"{typed('run')} {shlex.join([*folder, *user_settings, *(f'{key}={value}' for key, value in overrides.items())])}"
+        layout_settings = [f"{key}={value}" for key, value in overrides.items()]
+        return f"{typed('run')} {shlex.join([*folder, *user_settings, *layout_settings])}"
 
     def _degrees(self) -> dict[str, int]:
         return {axis: getattr(self, axis) for axis in AXES if axis != "data"}
@@ -116,9 +116,8 @@ def layouts(question: Question) -> Iterator[Layout]:
         for size in [question.micro_batch] if question.micro_batch else _list_micro_batch_sizes(samples):
             if samples % size or _splits_needlessly(question, context, size):
                 continue
-            for sharding, kind, stages in product(
-                shardings, kinds, _list_stage_counts(question, pipeline, samples // size)
-            ):
+            stage_counts = _list_stage_counts(question, pipeline, samples // size)
+            for sharding, kind, stages in product(shardings, kinds, stage_counts):
                 yield Layout(data, tensor, pipeline, size, samples // size, sharding, kind, stages, context, expert)
 
 
@@ -186,12 +185,11 @@ def _list_shardings(question: Question, replicas: int) -> list[Sharding]:
     if replicas == 1:
         return ["none"]
     shardings: list[Sharding] = []
-    if False in (shards := _list_switch_values(question, "shard_data")):
-        shardings += [
-            "optimizer" if is_distributed else "none"
-            for is_distributed in _list_switch_values(question, "distributed_optimizer")
-        ]
-    return [*shardings, "full"] if True in shards else shardings
+    shard_data = _list_switch_values(question, "shard_data")
+    if False in shard_data:
+        for is_distributed in _list_switch_values(question, "distributed_optimizer"):
+            shardings.append("optimizer" if is_distributed else "none")
+    return [*shardings, "full"] if True in shard_data else shardings
 
 
 def _list_switch_values(question: Question, name: str) -> list[bool]:
@@ -205,8 +203,8 @@ def _list_stage_counts(question: Question, pipeline: int, micro_batches: int) ->
         schedule = question.algorithm.pipeline_schedule
         return [schedule.stages_per_worker] if schedule.fits(pipeline, micro_batches) else []
     most = _most_stages(question) // pipeline
-    return [
-        stages
-        for stages in STAGES
-        if stages == 1 or (stages <= most and Interleaved(stages).fits(pipeline, micro_batches))
-    ]
+    counts = []
+    for stages in STAGES:
+        if stages == 1 or (stages <= most and Interleaved(stages).fits(pipeline, micro_batches)):
+            counts.append(stages)
+    return counts

@@ -53,9 +53,8 @@ class Memory:
 
     def peak(self, layout: Layout) -> Peak:
         """Return the peak of the fullest GPU."""
-        peaks = (
-            self._estimate_rank_peak(layout, rank) for rank in self._model.fullest_ranks(layout.pipeline, layout.stages)
-        )
+        ranks = self._model.fullest_ranks(layout.pipeline, layout.stages)
+        peaks = (self._estimate_rank_peak(layout, rank) for rank in ranks)
         return max(peaks, key=lambda peak: peak.state_bytes + peak.passing_bytes)
 
     def _estimate_rank_peak(self, layout: Layout, rank: Rank) -> Peak:
@@ -63,9 +62,8 @@ class Memory:
         samples = layout.micro_batch / layout.context
         state_bytes, gathered_bytes, update_bytes = self._state(layout, rank)
         kept_per_sample, backward_per_sample = model.activations(rank, layout.checkpointing)
-        kept_bytes = (
-            samples * self._split(layout, kept_per_sample, len(rank.layers)) * self._count_in_flight(layout, rank)
-        )
+        micro_batch_bytes = samples * self._split(layout, kept_per_sample, len(rank.layers))
+        kept_bytes = micro_batch_bytes * self._count_in_flight(layout, rank)
         backward_bytes = samples * self._split(layout, backward_per_sample, 1)
         loss_bytes = model.loss_bytes(samples) if rank.is_last else 0.0
         if layout.pipeline > 1:  # a stage also holds its inputs, and its output while it recomputes that
@@ -91,7 +89,7 @@ class Memory:
             return state_bytes + whole_bytes, 0.0, update_bytes
         state_bytes += updated * (gradient + weight * (not self._algorithm.master_weights))
         largest = sum(local(rank.largest.trainable, layout))
-        if layout.pipeline > 1:  # it keeps its stage gathered, and reduces gradients after its schedule
+        if layout.pipeline > 1:  # FSDP keeps a stage gathered, and reduces gradients after its schedule
             return state_bytes + whole_bytes - updated * gradient, largest * weight, update_bytes + largest * gradient
         state_bytes += weight * (shard(frozen, layout) if self._algorithm.shard_frozen else sum(local(frozen, layout)))
         block, root = (sum(local(weights.trainable, layout)) for weights in self._model.gathered)

@@ -96,9 +96,9 @@ class Model:
 
     def pass_s(self, checkpointing: bool | str) -> tuple[float, float]:
         """Return the device's time for a forward and backward pass: seconds per sample, and fixed seconds."""
-        one_s, more_s, this_kind_s = (
-            _computing_s(probed) for probed in (self._first, self.larger, self.probes[checkpointing])
-        )
+        one_s = _computing_s(self._first)
+        more_s = _computing_s(self.larger)
+        this_kind_s = _computing_s(self.probes[checkpointing])
         sample_s = max(more_s - one_s, 0.0) / (MORE_SAMPLES - 1)
         fixed_s = max(one_s - sample_s - self.optimizer_s, 0.0)
         factor = max(1 + (this_kind_s - one_s) / max(sample_s + fixed_s, 1e-9), 0.5)
@@ -172,26 +172,27 @@ class Model:
         """Return the ranks that may need the most memory: an earlier one keeps more micro-batches."""
         if (key := ("fullest", pipeline, stages)) not in self._known:
             ranks = self.ranks(pipeline, stages)
-            self._known[key] = [
-                rank
-                for rank in ranks
-                if rank.is_last or not any(_holds_as_much(earlier, rank) for earlier in ranks[: rank.number])
-            ]
+            fullest = []
+            for rank in ranks:
+                if rank.is_last or not any(_holds_as_much(earlier, rank) for earlier in ranks[: rank.number]):
+                    fullest.append(rank)
+            self._known[key] = fullest
         return self._known[key]
 
     def _ranks(self, pipeline: int, stages: int) -> Iterator[Rank]:
+        """Divide the layers into stages as the algorithm would, and yield each rank with the layers of its stages."""
         problem = self.question.setup.problem
         algorithm = self.question.algorithm
         count = len(self.layers)
         flops = self._count_layer_costs("flops")
         parts = partition_layers(self._count_layer_costs(algorithm.balance), min(pipeline * stages, count))
         schedule = algorithm.pipeline_schedule
-        schedule = (
-            schedule if schedule.stages_per_worker == stages else Interleaved(stages) if stages > 1 else OneFOneB()
-        )
+        if schedule.stages_per_worker != stages:
+            schedule = Interleaved(stages) if stages > 1 else OneFOneB()
         for number in range(pipeline):
             rank_stages = schedule.held(number, pipeline) if pipeline > 1 else [0]
-            layers = tuple(layer for stage in rank_stages if stage < len(parts) for layer in parts[stage]) or (0,)
+            rank_parts = [parts[stage] for stage in rank_stages if stage < len(parts)]
+            layers = tuple(layer for part in rank_parts for layer in part) or (0,)
             largest = max((self._weights[layer] for layer in layers), key=lambda weights: weights.total)
             flops_frac = sum(flops[layer] for layer in layers) / max(sum(flops), 1.0)
             weights = weights_of(problem, [self.layers[layer] for layer in layers])

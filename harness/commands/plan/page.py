@@ -18,7 +18,7 @@ _LOOKS = {  # of each group of layouts: a colour and a marker
 
 
 def page(answer: Answer) -> str:
-    """Return the page."""
+    """Return the HTML of a plan: the question, the figure, the remarks and the table."""
     body = [f"<p>{escape(title(answer.question))}</p>", '<div id="figure0" style="height: 460px"></div>']
     body += [f"<p>{escape(line)}</p>" for line in answer.remarks()]
     return report.page("Plan", [*body, *_render_table(answer)], [figure_of(answer).to_json()])
@@ -30,18 +30,24 @@ def figure_of(answer: Answer) -> go.Figure:
     figure = go.Figure()
     groups: dict[str, list[Prediction]] = {name: [] for name in _LOOKS}
     for prediction in answer.found.simulated:
-        groups[
-            list(_LOOKS)[2 if prediction not in fitting else 0 if answer.entry(prediction)["ties_with_best"] else 1]
-        ].append(prediction)
+        if prediction not in fitting:
+            groups["does not fit"].append(prediction)
+        elif answer.entry(prediction)["ties_with_best"]:
+            groups["the fastest, and its ties"].append(prediction)
+        else:
+            groups["slower"].append(prediction)
     for name, members in groups.items():
         color, symbol = _LOOKS[name]
+        labels = []
+        hovers = []
+        for member in members:
+            labels.append(str(fitting.index(member) + 1) if member in fitting[: answer.top] else "")
+            hovers.append("<br>".join(f"{key}: {cell}" for key, cell in cells(answer.entry(member)).items()))
         figure.add_scatter(
             x=[member.memory_bytes / GIB for member in members],
             y=[member.step_s for member in members],
-            text=[str(fitting.index(member) + 1) if member in fitting[: answer.top] else "" for member in members],
-            hovertext=[
-                "<br>".join(f"{key}: {cell}" for key, cell in cells(answer.entry(member)).items()) for member in members
-            ],
+            text=labels,
+            hovertext=hovers,
             name=name,
             mode="markers+text",
             textposition="top center",
@@ -64,7 +70,8 @@ def _render_table(answer: Answer) -> Iterator[str]:
         return
     rows = [{"": rank} | cells(entry, entries) for rank, entry in zip(answer.ranks(), entries, strict=True)]
     yield f'<div class="wide"><table><thead><tr>{"".join(f"<th>{escape(name)}</th>" for name in rows[0])}</tr></thead>'
-    yield from (f"<tr>{''.join(f'<td>{escape(cell)}</td>' for cell in row.values())}</tr>" for row in rows)
+    for row in rows:
+        yield "<tr>" + "".join(f"<td>{escape(cell)}</td>" for cell in row.values()) + "</tr>"
     yield "</table></div><h2>Commands</h2><ol>"
     yield from (f"<li><code>{escape(entry['command'])}</code></li>" for entry in entries)
     yield "</ol>"

@@ -65,34 +65,35 @@ class Watcher:
         blocks = list(self._marks)
         loss_bytes = self._loss_bytes
         marks_by_size = defaultdict(list)
-        if len(blocks) > 1 and blocks[-1].shape != blocks[-2].shape:  # it is the head
+        if len(blocks) > 1 and blocks[-1].shape != blocks[-2].shape:  # the last block is the model's head
             head = blocks.pop()
             loss_bytes = head.kept_bytes + max(loss_bytes, head.backward_bytes)
         for mark in blocks:
             marks_by_size[mark.parameters].append(mark)
-        kept_bytes = {count: fmean(mark.kept_bytes for mark in marks) for count, marks in marks_by_size.items()}
-        backward_bytes = {
-            count: float(max(mark.backward_bytes for mark in marks)) for count, marks in marks_by_size.items()
-        }
+        kept_bytes = {}
+        backward_bytes = {}
+        for size, marks in marks_by_size.items():
+            kept_bytes[size] = fmean(mark.kept_bytes for mark in marks)
+            backward_bytes[size] = float(max(mark.backward_bytes for mark in marks))
         return PassMemory(kept_bytes, backward_bytes, sum(mark.kept_bytes for mark in blocks), loss_bytes)
 
     def _after_forward(self, module: nn.Module, _: Any, output: Any) -> None:
         output = output[0] if isinstance(output, tuple) and output else output
         if not (isinstance(vars(module).get("forward"), Block) and isinstance(output, torch.Tensor)):
             return
-        if self._goes_backward:
+        if self._goes_backward:  # a new pass begins
             self._marks = []
             self._goes_backward = False
         memory = current_world().device.memory
         before_bytes = self._marks[-1].now_bytes if self._marks else memory.kept_bytes
-        self._marks.append(
-            _Mark(count_parameters(module), output.shape, memory.now_bytes, memory.now_bytes - before_bytes)
-        )
+        kept_bytes = memory.now_bytes - before_bytes
+        self._marks.append(_Mark(count_parameters(module), output.shape, memory.now_bytes, kept_bytes))
         memory.peak_bytes = memory.now_bytes
         if output.requires_grad:
             output.register_hook(partial(self._before_backward, memory, len(self._marks)))
 
     def _before_backward(self, memory: DeviceMemory, next_block: int, _: torch.Tensor) -> None:
+        """Record the peak of the backward pass that has just ended: first the loss's, and then the next block's."""
         if not self._goes_backward:
             self._loss_bytes = memory.peak_bytes - self._marks[-1].now_bytes
             self._goes_backward = True

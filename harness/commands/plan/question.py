@@ -111,12 +111,8 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
     keys = frozenset(map(key_of, settings))
     for setting in settings:
         require("=" in setting or setting.startswith("~"), "a setting", "must have the form key=value", setting)
-        require(
-            key_of(setting) not in _FROM_FLAGS,
-            key_of(setting),
-            "follows from --global-batch and --micro-batch",
-            setting,
-        )
+        key = key_of(setting)
+        require(key not in _FROM_FLAGS, key, "follows from --global-batch and --micro-batch", setting)
     if not keys & {"problem", "experiment"}:
         raise UserError("a plan needs a model: add a setting such as problem=transformer_8b")
     overrides = [*(f"{key}={option}" for key, option in _DEFAULTS.items() if key not in keys), *settings]

@@ -59,7 +59,8 @@ class Found:
         """The simulated layouts that fit, the best first (preference.py)."""
         fit = [prediction for prediction in self.simulated if prediction.missing_bytes <= 0]
         error_frac = min(fit, key=lambda prediction: prediction.step_s).tie_frac if fit else 0.0
-        return [fit[index] for index in preferred([prediction.standing for prediction in fit], error_frac)]
+        order = preferred([prediction.standing for prediction in fit], error_frac)
+        return [fit[index] for index in order]
 
 
 def search(question: Question, top: int, everything: bool, progress: Progress) -> Found:
@@ -71,7 +72,8 @@ def search(question: Question, top: int, everything: bool, progress: Progress) -
     for notice in question.setup.problem.notices():
         progress.say(f"note: {notice}")
     allowed = _Allowed()
-    if not (left := allowed.of(question, outcome := Found(0))):
+    outcome = Found(0)
+    if not (left := allowed.of(question, outcome)):
         raise _explain_no_layout(question, outcome)
     kinds = list(dict.fromkeys(layout.checkpointing for layout in left))
     probes = [probe(MORE_SAMPLES, kinds[0]), *(probe(1, kind) for kind in kinds)]
@@ -80,8 +82,9 @@ def search(question: Question, top: int, everything: bool, progress: Progress) -
         update(0)
         with predicting(question) as predict_all:
             results = list(predict_all([(on_one_gpu, layout) for layout in probes]))
-            if failures := [reason for reason in results if isinstance(reason, str)]:
-                raise UserError(failures[0])
+            for probed in results:
+                if isinstance(probed, str):  # the reason why the probe has failed
+                    raise UserError(probed)
             larger, *others = (probed for probed in results if isinstance(probed, Prediction))
             estimates = Estimates(Model(question, dict(zip(kinds, others, strict=True)), larger))
             done = partial(_advance, update, len(probes), outcome, most)
@@ -115,7 +118,7 @@ class _Allowed:
         return allowed
 
     def _find_refusal(self, question: Question, tensor: int, context: int, pipeline: int) -> str:
-        if pipeline > 2 and question.searches("mesh.pipeline"):  # what refuses a pipeline refuses the shortest
+        if pipeline > 2 and question.searches("mesh.pipeline"):  # if any pipeline is refused, the shortest one is
             pipeline = 2
         for key in ((tensor, 1, 1), (1, 1, pipeline), (1, context, 1)):
             if key not in self._reasons:
@@ -139,6 +142,7 @@ class _Search:
     _running: deque[tuple[Layout, Iterator[Prediction | str]]] = field(default_factory=deque)
 
     def fastest(self, top: int, most: int, everything: bool) -> None:
+        """Keep the pool busy with promising layouts. If none of them fits, try those that need the least memory."""
         at_once = max(2, len(cores())) + 1
         limit_bytes = _HOPELESS * self._limit_bytes(is_pipeline=True)
         hopeful = [layout for layout in self.left if sum(self.estimates.peak(layout)[:2]) <= limit_bytes]
@@ -189,22 +193,22 @@ class _Search:
         """Return the most promising layout that the search can afford; None if it should not simulate another now."""
         begun = self._begun()
         lacking = top - len(self.found.fitting) - len(self._running)
-        if len(begun) >= (2 * most if lacking > 0 else most) or not (ranked := self._list_promising(among, top)):
+        limit = 2 * most if lacking > 0 else most
+        if len(begun) >= limit or not (ranked := self._list_promising(among, top)):
             return None
         effort = self.estimates.effort
         effort_left = budget(self.question, top) - sum(map(effort, begun))
         cheapest = min(ranked, key=effort)
-        affordable = [
-            layout for layout in ranked if effort(layout) <= min(effort_left, 2 * effort_left / max(1, lacking))
-        ]
+        allowance = min(effort_left, 2 * effort_left / max(1, lacking))
+        affordable = [layout for layout in ranked if effort(layout) <= allowance]
+        # A layout that is clearly faster than all simulated and affordable ones may take more than the allowance.
         beaten_s = min([*self._times_s()[:1], *map(self._estimate_s, affordable)], default=math.inf) / (1 + _CLEARLY)
-        if better := [
-            layout
-            for layout in ranked
-            if effort(layout) <= _LARGEST * effort_left and self._estimate_s(layout) < beaten_s
-        ]:
-            return better[0]
-        return self._choose_new_family(affordable[:_UNLIKE]) if affordable else cheapest if lacking > 0 else None
+        for layout in ranked:
+            if effort(layout) <= _LARGEST * effort_left and self._estimate_s(layout) < beaten_s:
+                return layout
+        if affordable:
+            return self._choose_new_family(affordable[:_UNLIKE])
+        return cheapest if lacking > 0 else None
 
     def _find_passed_over(self, among: Sequence[Layout]) -> Layout | None:
         """Return the layout that promises the most, if it may be clearly faster than all that were simulated."""
@@ -224,12 +228,11 @@ class _Search:
         first = fitting[0].standing if fitting else Standing(math.inf, 0.0)
         error_frac = fitting[0].tie_frac if fitting else USUAL_ERROR
         tie_s = min((prediction.standing for prediction in fitting), default=first).rivals_s(error_frac)
-        standings = {
-            layout: standing
-            for layout in self.may_fit(self._select_untried(among))
-            if (standing := self._estimate_standing(layout)).step_s < bound_s
-            or (standing.step_s <= tie_s and standing.among_ties < first.among_ties)
-        }
+        standings = {}
+        for layout in self.may_fit(self._select_untried(among)):
+            standing = self._estimate_standing(layout)
+            if standing.step_s < bound_s or (standing.step_s <= tie_s and standing.among_ties < first.among_ties):
+                standings[layout] = standing
         candidates = list(standings)
         order = preferred(list(standings.values()), error_frac)
         return [candidates[index] for index in islice(order, _CHOICES)]
@@ -259,7 +262,7 @@ class _Search:
 
     def _finish(self) -> None:
         layout, results = self._running.popleft()
-        if isinstance(result := next(results), str):  # it holds for every micro-batch and kind of checkpointing
+        if isinstance(result := next(results), str):  # a refusal holds for the layout's whole family
             others = [other for other in self.left if _get_family(other) != _get_family(layout)]
             self.found.refused[result] += 1 + len(self.left) - len(others)
             self.left[:] = others

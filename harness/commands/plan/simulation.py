@@ -85,7 +85,9 @@ class Prediction:
     def bottleneck(self) -> str:
         """The largest loss of time with its fraction of a step, or "compute" if all are small."""
         link = self.metrics.get("sim/busiest_link", "")
-        where = "in hosts" if link.startswith("device") else "between hosts" if link.startswith("card") else ""
+        where = "in hosts" if link.startswith("device") else ""
+        if link.startswith("card"):
+            where = "between hosts"
         losses = {
             f"communication {where}".strip(): self["exposed_comm_frac"],
             "pipeline bubble" if self.layout.pipeline > 1 else "waiting": self["bubble_frac"],

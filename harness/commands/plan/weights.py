@@ -56,7 +56,8 @@ class Weights(NamedTuple):
 @cached_on_problem
 def experts_of(problem: Problem) -> Experts:
     """Return the routed experts of a problem's model."""
-    if not (modules := experts_in(model := shapes_of(problem))):
+    model = shapes_of(problem)
+    if not (modules := experts_in(model)):
         return Experts()
     names = frozenset(name for path, module in modules.items() for name, _ in module.named_parameters(path))
     top_ks = (getattr(module, "top_k", None) for module in model.modules())
@@ -82,7 +83,11 @@ def _classify_parameters(problem: Problem) -> dict[nn.Parameter, int]:
         plan = plan_of(problem) if isinstance(problem, Layered) else {}
     except UserError:  # layouts with tensor parallelism are refused for it
         plan = {}
-    return {
-        parameter: 2 if name in expert_names else int(isinstance(find_placement(model, plan, name), Shard))
-        for name, parameter in model.named_parameters()
-    }
+    positions = {}
+    for name, parameter in model.named_parameters():
+        if name in expert_names:
+            positions[parameter] = Count._fields.index("of_experts")
+        else:
+            is_split = isinstance(find_placement(model, plan, name), Shard)
+            positions[parameter] = Count._fields.index("split" if is_split else "whole")
+    return positions
