@@ -192,14 +192,11 @@ class Contest:
         baseline = self.baseline
         entry: Entry = {"algorithm": setup.choices["algorithm"], "num_workers": row.num_workers}
         entry |= {"hardware": setup.choices["hardware"], "problem": setup.choices["problem"]}
-        entry |= (
-            {} if setup.timed_as is None else {"timed_as": setup.choices["timed_as"], "note": describe_sources(setup)}
-        )
-        entry |= {
-            "varied": list(winner.row.varied),
-            "target": str(setup.settings.target),
-            "clock": setup.hardware.clock_kind,
-        }
+        if setup.timed_as is not None:
+            entry |= {"timed_as": setup.choices["timed_as"], "note": describe_sources(setup)}
+        entry["varied"] = list(winner.row.varied)
+        entry["target"] = str(setup.settings.target)
+        entry["clock"] = setup.hardware.clock_kind
         entry |= {"learning_rate": dict(winner.settings)[RATE], "tuned": dict(winner.settings)}
         entry |= {"global_batch": row.global_batch, **_describe_times(row)}
         speedup = baseline.over(row) if baseline and row.summaries else None
@@ -245,7 +242,9 @@ def _list_winning_settings(winner: Winner) -> list[str]:
     seed, *_ = winner.runs
     settings = winner.row.setup.settings
     run = stop_at_target(winner.row.setup, seed, max(final.spent_epochs for final in winner.runs.values()))
-    overrides = as_overrides(winner.settings) + ([f"seed={seed}"] if seed != settings.seed else [])
+    overrides = as_overrides(winner.settings)
+    if seed != settings.seed:
+        overrides.append(f"seed={seed}")
     overrides += suggest_stream_length(run)
     overrides.append(f"budget.epochs={run.epochs:g}")
     if run.settings.budget.until_target:
@@ -266,10 +265,8 @@ def _describe_times(row: Measured) -> Entry:
     for name in ("epochs", "steps"):
         entry[f"{name}_to_target"] = row.mean(f"stat/{name}_to_target").value if row.summaries else None
     entry |= {"seeds": list(row.winner.runs), "seeds_reached": len(row.summaries)}
-    entry |= {
-        "rough": any(map(is_rough, row.summaries.values())),
-        "disturbed": any(map(is_disturbed, row.summaries.values())),
-    }
+    entry["rough"] = any(map(is_rough, row.summaries.values()))
+    entry["disturbed"] = any(map(is_disturbed, row.summaries.values()))
     return entry | {"runs": [run.record for run in row.winner.runs.values() if run.record]}
 
 

@@ -39,8 +39,9 @@ def parsed(arguments: list[str]) -> argparse.Namespace:
     require(options.jobs is None or options.jobs >= 1, "--jobs", "must be at least 1", options.jobs)
     check_on_cores(PROCESSES, options.jobs or 1, "--jobs", "lower it")
     for flag, path in (("--json", options.json), ("--html", options.html)):
-        is_free = path is None or (not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK))
-        require(is_free, flag, "must name a file in a folder that can be written", str(path))
+        if path is not None:
+            is_writable = not path.is_dir() and os.access(path if path.exists() else path.parent, os.W_OK)
+            require(is_writable, flag, "must name a file in a folder that can be written", str(path))
     if options.figures is not None:
         _check_figures(options.figures)
     return options

@@ -146,7 +146,8 @@ def rows_of(
         first = min(refused, key=lambda label: "did you mean" not in refused[label])
         is_alike = len(set(refused.values())) == 1
         raise UserError(refused[first] if is_alike else f"no combination can run: with {first}, {refused[first]}")
-    for key in set(keys) - {key for row in rows.values() for key, _ in row.question.others}:
+    tunable_keys = {key for row in rows.values() for key, _ in row.question.others}
+    for key in set(keys) - tunable_keys:
         raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
     left_out = [f"{label} is left out: {reason}" for label, reason in refused.items()]
     return list(rows.values()), [*explain_omissions(fitted), *left_out]
@@ -170,21 +171,20 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
 
 
 def _expand_settings(settings: Sequence[str]) -> list[list[str]]:
+    """Return the overrides of each combination of values, and refuse settings that a tuning decides itself."""
     for setting in settings:
+        key, _, value = setting.partition("=")
         rule = "must be left out, since a tuning chooses its own baseline and the length of its runs, without faults"
-        require(
-            not setting.lstrip("+").startswith(_NOT_FOR_TUNING),
-            setting.partition("=")[0],
-            rule,
-            setting.partition("=")[2],
-        )
+        require(not setting.lstrip("+").startswith(_NOT_FOR_TUNING), key, rule, value)
     try:
         expanded = combinations([quoted(setting) for setting in settings])
     except MISTAKES as error:
         raise UserError(sentence(error, settings)) from error
     require(len(expanded) <= MOST_ROWS, "the settings", f"must have at most {MOST_ROWS} combinations", len(expanded))
+    words = set[str]().union(*expanded)
     for key, fix in (("seed", "use --seeds N"), (RATE, "it is only where the search starts")):
-        if len(values := {word for overrides in expanded for word in overrides if word.startswith(f"{key}=")}) > 1:
+        values = {word for word in words if word.startswith(f"{key}=")}
+        if len(values) > 1:
             raise UserError(f"{key} must have one value, got {len(values)}: {fix}")
     return expanded
 
@@ -198,9 +198,8 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> R
     algorithm = setup.algorithm
     has_own_values = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
     cheap = case if has_own_values else _find_cheapest_case(case, setup)
-    question = Question(
-        case, cheap, algorithm.learning_rate, _read_start_values(setup, keys), compute_step_epochs(setup)
-    )
+    starts = _read_start_values(setup, keys)
+    question = Question(case, cheap, algorithm.learning_rate, starts, compute_step_epochs(setup))
     return Row(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)
 
 
@@ -211,14 +210,11 @@ def _find_cheapest_case(case: Case, setup: Setup) -> Case:
     has_own_host = any(word.startswith("hardware.values_on=") for word in case.overrides)
     if on_own_gpus or has_own_host or hardware.known_settings.deaths or setup.data.moves_rows:
         return case
-    portable = [
-        word for word in case.overrides if not word.lstrip("+~").startswith(("hardware", "timed_as", "measured"))
-    ]
+    machine_keys = ("hardware", "timed_as", "measured")
+    portable = [word for word in case.overrides if not word.lstrip("+~").startswith(machine_keys)]
     if setup.timed_as is not None:  # `timed_as` affects the values only through the default batch size
-        portable, setup = (
-            [*portable, f"problem.minibatch_size={setup.problem.minibatch_size}"],
-            replace(setup, timed_as=None),
-        )
+        portable.append(f"problem.minibatch_size={setup.problem.minibatch_size}")
+        setup = replace(setup, timed_as=None)
     for machine in (CHEAPEST, CHEAPEST[:1]):  # model parallelism needs per-operator costs, not fixed ones
         cheap = replace(case, overrides=(*portable, *machine), is_real=False).with_workers(setup.num_workers)
         try:

@@ -69,8 +69,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     console = Terminal()
     settings = [setting for setting in given.settings if not of_hydra(setting)]
     hide_devices_from_runs(list(map(quoted, settings)), partial(composed, config_dir=given.config_dir))
-    keys = [key if "." in key else f"algorithm.{key}" for listed in given.tune for key in listed.split(",")]
-    keys = [key for key in dict.fromkeys(keys) if key != RATE]
+    keys = _list_tuned_keys(given.tune)
     cluster = Cluster.chosen_by(list(filter(of_hydra, given.settings)))
     with ExitStack() as stack:
         keeps_files = "tracking=none" not in settings
@@ -78,6 +77,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         if not keeps_files:  # the nodes of a cluster do not see this host's temporary files
             temporary = TemporaryDirectory(prefix="twinclock-", dir=Path.cwd() if cluster else None)
             hidden.append(f"runs_dir={stack.enter_context(temporary)}")
+        # Make the rows, on a compute node if they depend on its hardware.
         is_for_recipe = given.recipe and (folder is None or began_with(folder, "--recipe"))
         make_rows = partial(_make_rows, settings, keys, given.config_dir, hidden, is_for_recipe)
         on_node = cluster.choose_caller([*settings, *hidden], given.config_dir) if cluster else None
@@ -87,14 +87,16 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         options_folder = (given.config_dir or USUAL_FOLDER).absolute()
         if given.recipe:
             check_recipe_rows(rows, options_folder / "problem")
-        for note in [*refused, *(cluster.list_notes(rows) if cluster else [])]:
+        cluster_notes = cluster.list_notes(rows) if cluster else []
+        for note in [*refused, *cluster_notes]:
             console.say(f"note: {note}")
         folder = folder or begin(Path(rows[0].setup.settings.runs_dir), arguments)
         stack.enter_context(lock_folder(folder, "tuning"))
         stack.enter_context(share_steps(folder))
         try:
             # A job makes the rows again, since only so does it learn which files they read.
-            for line in on_node(lambda: _prepare(make_rows()[0], folder)) if on_node else _prepare(rows, folder):
+            messages = on_node(lambda: _prepare(make_rows()[0], folder)) if on_node else _prepare(rows, folder)
+            for line in messages:
                 console.say(line)
             answers = _run_study(rows, given, folder, Progress(console), cluster)
         except (KeyboardInterrupt, JobLost):
@@ -104,18 +106,32 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
                 console.say(f"to continue: {command}")
             raise
         entries = [contest.entry(row) for contest, _ in answers for row in contest.rows]
-        for contest, fits in answers:
-            _print_contest(console, contest, fits)
-        contests = [contest for contest, _ in answers]
-        if not given.recipe:
-            _ask_for_seeds(console, contests, given.seeds, folder if keeps_files else None)
-            offer_recipes(console, contests)
-        _write_results(answers, entries, folder if keeps_files else None, given, console)
+        kept_folder = folder if keeps_files else None
+        _print_answers(console, answers, given, kept_folder)
+        _write_results(answers, entries, kept_folder, given, console)
         if given.recipe:
             if was_scheduled:
                 console.say(f"\nnote: {WITHOUT_SCHEDULE}")
-            write_recipes(console, contests, options_folder)
+            write_recipes(console, [contest for contest, _ in answers], options_folder)
     return entries, not refused and all(entry["time_to_target_s"] is not None for entry in entries)
+
+
+def _list_tuned_keys(flags: Sequence[str]) -> list[str]:
+    """Return the full keys that the flags --tune list, each once. The learning rate is left out: it is always tuned."""
+    keys = []
+    for flag in flags:
+        for key in flag.split(","):
+            keys.append(key if "." in key else f"algorithm.{key}")
+    return [key for key in dict.fromkeys(keys) if key != RATE]
+
+
+def _print_answers(console: Terminal, answers: Sequence[Answered], options: Namespace, folder: Path | None) -> None:
+    for contest, fits in answers:
+        _print_contest(console, contest, fits)
+    if not options.recipe:
+        contests = [contest for contest, _ in answers]
+        _ask_for_seeds(console, contests, options.seeds, folder)
+        offer_recipes(console, contests)
 
 
 def _make_rows(
@@ -160,7 +176,8 @@ def _run_study(
     def search() -> Search[list[Answered]]:
         winners = yield from study(rows, options.seeds, folder / "runs", progress.say, forecast)
         contests = [Contest(group, slurm_overrides) for group in grouped(winners, lambda winner: winner.row.contest)]
-        return list(zip(contests, (yield from together([scalings(contest) for contest in contests])), strict=True))
+        fits = yield from together([scalings(contest) for contest in contests])
+        return list(zip(contests, fits, strict=True))
 
     cores = sorted(allowed_cpus())
     on_gpu = any(needs_devices(row.case.config()) for row in rows if not row.case.is_real)
@@ -195,7 +212,8 @@ def _answer_trials(
 ) -> list[Result]:
     """Return the results of trials, and run none that repeats another. A trial in the journal keeps its own result."""
     results: dict[Trial, Result] = {}
-    pending = [trial for trial in trials if journal.get(trial)] or repeats.choose_new(trials)
+    journalled = [trial for trial in trials if journal.get(trial)]
+    pending = journalled or repeats.choose_new(trials)
     while pending:
         for trial, result in zip(pending, run(pending), strict=True):
             results[trial] = result
@@ -218,8 +236,10 @@ def _run_trials(
     for trial in set(trials) - set(missing):
         forecast.end(trial)
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
-    simulated = sorted((trial for trial in missing if trial not in real), key=lambda trial: -trial.stop_epochs)
-    for run, batch in zip(pools, (simulated, sorted(real, key=lambda trial: trial.seed)), strict=True):
+    simulated = [trial for trial in missing if trial not in real]
+    simulated.sort(key=lambda trial: -trial.stop_epochs)
+    real.sort(key=lambda trial: trial.seed)
+    for run, batch in zip(pools, (simulated, real), strict=True):
         originals = {journal.keep_definition(trial): trial for trial in batch}
         for trial, result in run(list(originals)) if originals else ():
             journal.add(originals[trial], result)
@@ -263,7 +283,9 @@ def _write_results(
     html = page(answers) if folder or options.html else ""
     _save(options.html, html)
     if folder is not None:
-        fits = [_describe_scaling(scaling) for _, scaled in answers for scaling in scaled if scaling.fit]
+        fits = []
+        for _, scaled in answers:
+            fits += [_describe_scaling(scaling) for scaling in scaled if scaling.fit]
         _save(folder / RESULTS, to_json({"entries": entries, "scaling": fits}, indent=1) + "\n")
         _save(folder / REPORT, html)
         console.say(f"\nreport: {shown(folder / REPORT)}")

@@ -77,13 +77,9 @@ def _run_and_record(setup: Setup, config: dict[str, Any], notices: list[str], fo
     if "id" in config["tracking"]:
         config["tracking"]["id"] = None  # an id names one run, and a tuning has many
     info = replace(describe_run(setup, config, None), group=folder.parent.name)
-    directory = (
-        folder / f"{setup.choices['algorithm']}-{setup.choices['hardware']}-w{info.num_workers}-s{info.seed}-{info.id}"
-    )
-    return replace(
-        score_trial(setup, execute_and_record(setup, info, notices, directory, _make_silent_progress())),
-        record=str(directory),
-    )
+    name = f"{setup.choices['algorithm']}-{setup.choices['hardware']}-w{info.num_workers}-s{info.seed}-{info.id}"
+    outcome = execute_and_record(setup, info, notices, folder / name, _make_silent_progress())
+    return replace(score_trial(setup, outcome), record=str(folder / name))
 
 
 def _run_baseline(setup: Setup) -> Result:

@@ -56,7 +56,8 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
 
     rest = [argument for argument in arguments if argument not in resumes]
     name = resumes[-1].removeprefix("resume=")
-    runs_dir = ["runs", *(word.removeprefix("runs_dir=") for word in rest if word.startswith("runs_dir="))][-1]
+    typed_dirs = [word.removeprefix("runs_dir=") for word in rest if word.startswith("runs_dir=")]
+    runs_dir = typed_dirs[-1] if typed_dirs else "runs"
     newest = max((Path(runs_dir).expanduser() / "tunings").glob("*"), default=Path(runs_dir))
     folder = newest if name == "last" else Path(name).expanduser()
     if (command := SavedCommand.read(folder, ARGUMENTS)) is None:

@@ -26,11 +26,11 @@ class Forecast:
     def plan(self, chains: Sequence[Sequence[Row]], final_runs: int) -> None:
         """Expect a search for each row, which starts from the row before it in its chain, and then the final runs."""
         self._final_runs = final_runs
-        self._searches = [
-            (row, (NEAR if place else FIRST) + OTHER * len(row.question.others))
-            for chain in chains
-            for place, row in enumerate(chain)
-        ]
+        self._searches = []
+        for chain in chains:
+            for place, row in enumerate(chain):
+                rate_trials = NEAR if place else FIRST
+                self._searches.append((row, rate_trials + OTHER * len(row.question.others)))
 
     def finish(self, row: Row) -> None:
         """Expect no further trial of a row's search."""

@@ -58,20 +58,25 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
         time += f" ({_format_interval(baseline)})" if baseline.mean().is_known else ""
         yield "baseline", f"sequential, {_format_tuned(baseline, True)}, {time}{_describe_missed_seeds(baseline)}"
     yield from (("efficiency", text) for text in explain_efficiencies(contest))
+    yield from _list_caveats(contest)
+    for scaling in scalings:
+        if scaling.fit is not None:
+            yield "scaling", f"{name_of(scaling, scalings)}: {critical_batch(scaling)}"
+
+
+def _list_caveats(contest: Contest) -> Iterator[tuple[str, str]]:
     for row in contest.rows:
+        warnings = [summary["run/warning"] for summary in row.summaries.values() if "run/warning" in summary]
         if not row.summaries:
             yield "no result", f"{row.winner.row}: {why_not(row)}"
-        elif warnings := [summary["run/warning"] for summary in row.summaries.values() if "run/warning" in summary]:
+        elif warnings:
             yield "warning", f"{row.winner.row}: {warnings[0]}"
     entries = [contest.entry(row) for row in contest.rows]
-    entries += [entries[0]["baseline"]] if baseline else []
+    entries += [entries[0]["baseline"]] if contest.baseline else []
     if any(entry["disturbed"] for entry in entries):
         yield "disturbed", "other programs took the cores of some runs, whose times are too long: tune on idle cores"
     if any(entry["rough"] for entry in entries):
         yield "rough", "times with ~ lie between evaluations that are more than 5% apart"
-    for scaling in scalings:
-        if scaling.fit is not None:
-            yield "scaling", f"{name_of(scaling, scalings)}: {critical_batch(scaling)}"
 
 
 def critical_batch(scaling: Scaling) -> str:
@@ -95,7 +100,8 @@ def describe_critical_batch(fit: CriticalBatch) -> str:
 def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
     """Return an algorithm's name, with its hardware if `among` has several kinds of hardware."""
     name, hardware, *varied = scaling.series
-    return " ".join([name, *varied, *[f"on {hardware}"] * (len({other.series[1] for other in among}) > 1)])
+    has_several_machines = len({other.series[1] for other in among}) > 1
+    return " ".join([name, *varied]) + (f" on {hardware}" if has_several_machines else "")
 
 
 def table(contest: Contest) -> list[Cells]:
@@ -114,27 +120,29 @@ def table(contest: Contest) -> list[Cells]:
         ends = entry["speedup_low"], entry["speedup_high"]
         cells["its interval"] = "" if None in ends else " to ".join(map(_factor, ends))
         cells[" "] = "disturbed" if entry["disturbed"] else ""
-        cells["seeds"] = (
-            "" if row.is_whole or not row.winner.runs else f"{len(row.summaries)} of {len(row.winner.runs)}"
-        )
+        needs_no_count = row.is_whole or not row.winner.runs
+        cells["seeds"] = "" if needs_no_count else f"{len(row.summaries)} of {len(row.winner.runs)}"
         rows.append(cells)
-    is_alike = len({cells["hardware"] for cells in rows}) == 1
-    columns = [key for key in rows[0] if any(cells[key] for cells in rows) and not (key == "hardware" and is_alike)]
-    return [{key: cells[key] for key in columns} for cells in rows]
+    for key in list(rows[0]):  # drop the empty columns, and the hardware if all rows have the same
+        texts = {cells[key] for cells in rows}
+        if not any(texts) or (key == "hardware" and len(texts) == 1):
+            for cells in rows:
+                del cells[key]
+    return rows
 
 
 def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
     """Return a row of cells for each number of workers that is predicted."""
-    return [
-        {"algorithm": name_of(scaling, scalings), "workers": str(entry["num_workers"])}
-        | {
-            "predicted steps": written(entry["steps_to_target"]),
-            "time to target": _format_time(contest, entry["time_to_target_s"]),
-        }
-        | {"speedup": _factor(entry["speedup"]), "stat. efficiency": _factor(entry["statistical_efficiency"])}
-        for scaling in scalings
-        for entry in scaling.predictions
-    ]
+    rows = []
+    for scaling in scalings:
+        for entry in scaling.predictions:
+            cells = {"algorithm": name_of(scaling, scalings), "workers": str(entry["num_workers"])}
+            cells["predicted steps"] = written(entry["steps_to_target"])
+            cells["time to target"] = _format_time(contest, entry["time_to_target_s"])
+            cells["speedup"] = _factor(entry["speedup"])
+            cells["stat. efficiency"] = _factor(entry["statistical_efficiency"])
+            rows.append(cells)
+    return rows
 
 
 def aligned(rows: Sequence[Cells]) -> Iterator[str]:
@@ -143,9 +151,14 @@ def aligned(rows: Sequence[Cells]) -> Iterator[str]:
     >>> print(*aligned([{"algorithm": "ddp", "workers": "2"}]), sep="|")
     algorithm  workers|ddp              2
     """
-    widths = {key: max(len(key), *(len(row[key]) for row in rows)) for key in rows[0]}
-    for row in ({key: key for key in widths}, *rows):
-        yield "  ".join((str.ljust if key in LEFT else str.rjust)(row[key], widths[key]) for key in widths).rstrip()
+    columns = []
+    for heading in rows[0]:
+        texts = [heading, *(row[heading] for row in rows)]
+        width = max(map(len, texts))
+        pad = str.ljust if heading in LEFT else str.rjust
+        columns.append([pad(text, width) for text in texts])
+    for line in zip(*columns, strict=True):
+        yield "  ".join(line).rstrip()
 
 
 def _describe_fastest(contest: Contest) -> str:

@@ -50,9 +50,8 @@ def page(answers: Sequence[Answered]) -> str:
         body += report.show_sentences(_list_headlines(of_problem, table))
         body += report.show_figures(draw_panels(table), drawn)
         for contest, scalings in of_problem:
-            body += _render_details(
-                contest, scalings, f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else ""
-            )
+            clock = f", {contest.setup.hardware.kind}" if len(of_problem) > 1 else ""
+            body += _render_details(contest, scalings, clock)
         body += report.fold_figures(_caption_figures(of_problem), drawn)
     problems = dict.fromkeys(contest.setup.choices["problem"] for contest, _ in answers)
     return report.page(f"Tuning on {join_words(list(problems))}", body, drawn)
@@ -67,9 +66,8 @@ def write_figures(answers: Sequence[Answered], folder: Path) -> None:
     problems = []
     for of_problem in _group_by_problem(answers):
         contests = [contest for contest, _ in of_problem]
-        problems.append(
-            (contests[0].setup.choices["problem"], draw_panels(rank_winners(contests)) | _caption_figures(of_problem))
-        )
+        captioned = draw_panels(rank_winners(contests)) | _caption_figures(of_problem)
+        problems.append((contests[0].setup.choices["problem"], captioned))
     write_drawn(problems, folder)
 
 
@@ -113,38 +111,41 @@ def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
 def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figure]:
     """Return the figures that only a tuning has, by name. An algorithm on a machine looks the same in all of them."""
     ranked = sorted(scalings, key=lambda scaling: min(map(contest.rows.index, scaling.rows)))  # the order of the panels
-    looks = [
-        (scaling, words.name_of(scaling, scalings), colour, shape)
-        for scaling, colour, shape in zip(ranked, cycle(PALETTE), cycle(SHAPES))
-    ]
-    workers = sorted(
-        {row.num_workers for row in contest.rows} | {p["num_workers"] for s in scalings for p in s.predictions}
-    )
+    speedups: list[Line] = []
+    rates: list[Line] = []
+    steps: list[Line] = []
+    counts = {row.num_workers for row in contest.rows}
+    for number, (scaling, colour, shape) in enumerate(zip(ranked, cycle(PALETTE), cycle(SHAPES))):
+        name = words.name_of(scaling, scalings)
+        shift = APART ** (number - (len(ranked) - 1) / 2)
+        speedups += _draw_speedups(contest, scaling, name, colour, shape, shift)
+        rates += _draw_rates(scaling, name, colour, shape)
+        steps += _draw_steps(scaling, name, colour, shape, shift)
+        counts |= {entry["num_workers"] for entry in scaling.predictions}
+    workers = sorted(counts)
+    if speedups:
+        speedups.append(Line(workers, [1.0] * len(workers), "tuned baseline", INK, width=1))
     clock = "virtual time" if contest.setup.hardware.clock_kind == "virtual" else "wall time"
-    shifts = [APART ** (number - (len(looks) - 1) / 2) for number in range(len(looks))]
-    shifted = [(*look, shift) for look, shift in zip(looks, shifts, strict=True)]
-    parts = {
+    parts = {  # the lines, the two axes and the title of each figure
         "speedup_over_workers": (
-            [line for look in shifted for line in _draw_speedups(contest, *look)],
+            speedups,
             Axis("workers", log=True, ticks=workers),
             Axis(f"speedup to the target, in {clock}", log=True, suffix="x"),
             "Speedup over workers",
         ),
         "epochs_over_learning_rate": (
-            [line for look in looks for line in _draw_rates(*look)],
+            rates,
             Axis("learning rate", log=True),
             Axis("epochs to the target", log=True),
             "Epochs over the learning rate",
         ),
         "steps_over_batch": (
-            [line for look in shifted for line in _draw_steps(*look)],
+            steps,
             Axis("global batch, samples", log=True),
             Axis("steps to the target", log=True),
             "Steps over the global batch",
         ),
     }
-    if parts["speedup_over_workers"][0]:
-        parts["speedup_over_workers"][0].append(Line(workers, [1.0] * len(workers), "tuned baseline", INK, width=1))
     drawn = {}
     for name, (shown, x, y, title) in parts.items():
         if not shown:
@@ -152,8 +153,8 @@ def figures(contest: Contest, scalings: Sequence[Scaling]) -> dict[str, go.Figur
         has_intervals = name == "speedup_over_workers" and any(line.has_error_bars for line in shown)
         figure = lines(shown, x, y, f"{title}, with 95% intervals" if has_intervals else title)
         drawn[name] = add_caption(figure, [READING[name], *_describe_lines(shown)])
-    for figure in drawn.values() if contest.setup.timed_as is not None else ():
-        mark_timed(figure, contest.setup.choices["timed_as"])
+        if contest.setup.timed_as is not None:
+            mark_timed(drawn[name], contest.setup.choices["timed_as"])
     return drawn
 
 
@@ -164,7 +165,8 @@ def _describe_lines(shown: Sequence[Line]) -> list[str]:
         sentences.append("Error bars are 95% intervals over the seeds.")
     if any(line.marks == "hollow" for line in shown):
         sentences.append("Hollow marks are predictions.")
-    if any(line.colour.lower() not in {colour.lower() for colour in (*PALETTE, INK)} for line in shown):
+    full_colours = {colour.lower() for colour in (*PALETTE, INK)}
+    if any(line.colour.lower() not in full_colours for line in shown):
         sentences.append("Paler lines have fewer workers.")
     if any(line.stroke == "dot" for line in shown):
         sentences.append("A dotted curve is the fit of the critical batch size.")
@@ -182,7 +184,8 @@ def _draw_speedups(
     line = _draw_intervals([row.num_workers for row in scaling.rows], speedups, name, colour, shift)
     stroke: Stroke = "solid" if contest.setup.hardware.kind == "real" else "dash"
     yield replace(line, stroke=stroke, symbol=shape)
-    if points := [(entry["num_workers"], entry["speedup"]) for entry in scaling.predictions if entry["speedup"]]:
+    points = [(entry["num_workers"], entry["speedup"]) for entry in scaling.predictions if entry["speedup"]]
+    if points:
         x, y = zip(*points, strict=True)
         yield Line(x, y, f"{name}, predicted", colour, "", "hollow", symbol=shape)
 
@@ -207,19 +210,21 @@ def _draw_rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterato
 
 
 def _draw_steps(scaling: Scaling, name: str, colour: str, shape: str, shift: float) -> Iterator[Line]:
+    """Yield the measured steps by global batch and, if the fit holds, its curve and the critical batch size."""
     if len(batches := sorted(scaling.steps)) < 2:
         return
     means = {batch: geometric_mean([[steps] for steps in scaling.steps[batch]]) for batch in batches}
     row_batches = sorted({row.global_batch for row in scaling.rows})
-    yield replace(
-        _draw_intervals(row_batches, [means[batch] for batch in row_batches], name, colour, shift), symbol=shape
-    )
+    marks = _draw_intervals(row_batches, [means[batch] for batch in row_batches], name, colour, shift)
+    yield replace(marks, symbol=shape)
     for batch in means.keys() - row_batches:
         yield _draw_intervals([batch], [means[batch]], "tuned baseline", INK, 1.0)
     if (fit := scaling.fit) is None or not fit.holds:
         return
     is_bounded = fit.low > 0 and fit.high < math.inf
-    ends = [batches[0] / 2, batches[-1] * 2, *([fit.low / 1.2, fit.high * 1.2] if is_bounded else [])]
+    ends = [batches[0] / 2, batches[-1] * 2]
+    if is_bounded:
+        ends += [fit.low / 1.2, fit.high * 1.2]
     along = np.geomspace(min(ends), max(ends), 40)
     yield Line(along, [fit.steps(batch) for batch in along], name, colour, "dot", width=1.5, group=name)
     if is_bounded:

@@ -17,7 +17,10 @@ from harness.compare.reports.export import Captioned, name_figures
 
 def rank_winners(contests: Sequence[Contest]) -> Table | None:
     """Return the table of one problem's winners on each clock, with the tuning's speedups; None without any run."""
-    runs = [run for contest in contests for row in contest.rows for run in _compare_runs(row, contest.baseline)]
+    runs = []
+    for contest in contests:
+        for row in contest.rows:
+            runs += _compare_runs(row, contest.baseline)
     sequential = (_read_runs(contest.baseline) for contest in contests if contest.baseline)
     baselines = [Baseline(Cell(repeats), tried=1, is_tuned=True) for repeats in sequential if repeats]
     return rank_against(runs, baselines) if runs else None
@@ -25,17 +28,18 @@ def rank_winners(contests: Sequence[Contest]) -> Table | None:
 
 def draw_panels(table: Table | None) -> dict[str, Captioned]:
     """Return the panels that have data, by name."""
-    return name_figures(draw_plots(table, [plot for plot in list_plots(table) if plot.is_panel])) if table else {}
+    if not table:
+        return {}
+    return name_figures(draw_plots(table, [plot for plot in list_plots(table) if plot.is_panel]))
 
 
 def _read_runs(row: Measured) -> list[Run]:
     """Read a row's runs. They are named without their tuned settings, so that a line joins all numbers of workers."""
     loaded = (read_run(Path(final.record)) for final in row.winner.runs.values() if final.record)
     runs, _ = with_readable_rows([run for run in loaded if isinstance(run, Run)])
-    varied = ",".join(
-        word.partition("=")[0].rpartition(".")[2] + "=" + word.partition("=")[2] for word in _list_varied(row)
-    )
-    typed = dict(word.lstrip("+").partition("=")[::2] for word in _list_varied(row)) | {WORKERS: row.num_workers}
+    settings = [word.partition("=") for word in _list_varied(row)]
+    varied = ",".join(f"{key.rpartition('.')[2]}={value}" for key, _, value in settings)
+    typed = {key.lstrip("+"): value for key, _, value in settings} | {WORKERS: row.num_workers}
     as_sweep = {"group": "tuning", "varied": typed}  # the tuned settings then count as following the typed ones
     return [
         run.changed(manifest={**run.manifest, **as_sweep, "name": run.id}, varied={"algorithm": varied}) for run in runs
@@ -53,10 +57,10 @@ def _compare_runs(row: Measured, baseline: Measured | None) -> list[Run]:
     A run that missed the target is compared with a run of the baseline, at their common value.
     """
     runs = _read_runs(row)
-    baseline_runs = (
-        {run.seed: run for run in _read_runs(baseline) if run.seed in baseline.summaries} if baseline else {}
-    )
-    if baseline is None or not baseline_runs:
+    if baseline is None:
+        return runs
+    baseline_runs = {run.seed: run for run in _read_runs(baseline) if run.seed in baseline.summaries}
+    if not baseline_runs:
         return runs
     compared = [against(run, baseline_runs.get(run.seed, next(iter(baseline_runs.values())))) for run in runs]
     if row.summaries.keys() == baseline.summaries.keys():

@@ -67,7 +67,8 @@ def format_usage(findings: Findings, folder: Path, file: Path) -> str:
     for override in setup.invocation.overrides:
         key = get_key(override)
         is_in_file = is_inside(key, _IN_FILE) and not override.startswith("~")
-        if is_in_file and (key == "problem" or not any(is_inside(name, (key,)) for name in of_presets)):
+        is_set_by_preset = any(is_inside(name, (key,)) for name in of_presets)
+        if is_in_file and (key == "problem" or not is_set_by_preset):
             continue
         is_kept = is_kept_for_recipe(override) or key == SCHEDULE  # a preset may choose another schedule
         if is_kept and not is_inside(key, (*_OF_TUNING, *measured)):

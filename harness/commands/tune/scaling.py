@@ -45,10 +45,10 @@ class Scaling:
 
 def scalings(contest: Contest) -> Search[list[Scaling]]:
     """Fit each algorithm's steps to the target, and simulate the times at the predicted numbers of workers."""
-    series = grouped([row for row in contest.rows if row.is_whole], lambda row: row.winner.row.series)
-    return (
-        yield from together([_fit_scaling(sorted(rows, key=lambda row: row.num_workers), contest) for rows in series])
-    )
+    whole_rows = [row for row in contest.rows if row.is_whole]
+    series = grouped(whole_rows, lambda row: row.winner.row.series)
+    searches = [_fit_scaling(sorted(rows, key=lambda row: row.num_workers), contest) for rows in series]
+    return (yield from together(searches))
 
 
 def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
@@ -60,13 +60,10 @@ def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
         epochs = [epoch for (epoch,) in row.samples("stat/epochs_to_target")]
         steps.setdefault(row.global_batch, [epoch * setup.problem.num_samples / row.global_batch for epoch in epochs])
     scaling = Scaling(rows, steps, fitted(steps, partial(student, CONFIDENCE)))
+    # Predictions need rows that differ only in workers and rate, and in which each worker takes its own batch.
     is_alike = len({(row.winner.settings[:-1], row.global_batch / row.num_workers) for row in rows}) == 1
-    if (
-        scaling.fit is None
-        or not scaling.fit.holds
-        or not is_alike
-        or rows[0].global_batch != rows[0].batch_size * rows[0].num_workers
-    ):
+    is_predictable = is_alike and rows[0].global_batch == rows[0].batch_size * rows[0].num_workers
+    if scaling.fit is None or not scaling.fit.holds or not is_predictable:
         return scaling
     most = math.floor(math.log2(BEYOND * rows[-1].num_workers))
     counts = sorted({2**power for power in range(1, most + 1)} - {row.num_workers for row in rows})
@@ -80,7 +77,8 @@ def _select_comparable_baseline(row: Measured, baseline: Measured | None) -> lis
     if baseline is None or not baseline.is_whole:
         return []
     algorithm = row.winner.row.setup.algorithm
-    return [baseline] if algorithm.is_sgd and not algorithm.decentralised and has_same_optimizer(row, baseline) else []
+    is_central_sgd = algorithm.is_sgd and not algorithm.decentralised
+    return [baseline] if is_central_sgd and has_same_optimizer(row, baseline) else []
 
 
 def _predict_entry(
@@ -92,10 +90,10 @@ def _predict_entry(
     time_s = None
     epochs = steps * batch / row.setup.problem.num_samples
     if not row.case.is_real:
-        settings = (*rows[0].winner.settings[:-1], (RATE, min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2))
-        (timed,) = yield [
-            Trial(replace(row.case.with_workers(count), steps=math.ceil(steps)), settings, SEEDS[0], math.inf)
-        ]
+        rate = min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2
+        settings = (*rows[0].winner.settings[:-1], (RATE, rate))
+        case = replace(row.case.with_workers(count), steps=math.ceil(steps))
+        (timed,) = yield [Trial(case, settings, SEEDS[0], math.inf)]
         time_s = timed.time_s * epochs / timed.epochs if timed.reached else None
     entry: Entry = {"algorithm": row.series[0], "hardware": row.series[1], "num_workers": count, "predicted": True}
     entry |= {"global_batch": batch, "steps_to_target": steps, "epochs_to_target": epochs, "time_to_target_s": time_s}

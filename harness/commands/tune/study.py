@@ -55,7 +55,8 @@ def study(
         folder: the folder for the records of the final runs.
         forecast: is told which searches there are, and when each has finished.
     """
-    chains = [sorted(series, key=lambda row: row.setup.num_workers) for series in grouped(rows, lambda row: row.series)]
+    all_series = grouped(rows, lambda row: row.series)
+    chains = [sorted(series, key=lambda row: row.setup.num_workers) for series in all_series]
     chains += [[row] for row in baselines_of(rows)]
     numbers = count(1)
     total = sum(map(len, chains))
@@ -68,10 +69,13 @@ def study(
         say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
 
     searches = [_tune_in_turn(chain, report) for chain in chains]
-    tuned_rows = [pair for chain in (yield from together(searches)) for pair in chain]
-    sequential = grouped([pair for pair in tuned_rows if pair[0].case.is_sequential], lambda pair: pair[0].contest)
-    finalists = [min(rivals, key=lambda pair: pair[1].time_s) for rivals in sequential]
-    finalists += [pair for pair in tuned_rows if not pair[0].case.is_sequential]
+    tuned_chains = yield from together(searches)
+    tuned_rows = [pair for chain in tuned_chains for pair in chain]
+    # Only the fastest baseline of each contest runs with fresh seeds.
+    baselines = [(row, best) for row, best in tuned_rows if row.case.is_sequential]
+    by_contest = grouped(baselines, lambda pair: pair[0].contest)
+    finalists = [min(rivals, key=lambda pair: pair[1].time_s) for rivals in by_contest]
+    finalists += [(row, best) for row, best in tuned_rows if not row.case.is_sequential]
     say(f"running each winner with {seeds} fresh seed{'s' if seeds > 1 else ''}")
     return (yield from together([_run_fresh_seeds(row, best, seeds, folder, say) for row, best in finalists]))
 
@@ -100,7 +104,8 @@ def _run_fresh_seeds(row: Row, best: Tuned, num_seeds: int, folder: Path, say: C
         settings = (*best.others, (RATE, rate_at(point_of(best.best.rate) - retreat)))
         seeds = [row.setup.settings.seed + OTHER_SEEDS * retreat + number for number in range(num_seeds)]
         results = yield [Trial(case, settings, seed, stop_epochs) for seed in seeds]
-        if all(result.reached for result in results) or any(result.is_refused for result in results):
+        is_refused = any(result.is_refused for result in results)
+        if is_refused or all(result.reached for result in results):
             break
         if retreat < RETREATS:
             say(f"{row}: a fresh seed has missed or lost the target, so a smaller learning rate runs with other seeds")

@@ -138,7 +138,7 @@ class Design:
         return self._label(cell, [self.name_value(name, values[name]) for name in values if name not in without])
 
     def name_method_in_files(self, cell: Cell) -> str:
-        """Return the same name with switches, lists and options spelt as in the column `algorithm` of files."""
+        """Return a method's name with switches, lists and options spelt as in the column `algorithm` of files."""
         recorded = {}
         for setting in split_settings(cell.algorithm.partition("(")[2][:-1]):
             name, _, text = setting.partition("=")

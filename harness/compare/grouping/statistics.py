@@ -139,7 +139,9 @@ def missing_runs(interval: Interval, low: float, high: float) -> int:
     """
     if interval.size < 2:
         return 2  # it takes three runs to estimate how much runs vary
-    if interval.high < low or interval.low > high or (low <= interval.low and interval.high <= high):
+    is_outside = interval.high < low or interval.low > high
+    is_inside = low <= interval.low and interval.high <= high
+    if is_outside or is_inside:
         return 0
     distance = min(abs(math.log(interval.value / low)), abs(math.log(interval.value / high)))
     return count_further_runs(interval, distance)
