@@ -21,11 +21,11 @@ def from_agent(arguments: Sequence[str]) -> list[str]:
         return list(arguments)
     os.environ.setdefault("WANDB_MODE", "online")
     flags = get_args_parser()._option_string_actions
-    return [
-        new
-        for argument in arguments
-        for new in ([argument] if argument.partition("=")[0] in flags else _convert_parameter(argument))
-    ]
+    converted = []
+    for argument in arguments:
+        is_hydras_flag = argument.partition("=")[0] in flags
+        converted += [argument] if is_hydras_flag else _convert_parameter(argument)
+    return converted
 
 
 def _convert_parameter(argument: str) -> list[str]:

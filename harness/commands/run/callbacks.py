@@ -75,9 +75,7 @@ class Report(Callback):
         """Hide unneeded GPUs, and pass the typed arguments, the sweep's folder and the swept keys on to the jobs."""
         overrides = config.hydra.overrides
         if self.arguments:
-            overrides.task = [
-                argument for argument in self.arguments if is_override(argument) and not of_hydra(argument)
-            ]
+            overrides.task = [word for word in self.arguments if is_override(word) and not of_hydra(word)]
         params = OmegaConf.select(config, "hydra.sweeper.params") or {}
         typed: Any = OmegaConf.to_container(overrides.task, resolve=False)  # each job resolves `${...}` itself
         settings = [*(f"{key}={value}" for key, value in params.items()), *typed]

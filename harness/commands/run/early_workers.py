@@ -63,9 +63,8 @@ def may_time_step(config: DictConfig) -> bool:
         return False
     settings = _read_settings(config)
     measured = _read_settings(config, "measured")
-    has_other_times = (
-        settings.get("replay") or settings.get("timed_as") or measured.get("step_s") or measured.get("run")
-    )
+    has_measured_step = measured.get("step_s") or measured.get("run")
+    has_other_times = settings.get("replay") or settings.get("timed_as") or has_measured_step
     return not (has_other_times or _read_settings(config, "problem").get("fake"))
 
 

@@ -71,13 +71,12 @@ def help_page(arguments: Sequence[str]) -> str:
         MissingConfigException: if the arguments choose an option that does not exist.
     """
     words = [word for before, word in pairwise(["", *arguments]) if before not in CONFIG_DIR]
-    groups = GROUPS if "all" in words else [word for word in words if word in GROUPS]
+    named_groups = [word for word in words if word in GROUPS]
+    groups = GROUPS if "all" in words else named_groups
     sections = [_format_group(group) for group in groups]
-    sections += [
-        _format_table(_read_sections(page))
-        for page in (LIMITS, LASTING, LOADING, MEASURED)
-        if not set(page).isdisjoint(words)
-    ]
+    for page in (LIMITS, LASTING, LOADING, MEASURED):
+        if not set(page).isdisjoint(words):
+            sections.append(_format_table(_read_sections(page)))
     for word in words:
         group, _, names = word.lstrip("+").partition("=")
         if names and group.partition("@")[0] in GROUPS:
@@ -87,7 +86,8 @@ def help_page(arguments: Sequence[str]) -> str:
 
 def _format_first_screen() -> str:
     text = (CONF / "config.yaml").read_text("utf-8")
-    defaults = {group: name or "null" for group, name in read_defaults(text) if group in GROUPS and "/" not in group}
+    top_groups = {group for group in GROUPS if "/" not in group}
+    defaults = {group: name or "null" for group, name in read_defaults(text) if group in top_groups}
     defaults["problem"] = problem_for(defaults["algorithm"])
     groups: Rows = {
         group: (None, " ".join(dict.fromkeys([name, *list_files(group)]))) for group, name in defaults.items()
@@ -95,20 +95,16 @@ def _format_first_screen() -> str:
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
     on_other_pages = LIMITS + LASTING + LOADING + MEASURED
-    common = {
-        name: row for name, row in _read_sections(("",)).items() if name in USUAL or not name.startswith(on_other_pages)
-    }
+    all_rows = _read_sections(("",))
+    common = {name: row for name, row in all_rows.items() if name in USUAL or not name.startswith(on_other_pages)}
     column = len(commands["run"]) + 49  # where the descriptions of the first commands begin
     return FIRST.format(groups=_format_table(groups), settings=_format_table(common), column=column, **commands)
 
 
 def _read_sections(sections: tuple[str, ...]) -> Rows:
     """Return the settings of some sections of config.yaml."""
-    listed = [
-        setting
-        for setting in settings((CONF / "config.yaml").read_text("utf-8"))
-        if not setting.name.startswith("hydra")
-    ]
+    text = (CONF / "config.yaml").read_text("utf-8")
+    listed = [setting for setting in settings(text) if not setting.name.startswith("hydra")]
     return {setting.name: (setting.value, setting.comment) for setting in listed if setting.name.startswith(sections)}
 
 

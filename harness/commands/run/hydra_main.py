@@ -58,9 +58,11 @@ def _joined(arguments: Sequence[str]) -> World | None:
     world = find_world(os.environ)
     here = os.getcwd()
     may_submit = any(re.match("hydra/launcher=submitit|resume=(?!auto$)", argument) for argument in arguments)
-    if world is not None and world.launcher == SRUN and world.size == 1 and is_sweep(arguments) and may_submit:
+    if world is None or world.launcher != SRUN:
+        return joined_world(os.environ, arguments)
+    if world.size == 1 and is_sweep(arguments) and may_submit:
         return None  # the sweep is typed in an interactive job, and submitit starts the ranks of its jobs
-    if world is None or world.launcher != SRUN or is_sweep(arguments) or asks_for_help(arguments):
+    if is_sweep(arguments) or asks_for_help(arguments):
         return joined_world(os.environ, arguments)
     with suppress(*MISTAKES):  # the run reports these mistakes later
         arguments = continued(list(map(quoted, arguments)), says=False)
@@ -110,7 +112,7 @@ def _run_follower(world: World) -> int:
         return 130
 
 
-def _status(main: Callable[[], None]) -> int:
+def _status(main: Callable[[], None]) -> int:  # noqa: C901 - one independent case for each kind of error
     """Run Hydra's `main` and return the exit status."""
     wants_traceback = "HYDRA_FULL_ERROR" in os.environ
     os.environ["HYDRA_FULL_ERROR"] = "1"  # makes Hydra raise the exception instead of printing it
@@ -162,7 +164,9 @@ def for_hydra(arguments: Sequence[str]) -> list[str]:
     Raises:
         UserError: if there is a flag that Hydra does not know, or a sweeper has wrong settings.
     """
-    if unknown := [word for word in get_args_parser().parse_known_args(arguments)[1] if word.startswith("-")]:
+    _, unparsed = get_args_parser().parse_known_args(arguments)
+    unknown = [word for word in unparsed if word.startswith("-")]
+    if unknown:
         raise UserError(f"{unknown[0]} is not a flag: write settings as key=value, such as budget.epochs=2")
     arguments = [quoted(argument) for argument in arguments]
     if is_sweep(arguments):

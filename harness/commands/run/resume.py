@@ -47,10 +47,9 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     if command is None:
         raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
     saved, typed = command.entered(typed, says)
-    changed_keys = {_get_key(word) for word in typed if is_override(word) and word not in saved}
-    still_valid = [
-        word for word in saved if not (is_override(word) and (_get_key(word) in changed_keys or word in typed))
-    ]
+    changed_keys = {_get_key(word) for word in filter(is_override, typed) if word not in saved}
+    replaced = [word for word in filter(is_override, saved) if _get_key(word) in changed_keys or word in typed]
+    still_valid = [word for word in saved if word not in replaced]
     place = QuotedString(str(command.places.now), Quote.single).with_quotes()
     resuming = [f"hydra.run.dir={place}", "hydra.output_subdir=null", "++resume=true"]
     return [*_drop_obsolete(still_valid, typed, changed_keys), *typed, *resuming]
@@ -59,7 +58,7 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
 def _drop_obsolete(saved: Sequence[str], typed: Sequence[str], changed_keys: set[str]) -> list[str]:
     """Return the saved arguments without the settings that a newly chosen option, such as an algorithm, lacks."""
     groups = tuple(f"{key.replace('/', '.')}." for key in changed_keys if "." not in key)
-    doubtful = [word for word in saved if is_override(word) and _get_key(word).replace("/", ".").startswith(groups)]
+    doubtful = [word for word in filter(is_override, saved) if _get_key(word).replace("/", ".").startswith(groups)]
     dropped = list(doubtful)
 
     def composes() -> bool:
@@ -67,10 +66,11 @@ def _drop_obsolete(saved: Sequence[str], typed: Sequence[str], changed_keys: set
 
     if not doubtful or not composes():  # Hydra will say what is wrong
         return list(saved)
-    # options come first, since they bring their own settings
+    # Put back each override with which the run still composes. Options come first, since they bring their own settings.
     for override in sorted(doubtful, key=lambda override: "/" not in _get_key(override)):
         dropped.remove(override)
-        dropped += [] if composes() else [override]
+        if not composes():
+            dropped.append(override)
     return [word for word in saved if word not in dropped]
 
 

@@ -61,7 +61,8 @@ def show_sweep(directory: Path) -> None:
         show(runs, skipped, console)
     is_incomplete = any(job.is_settled for job in ended.values())
     is_incomplete |= any(AWAITS_BASELINE in run.summary for run in runs)
-    if count_unsubmitted(directory) or (not is_running and (is_incomplete or _lacks_jobs(sweep, ended))):
+    has_stopped_early = not is_running and (is_incomplete or _lacks_jobs(sweep, ended))
+    if count_unsubmitted(directory) or has_stopped_early:
         console.say(how_to_continue(directory))
     if any(job.job_id for job in entries):
         console.say(explain_how_to_end(directory))
@@ -72,7 +73,8 @@ def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict
     begun = {}
     for number, job in enumerate(sweep.jobs or ()):
         folder = sweep.directory / job.folder
-        if job.folder and folder.is_dir() and (number not in ended or _is_repeated(ended[number], folder)):
+        has_begun = job.folder and folder.is_dir()
+        if has_begun and (number not in ended or _is_repeated(ended[number], folder)):
             begun[number] = job
     return begun
 
@@ -100,7 +102,8 @@ def _count_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended], is_running: 
 
 
 def _lacks_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> bool:
-    return len(ended) < len(sweep.jobs or ()) or any(job.status == "interrupted" for job in ended.values())
+    was_interrupted = any(job.status == "interrupted" for job in ended.values())
+    return len(ended) < len(sweep.jobs or ()) or was_interrupted
 
 
 def _label_job(job: SavedJob, sweep: SavedSweep) -> str:

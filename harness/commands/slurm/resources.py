@@ -19,14 +19,15 @@ def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpu
         most_gpus: the most GPUs that the job asks for; None for those of the launcher.
     """
     settings = dict(launcher)
-    flags = {key: settings.pop(key) for key in launcher if ("gpu" in key or key == "gres") and launcher[key]}
+    gpu_keys = [key for key in launcher if "gpu" in key or key == "gres"]
+    flags = {key: settings.pop(key) for key in gpu_keys if launcher[key]}
     flags |= {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
     flags |= {name.removeprefix("SBATCH_").lower(): value for name, value in find_gpu_variables().items()}
     if most_gpus == 0 and keeps_devices():
         most_gpus = 1
     settings[HAS_LOST_GPUS] = most_gpus == 0 and bool(find_gpus(flags))
     if not has_ranks:
-        if "nodelist" in flags and str(flags.get("nodes", settings["nodes"])) != "1":  # it names more hosts than one
+        if "nodelist" in flags and str(flags.get("nodes", settings["nodes"])) != "1":  # the list names several hosts
             flags["nodelist"] = first_host(flags["nodelist"])
         settings |= {"nodes": 1, "tasks_per_node": 1}
         flags = {key: value for key, value in flags.items() if key not in ("nodes", "ntasks", "ntasks_per_node")}

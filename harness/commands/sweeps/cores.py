@@ -26,7 +26,8 @@ def may_run_side_by_side(config: DictConfig, is_our_task: bool = False, holds_de
     hydra = config.hydra
     if not str(hydra.launcher._target_).endswith(".BasicLauncher") or set(hydra.callbacks) != {"report"}:
         return False
-    if hydra.job.chdir or not (is_our_task or _is_run_py()) or not is_linux():
+    runs_only_our_task = is_our_task or _is_run_py()
+    if hydra.job.chdir or not runs_only_our_task or not is_linux():
         return False
     return holds_devices or (hydra.sweeper.get("n_jobs") or count_usable_cores()) != 1
 

@@ -108,7 +108,8 @@ def _find_unknown_key(error: BaseException | None) -> str:
 
 def _refuse_unused_setting(combinations: list[Fitted[Built]]) -> list[Fitted[Built]]:
     """Return the combinations, or only refusals if all that can run lack the same setting."""
-    runnable = [fitted for fitted in combinations if not fitted.refusal] or combinations
+    runnable = [fitted for fitted in combinations if not fitted.refusal]
+    runnable = runnable or combinations  # if none can run, the setting that all lack is still the mistake
     for key in runnable[0].lacking if runnable else ():
         if all(key in fitted.lacking for fitted in runnable):
             # If a combination has the setting, its refusal is the mistake, such as a wrong value.
@@ -119,9 +120,12 @@ def _refuse_unused_setting(combinations: list[Fitted[Built]]) -> list[Fitted[Bui
 
 def _name_owners(having: Sequence[Mapping[str, str]], others: Sequence[Mapping[str, str]]) -> str:
     """Return the values that tell the combinations with a setting from the others, such as "algorithm=ddp,fsdp"."""
-    values = {key: list(dict.fromkeys(job[key] for job in having if key in job)) for key in having[0]}
-    distinctive = [key for key in values if any(job[key] not in values[key] for job in others if key in job)]
-    return " ".join(f"{key}={','.join(values[key])}" for key in distinctive) or "some of the combinations"
+    distinctive = []
+    for key in having[0]:
+        values = list(dict.fromkeys(job[key] for job in having if key in job))
+        if any(job[key] not in values for job in others if key in job):
+            distinctive.append(f"{key}={','.join(values)}")
+    return " ".join(distinctive) or "some of the combinations"
 
 
 def _read_values(combination: Fitted) -> dict[str, str]:

@@ -62,15 +62,15 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
             summary, trained_by = _run_or_reuse(config, screen)
             value = read_objective(summary, key)
     except KeyboardInterrupt:
-        _record_job_end("interrupted", start_s, directory, "")
+        _record_end("interrupted", start_s, directory, "")
         raise
     except MISTAKES as error:
-        _record_job_end("failed", start_s, directory, scrubbed(sentence(error)))
+        _record_end("failed", start_s, directory, scrubbed(sentence(error)))
         if raises:
             raise
         return get_worst_objective()
     origin = "" if trained_by is None else f" (trained by job {trained_by})"
-    _record_job_end("finished", start_s, directory, _result(summary, key) + origin, value)
+    _record_end("finished", start_s, directory, _result(summary, key) + origin, value)
     return value
 
 
@@ -115,9 +115,7 @@ def _log_failure() -> Iterator[None]:
         raise
 
 
-def _record_job_end(
-    status: Status, start_s: float, directory: Path, result: str, objective: float | None = None
-) -> None:
+def _record_end(status: Status, start_s: float, directory: Path, result: str, objective: float | None = None) -> None:
     hydra = Invocation.current().hydra
     report = hydra.callbacks.report
     number = _get_number(hydra)

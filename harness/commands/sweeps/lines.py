@@ -35,7 +35,8 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
     Those that differ only in their numbers and commands count as one, and the first job's text is shown.
     """
     by_folder = {run.directory.resolve(): run for run in runs}
-    finished = sorted((job for job in jobs if job.status == "finished"), key=lambda job: job.number)
+    finished = [job for job in jobs if job.status == "finished"]
+    finished.sort(key=lambda job: job.number)
     groups: dict[tuple[str, str], dict[Ended, str]] = {}
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
@@ -66,8 +67,9 @@ def name_jobs(jobs: Sequence[Ended], finished: Sequence[Ended]) -> str:
     if len(jobs) == len(finished) > 1:
         return "all finished jobs"
     values = [re.split(r" (?=[\w./@]+=)", job.label) for job in jobs]
-    shared = " ".join(value for value in values[0] if all(value in other for other in values))
-    spans = []
+    in_all = set.intersection(*map(set, values))
+    shared = " ".join(value for value in values[0] if value in in_all)
+    spans = []  # consecutive numbers have the same distance from their positions
     for _, pairs in groupby(enumerate(jobs), key=lambda pair: pair[1].number - pair[0]):
         numbers = [str(job.number) for _, job in pairs]
         spans += [f"{numbers[0]}-{numbers[-1]}"] if len(numbers) > 2 else numbers

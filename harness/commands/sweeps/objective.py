@@ -56,12 +56,11 @@ def discard_empty_search(sweep: DictConfig, has_finished_jobs: bool) -> str:
     file = Path(sweep.hydra.sweep.dir, "optimization_results.yaml")
     if not file.is_file() or math.isfinite(OmegaConf.select(OmegaConf.load(file), "best_value", default=0)):
         return ""
-    file.unlink()  # it names the first trial
+    file.unlink()  # the file would name the first trial as the best
     if not has_finished_jobs or sweep.get("objective", DEFAULT) not in NEEDS_TARGET:
         return "every trial has failed or blown up, so Optuna has no best settings: see the lines of the jobs"
-    typed_settings = settings_of(
-        parsed([*list_params(sweep.hydra.sweeper.get("params")), *Invocation(sweep).overrides])
-    )
+    overrides = [*list_params(sweep.hydra.sweeper.get("params")), *Invocation(sweep).overrides]
+    typed_settings = settings_of(parsed(overrides))
     larger = []
     for key in ("budget.epochs", "budget.steps", "budget.tokens", "budget.rounds", "budget.seconds"):
         limit = typed_settings.get(key, OmegaConf.select(sweep, key))

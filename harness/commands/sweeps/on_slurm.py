@@ -82,19 +82,23 @@ class SlurmSweep:
         with states.set_variables({"SLURM_CLUSTERS": cluster}):
             self._submit_and_wait(jobs, left, at_once)
 
-    def _submit_and_wait(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
+    def _select_new(self, left: Sequence[Job]) -> list[Job]:
+        """Return the jobs that are neither on Slurm nor finished. A search submits all its jobs."""
         entries = journal.read(self._directory)
-        earlier_ids = {job.job_id for job in self._list_jobs() if not job.is_open}
-        new = []
-        for job in left:
-            entry = entries.get(job.number)
-            if entry is None or self._is_search or not (entry.is_open or entry.status == "finished"):
-                new.append(job)
+        covered = {number for number, entry in entries.items() if entry.is_open or entry.status == "finished"}
+        return [job for job in left if self._is_search or job.number not in covered]
+
+    def _note_resources(self, new: Sequence[Job]) -> None:
         if not self._launcher.params["cpus_per_task"] and any(job.needs.cpus for job in new):
             Terminal().say(f"note: {ONE_CPU}")
         num_tasks = self._launcher.params["nodes"] * self._launcher.params["tasks_per_node"]
         if new and num_tasks > 1 and not any(job.needs.ranks for job in new):
             Terminal().say(f"note: {_ONE_TASK}")
+
+    def _submit_and_wait(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
+        new = self._select_new(left)
+        earlier_ids = {job.job_id for job in self._list_jobs() if not job.is_open}
+        self._note_resources(new)
         try:
             with handle_signal(signal.SIGTERM, _leave):
                 with defer_signals():
@@ -123,7 +127,7 @@ class SlurmSweep:
         """Return how to get the jobs that Slurm has not accepted. A search cancels the others, as it cannot go on."""
         if not self._is_search:
             count = count_unsubmitted(self._directory)
-            left = f"{count} jobs were" if count > 1 else "1 job was" if count else "the rest was"
+            left = {0: "the rest was", 1: "1 job was"}.get(count, f"{count} jobs were")
             command = how_to_continue(self._directory).removeprefix("to continue: ")
             return f"so {left} not submitted; when some have ended, type {command}"
         job_ids = self._list_open_ids()
@@ -132,6 +136,7 @@ class SlurmSweep:
         return "so repeat the search " + (f"with hydra.sweeper.n_jobs={num_jobs}" if job_ids else "later")
 
     def _submit_runs(self, jobs: Sequence[Job], at_once: int | None) -> None:
+        """Submit jobs with equal resources as arrays. If only some may run at once, each waits for the one before."""
         copy = self._directory / COPY
         arrays: dict[tuple[str, bool], list[Job]] = {}
         for job in jobs:
@@ -144,12 +149,14 @@ class SlurmSweep:
             after = []
             if lacks_calibration:
                 queued = self._find_support(CALIBRATION)
-                after = [f"afterok:{queued or self._submit_support(CalibrationTask, CALIBRATION, CALIBRATION, array)}"]
+                job_id = queued or self._submit_support(CalibrationTask, CALIBRATION, CALIBRATION, array)
+                after = [f"afterok:{job_id}"]
             size = at_once or len(array)
             for start in range(0, len(array), size):
                 with use_copy(copy) if lacks_calibration else nullcontext():
                     array_ids = self._submit_array(array[start : start + size], after + after_batch)
-                after_batch = [f"afterany:{array_id}" for array_id in array_ids] if is_limited else []
+                if is_limited:
+                    after_batch = [f"afterany:{array_id}" for array_id in array_ids]
 
     def _submit_array(self, jobs: Sequence[Job], after: Sequence[str]) -> list[str]:
         """Submit jobs with equal needs, and return the ids of their arrays. Slurm's limits may require several."""
@@ -157,9 +164,8 @@ class SlurmSweep:
         for job in jobs:
             entry = Ended(job.number, job.label, job.folder, "queued", 0.0, "")
             tasks.append(RunTask(self._launcher, self._directory, entry, [job]))
-            (self._directory / job.folder / baseline_jobs.FILE).unlink(
-                missing_ok=True
-            )  # the user's code may be another
+            # An earlier baseline is discarded, since the user's code may have changed.
+            (self._directory / job.folder / baseline_jobs.FILE).unlink(missing_ok=True)
         array_ids = set()
         settings = fit_resources(self._launcher.params, jobs[0].needs.ranks, jobs[0].needs.gpus)
         for task, slurm_job in zip(tasks, submit(settings, tasks, after), strict=True):
@@ -168,6 +174,7 @@ class SlurmSweep:
         return sorted(array_ids)
 
     def _submit_baselines(self, jobs: Sequence[Job], new: Sequence[Job]) -> None:
+        """Submit one job for each baseline that runs lack, unless a queued job already serves all of them."""
         entries = journal.read(self._directory)
         groups: dict[str, list[Job]] = {}
         for job in jobs:
@@ -177,7 +184,8 @@ class SlurmSweep:
             name = f"baseline-of-{group[0].number}"
             queued = self._find_support(name)
             lacking = [job for job in group if baseline_jobs.lacks_baseline(self._directory / job.folder)]
-            if not lacking or (queued and not any(job in new for job in lacking)):
+            is_served = queued and not any(job in new for job in lacking)
+            if not lacking or is_served:
                 continue
             after = [f"afterany:{queued}"] if queued else []
             for job in lacking:

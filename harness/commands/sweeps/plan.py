@@ -309,9 +309,8 @@ def combinations(overrides: Sequence[str], loader: ConfigLoader | None = None) -
         UserError: for a range without steps, or too many jobs.
     """
     all_overrides = OverridesParser.create(config_loader=loader).parse_overrides(list(overrides))
-    effective = {
-        override.get_key_element(): override for override in all_overrides
-    }.values()  # if a setting occurs twice, the last one counts
+    # If a setting occurs twice, the last one counts.
+    effective = {override.get_key_element(): override for override in all_overrides}.values()
     for override in effective:
         JOBS.check(num_values(override), f"{override.input_line!s:.60}", "take fewer values")
     values = list(map(_values, effective))

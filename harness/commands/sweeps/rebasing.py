@@ -32,14 +32,14 @@ def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
     """
     recorded = {run.directory: run for run in runs}
     ranked = tables(runs, chooses_targets=False)  # a target that depends on other jobs stays out of a job's summary
-    cells = (line.cell for table in ranked for line in table.lines)
-    joined = []
+    ranked_runs = (run for table in ranked for line in table.lines for run in (*line.cell.runs, *line.cell.replaced))
+    joined = []  # the folders of the runs that have got their speedups from a baseline's job
     for run in runs:
         is_joined = AWAITS_BASELINE not in run.summary and (run.directory / BASELINE_JOB_FILE).exists()
         if is_joined and not has_live_holder(run.directory):  # a live job may still be writing to W&B
             joined.append(run.directory)
     changed = list(joined)
-    for run in (run for cell in cells for run in (*cell.runs, *cell.replaced)):
+    for run in ranked_runs:
         if _has_new_baseline(run, recorded[run.directory]):
             try:
                 _rewrite_summary(run, recorded[run.directory])

@@ -74,9 +74,8 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
         saved = SavedSweep.read(directory) if directory else None
         if saved is None:
             return list(arguments)
-        if _select_run_overrides(saved.command.arguments) != _select_run_overrides(
-            arguments
-        ):  # a later command has extended the sweep
+        was_extended = _select_run_overrides(saved.command.arguments) != _select_run_overrides(arguments)
+        if was_extended:
             arguments = _replace_overrides(arguments, saved.typed)
     command.remember(saved.directory)
     return [*arguments, *_list_resume_overrides(saved.directory)]
@@ -101,16 +100,14 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     if not is_same:
         arguments = _replace_overrides(arguments, rest)
     pairs = zip(["", *rest], rest, strict=False)
-    # Hydra's own overrides, such as a launcher
+    # Hydra's own overrides, such as a launcher, and --config-dir with its folder are added to the saved command.
     hydra_words = [word for before, word in pairs if of_hydra(word) or {before, word} & set(CONFIG_DIR)]
     retyped_keys = {override.partition("=")[0] for override in hydra_words if is_override(override)}
     if _select_run_overrides(rest):  # a command with overrides says anew which jobs it wants
         retyped_keys |= {f"+{ONLY_LIKE}", f"++{ONLY_LIKE}"}
     retained = [argument for argument in arguments if argument.partition("=")[0] not in retyped_keys]
-    if _read_last_value(hydra_words, "hydra/launcher") not in (
-        "",
-        _read_last_value(arguments, "hydra/launcher"),
-    ):  # it has other settings
+    launcher = _read_last_value(hydra_words, "hydra/launcher")
+    if launcher not in ("", _read_last_value(arguments, "hydra/launcher")):  # another launcher has other settings
         retained = [argument for argument in retained if not argument.lstrip("+").startswith("hydra.launcher.")]
     return [*retained, *hydra_words, *_list_resume_overrides(saved.command.places.now)]
 
@@ -176,11 +173,8 @@ def _read_sweeps(directories: Sequence[Path]) -> Iterator[SavedSweep]:
 
 def _is_repeated(saved: SavedSweep, arguments: Sequence[str]) -> bool:
     """Return whether the arguments have no overrides, or those of a sweep."""
-    return _select_run_overrides(arguments) in (
-        set(),
-        _select_run_overrides(saved.command.arguments),
-        _select_run_overrides(saved.typed),
-    )
+    typed = _select_run_overrides(arguments)
+    return typed in (set(), _select_run_overrides(saved.command.arguments), _select_run_overrides(saved.typed))
 
 
 def _has_same_options(saved: SavedSweep, arguments: Sequence[str]) -> bool:
@@ -193,9 +187,8 @@ def _has_same_options(saved: SavedSweep, arguments: Sequence[str]) -> bool:
 def _has_other_variables(saved: SavedSweep) -> bool:
     """Return whether the environment variables in a sweep's overrides have other values than when it was saved."""
     arguments = saved.command.arguments
-    return "oc.env:" in " ".join(_select_run_overrides(arguments)) and saved.content.get("command") != identify_sweep(
-        arguments
-    )
+    uses_variables = "oc.env:" in " ".join(_select_run_overrides(arguments))
+    return uses_variables and saved.content.get("command") != identify_sweep(arguments)
 
 
 def _replace_overrides(arguments: Sequence[str], others: Sequence[str]) -> list[str]:
@@ -211,9 +204,8 @@ def _identify_command(arguments: Sequence[str]) -> Command:
     """Return the `Command` by which a restarted job finds its sweep. It has no jobs if another sweeper is used."""
     jobs = jobs_of(os.environ) if _has_our_sweeper(arguments) else []
     runs_dir = _find_runs_dir(arguments) if jobs else Path()
-    return Command(
-        runs_dir, [identify_sweep(arguments), _read_last_value(arguments, "hydra.sweep.dir"), os.getcwd()], jobs
-    )
+    identity = [identify_sweep(arguments), _read_last_value(arguments, "hydra.sweep.dir"), os.getcwd()]
+    return Command(runs_dir, identity, jobs)
 
 
 def _has_our_sweeper(arguments: Sequence[str]) -> bool:
@@ -221,7 +213,8 @@ def _has_our_sweeper(arguments: Sequence[str]) -> bool:
 
 
 def _read_last_value(arguments: Sequence[str], key: str) -> str:
-    return ["", *(word.partition("=")[2].strip("'\"") for word in arguments if word.startswith(f"{key}="))][-1]
+    values = [word.partition("=")[2].strip("'\"") for word in arguments if word.startswith(f"{key}=")]
+    return values[-1] if values else ""
 
 
 def _find_runs_dir(arguments: Sequence[str]) -> Path:

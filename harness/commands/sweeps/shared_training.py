@@ -44,7 +44,8 @@ def identify_training(setup: Setup) -> Training | None:
         return None
     if setup.problem.is_fake or setup.timed_as is not None or setup.algorithm.needs_shared_memory:
         return None
-    if hardware.deaths or settings.checkpoint.is_on or settings.faults.is_on or settings.faults.availability:
+    has_faults = hardware.deaths or settings.faults.is_on or settings.faults.availability
+    if has_faults or settings.checkpoint.is_on:
         return None
     components: list[Any] = [setup.problem, setup.algorithm, setup.data]
     # A protocol may take its rates from the network. Ranks see only which library it is.
@@ -103,7 +104,8 @@ def suggest_setting(directory: Path, trainings: Mapping[int, Training | None], n
     repetitions_s = []
     for position, number in enumerate(order_jobs(list(trainings), keys, num_cores)):
         ended = entries.get(number)
-        if number not in keys or number in shared or ended is None or ended.status != "finished":
+        needs_setting = number in keys and number not in shared
+        if not needs_setting or ended is None or ended.status != "finished":
             continue
         depends_on_timing = (directory / ended.folder / interleaving.FILE).exists()
         if keys[number] in trained and position >= num_cores and not depends_on_timing:

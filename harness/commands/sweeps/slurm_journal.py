@@ -46,7 +46,7 @@ def _apply_state(job: Ended, state: State, sweep: Path) -> Ended:
     result = f"Slurm's job {job.job_id} is lost: {state.text}"
     if logs := sorted(sweep.glob(f".submitit/{job.job_id}/*_0_log.*")):  # a job that never began has none
         result += f", see {logs[0].relative_to(sweep)} in the sweep's folder"
-    if job.status == "failed":  # it has given a reason, which may only follow from Slurm's
+    if job.status == "failed":  # the job has given a reason, which may be only a consequence of Slurm's
         is_its_fault = state.text.startswith(("COMPLETED", "FAILED", FORGOTTEN))
         result = job.result if is_its_fault else f"{result}; {job.result}"
     return replace(job, status="failed", result=result, is_settled=True)

@@ -103,7 +103,8 @@ class RunTask(Task):
     @override
     def _work(self) -> None:
         (job,) = self._jobs
-        _ = self._launch(self._launcher, job, *([_PART + RUN_PART] if job.needs.baseline else [])).return_value
+        overrides = [_PART + RUN_PART] if job.needs.baseline else []
+        _ = self._launch(self._launcher, job, *overrides).return_value  # this raises the job's error
 
 
 class SupportTask(Task):

@@ -79,14 +79,14 @@ def sweep(
             lock.enter_context(lock_folder(directory, "sweep"))
         _check_cluster(config, directory)
         finished = _find_finished(directory, jobs)
-        if saved is not None and (not saved.is_repeated_by(overrides) or any(job.is_new for job in jobs)):
+        has_new_jobs = any(job.is_new for job in jobs)
+        if saved is not None and (not saved.is_repeated_by(overrides) or has_new_jobs):
             _extend(saved, arguments, jobs, finished)
         elif saved is not None and saved.fits_settings and is_slurm(config.hydra):
             extend(saved, arguments, _describe_jobs(jobs))  # the printed resume is to keep this launcher and its nodes
         OmegaConf.save(config, directory / HYDRA_FILE)
-        if note := explain_changed_files(
-            [directory / ended.folder for ended in finished.values()], _read_runs_dir(config)
-        ):
+        finished_folders = [directory / ended.folder for ended in finished.values()]
+        if note := explain_changed_files(finished_folders, _read_runs_dir(config)):
             Terminal().say(f"note: {note}")
         if not is_slurm(config.hydra):  # there, a job calibrates
             calibrate()
@@ -146,6 +146,15 @@ def _extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[Job], fi
         Terminal().say(f"note: the sweep in {shown(saved.directory)} grows from {num_earlier} to {len(jobs)} jobs")
 
 
+def _report_skipped_jobs(config: DictConfig, jobs: Sequence[Job], finished: Mapping[int, Ended]) -> None:
+    directory = Path(config.hydra.sweep.dir)
+    for job in jobs:
+        if job.number in finished:
+            print_job(directory, finished[job.number].again(), config.hydra.callbacks.report.width)
+        elif job.refusal:
+            _refuse(config, job)
+
+
 def _launch_jobs(
     config: DictConfig,
     loader: ConfigLoader,
@@ -156,12 +165,9 @@ def _launch_jobs(
     finished: Mapping[int, Ended],
     holds_devices: bool,
 ) -> list[JobReturn]:
+    """Run the jobs that are left: all on Slurm, or else those that suit a pool, and then the others by the launcher."""
     directory = Path(config.hydra.sweep.dir)
-    for job in jobs:
-        if job.number in finished:
-            print_job(directory, finished[job.number].again(), config.hydra.callbacks.report.width)
-        elif job.refusal:
-            _refuse(config, job)
+    _report_skipped_jobs(config, jobs, finished)
     left = [job for job in jobs if job.number not in finished and not job.refusal]
     returned: list[JobReturn] = []
     trainings = {job.number: job.training for job in left}
@@ -182,13 +188,16 @@ def _launch_jobs(
             order = shared_training.order_jobs([job.number for job in pooled], keys, len(cores))
             returned += run_side_by_side(config, launch_job, pooled, cores, order)
             left = [job for job in left if job.runs_alone]
+        # If this process has kept the GPUs, the jobs that need none run in another one, one after the other.
         without_gpus = [job for job in left if job.avoids_devices]
-        if launch_job is not None and without_gpus and holds_devices and not find_overwritten_file():
+        needs_other_process = without_gpus and holds_devices
+        if launch_job is not None and needs_other_process and not find_overwritten_file():
             returned += run_side_by_side(config, launch_job, without_gpus, [choose_one_core()])
             left = [job for job in left if not job.avoids_devices]
         with _print_remote_jobs(config), _explain_lost_process(directory):
             while left:
-                batch, left = left[:at_once], left[at_once:] if at_once else []
+                batch = left[:at_once]
+                left = left[len(batch) :]
                 returned += launcher.launch([job.for_launcher() for job in batch], initial_job_idx=batch[0].number)
     if train_once == "auto":
         note = shared_training.suggest_setting(directory, trainings, len(cores) or 1)

@@ -62,7 +62,9 @@ def _has_all_values(override: Override, other: Override) -> bool:
 def _is_literal(override: Override) -> bool:
     """Return whether an override's values are those of the jobs. A mapping is merged with the default, so it is not."""
     values = _list_values(override)
-    return values is not None and not any(isinstance(value, dict) or "${" in str(value) for value in values)
+    if values is None:
+        return False
+    return not any(isinstance(value, dict) or "${" in str(value) for value in values)
 
 
 def _list_values(override: Override) -> list[Any] | None:
