@@ -84,8 +84,10 @@ def append(file: IO[bytes], numbers: tuple[int, int], value: Any, shape: torch.S
     """Append a `Piece`, or a plain value if `shape` is None, to a file. Return an entry with this one chunk."""
     start = file.tell()
     if shape is None:
-        torch.save(value, buffer := io.BytesIO())
-        file.write(data := buffer.getvalue())
+        buffer = io.BytesIO()
+        torch.save(value, buffer)
+        data = buffer.getvalue()
+        file.write(data)
         return Entry(None, None, True, [Chunk((), (), numbers, start, len(data), zlib.crc32(data))])
     # Saving a view would save its whole base tensor.
     copy = value.values.detach().to(CPU, copy=True, memory_format=torch.contiguous_format)
@@ -121,7 +123,8 @@ class Reader:
             whole = torch.empty(*[entry.shape], dtype=self.dtype(key), device=CPU if entry.on_host else device)
             self.fill_(key, Shard.whole(whole))
             return whole
-        with readable(path := self._locate_file(chunk := entry.chunks[0])), path.open("rb") as file:
+        chunk = entry.chunks[0]
+        with readable(path := self._locate_file(chunk)), path.open("rb") as file:
             data = _Range(file, chunk).read()
             _verify_checksum(zlib.crc32(data), chunk, key)
             self.size_bytes += chunk.length
@@ -142,7 +145,9 @@ class Reader:
         if entry.shape != list(shard.shape):
             raise ValueError(f"{key[-1]} was saved with the shape {entry.shape}, and has {list(shard.shape)}")
         for chunk in entry.chunks:
-            if overlaps := [(piece, box) for piece in shard.pieces if (box := _find_overlap(piece, chunk)) is not None]:
+            boxes = [(piece, _find_overlap(piece, chunk)) for piece in shard.pieces]
+            overlaps = [(piece, box) for piece, box in boxes if box is not None]
+            if overlaps:
                 saved = self._read_tensor(key, chunk)
                 for piece, box in overlaps:
                     piece.values[_slice_box(box, piece.offsets)].copy_(saved[_slice_box(box, chunk.offsets)])
@@ -155,10 +160,8 @@ class Reader:
     def _read_tensor(self, key: Key, chunk: Chunk) -> torch.Tensor:
         with readable(path := self._locate_file(chunk)), path.open("rb") as file:
             tensor = torch.load(_Range(file, chunk), CPU, weights_only=True)  # type: ignore[arg-type]
-            fits = isinstance(tensor, torch.Tensor) and (list(tensor.shape), tensor.dtype) == (
-                chunk.sizes,
-                self.dtype(key),
-            )
+            is_tensor = isinstance(tensor, torch.Tensor)
+            fits = is_tensor and (list(tensor.shape), tensor.dtype) == (chunk.sizes, self.dtype(key))
             _verify_checksum(_compute_checksum(tensor) if fits else None, chunk, key)
         self.size_bytes += chunk.length
         return tensor
@@ -179,7 +182,8 @@ class _Range(io.RawIOBase):
 
     @override
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
-        return self._file.seek(offset + (self._start, self._file.tell(), self._end)[whence]) - self._start
+        origin = (self._start, self._file.tell(), self._end)[whence]  # for SEEK_SET, SEEK_CUR and SEEK_END
+        return self._file.seek(origin + offset) - self._start
 
     @override
     def readinto(self, buffer: Any) -> int:
@@ -198,10 +202,7 @@ def _verify_checksum(checksum: int | None, chunk: Chunk, key: Key) -> None:
 def _find_overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
     """Return, for each dimension, the indices that the piece and the chunk share; None if they do not overlap."""
     sides = zip(piece.offsets, piece.values.shape, chunk.offsets, chunk.sizes, strict=True)
-    box = [
-        range(max(start, other_start), min(start + size, other_start + other_size))
-        for start, size, other_start, other_size in sides
-    ]
+    box = [range(max(start, other), min(start + size, other + other_size)) for start, size, other, other_size in sides]
     return box if all(box) else None
 
 

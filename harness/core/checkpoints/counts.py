@@ -69,11 +69,11 @@ class Counts:
     def __add__(self, other: "Counts") -> "Counts":
         totals = {**self.totals, **other.totals}
         for key in self.totals.keys() & other.totals.keys():
-            totals[key] = (max if key.endswith("_max") else _add_counts)(self.totals[key], other.totals[key])
-        measures = {
-            key: count_pairs(Tally(counts.measures.get(key, [])) for counts in (self, other))
-            for key in {**self.measures, **other.measures}
-        }
+            combine = max if key.endswith("_max") else _add_counts
+            totals[key] = combine(self.totals[key], other.totals[key])
+        measures = {}
+        for key in {**self.measures, **other.measures}:
+            measures[key] = count_pairs(Tally(counts.measures.get(key, [])) for counts in (self, other))
         return Counts(totals, _add_counts(self.batches, other.batches), measures, self.curves + other.curves)
 
     def in_another_layout(self) -> "Counts":
@@ -83,17 +83,16 @@ class Counts:
 
     def values(self) -> Measures:
         """Return the measures with each (value, count) pair expanded into repeated values."""
-        return {
-            key: np.repeat([pair[0] for pair in pairs], [pair[1] for pair in pairs])
-            for key, pairs in self.measures.items()
-            if pairs
-        }
+        expanded = {}
+        for key, pairs in self.measures.items():
+            if pairs:
+                expanded[key] = np.repeat([pair[0] for pair in pairs], [pair[1] for pair in pairs])
+        return expanded
 
     def new_of(self, measures: Measures) -> Measures:
         """Return a later execution's measures, without the one-time measures that these counts already have."""
-        return {
-            key: measure for key, measure in measures.items() if not (key.startswith(ONCE) and key in self.measures)
-        }
+        repeated = {key for key in self.measures if key.startswith(ONCE)}
+        return {key: measure for key, measure in measures.items() if key not in repeated}
 
 
 def _add_counts(left: Any, right: Any) -> Any:

@@ -4,6 +4,7 @@ The ranks must have saved whole flat models, pipeline stages, or rows of each pa
 """
 
 from collections.abc import Mapping, Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from harness.errors import UserError
 from harness.state.buffers import load_buffers_, mean_buffers
 from harness.state.parameters import layout_of, trainable
 
+# the paths in a rank's tracked state at which algorithms have saved a flat model
 _OF_ONE_RANK = (("center",), ("server", "model"), ("server", "_weights"), ("search", "_weights"), ("replica", "common"))
 _OF_EACH_RANK = (("weights",), ("replica", "model"))
 
@@ -31,13 +33,13 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     rank_states = [folder.read(0, rank, CPU)[0] for rank in range(num_ranks)]
     tracked = [state["tracked"] for state in rank_states]
     layout = layout_of(model)
-    is_decentralised = any("done" in state or "rows" in state or "known" in state for state in tracked)
-    changed = [
-        copies[0]
-        for state in rank_states
-        for copies in list(state["runtime"]["the models' buffers"]["buffers"].values())[:1]
-        if copies
-    ]
+    # Streaming DiLoCo tracked "done", gossip "rows", and AD-PSGD "known".
+    is_decentralised = any(state.keys() & {"done", "rows", "known"} for state in tracked)
+    changed = []  # the buffers that each rank has changed in its first model
+    for state in rank_states:
+        copies = next(iter(state["runtime"]["the models' buffers"]["buffers"].values()), None)
+        if copies:
+            changed.append(copies[0])
     lowest_first = {name: buffer for buffers in reversed(changed) for name, buffer in buffers.items()}
     load_buffers_(model, mean_buffers(changed) if is_decentralised else lowest_first)
     vector = _find_flat_model(tracked, layout[-1].stop, num_ranks)
@@ -63,26 +65,24 @@ def _look_up(state: Any, path: Sequence[str]) -> Any:
 
 
 def _find_flat_model(tracked: Sequence[Mapping[str, Any]], length: int, num_ranks: int) -> torch.Tensor | None:
+    """Return the mean of the flat models that the ranks have saved; None if they have saved none."""
     for path in (*_OF_ONE_RANK, *_OF_EACH_RANK):
-        vectors = [
-            candidate
-            for candidate in (_look_up(state, path) for state in tracked)
-            if isinstance(candidate, torch.Tensor)
-        ]
-        vectors = (
-            [vectors[0][0]] if vectors and vectors[0].ndim == 2 else vectors
-        )  # of an ensemble, take the first member
-        if vectors and all(
-            length <= len(vector) < length + num_ranks for vector in vectors
-        ):  # zero1_plain pads its vector
+        candidates = [_look_up(state, path) for state in tracked]
+        vectors = [candidate for candidate in candidates if isinstance(candidate, torch.Tensor)]
+        if vectors and vectors[0].ndim == 2:  # of an ensemble, take the first member
+            vectors = [vectors[0][0]]
+        # zero1_plain pads its vector.
+        if vectors and all(length <= len(vector) < length + num_ranks for vector in vectors):
             return vectors[0] + torch.stack([vector - vectors[0] for vector in vectors]).mean(0)
     return None
 
 
 def _join_parameter(tracked: Sequence[Mapping[str, Any]], name: str, shape: torch.Size) -> torch.Tensor | None:
     """Return a parameter from a rank that has all of it, or joined from FSDP's shards; None if neither works."""
-    paths = [(key, *inner, "weights") for key in ("shards", "stages", "stage") for inner in (("_optimizer",), ())]
-    pieces = [tensor for state in tracked for path in paths if (tensor := _look_up(state, (*path, name))) is not None]
+    candidates = []
+    for state, key in product(tracked, ("shards", "stages", "stage")):
+        candidates += [_look_up(state, (key, "_optimizer", "weights", name)), _look_up(state, (key, "weights", name))]
+    pieces = [tensor for tensor in candidates if tensor is not None]
     if any("common" in state for state in tracked) or not pieces:
         return None
     if pieces[0].shape == shape:
@@ -90,7 +90,8 @@ def _join_parameter(tracked: Sequence[Mapping[str, Any]], name: str, shape: torc
     # Only FSDP's shards can be joined. Tensor parallelism, which has a flat optimizer, may have sharded fused matrices
     # in another order.
     is_fsdp = all(isinstance(_look_up(state, ("shards", "_optimizer", "optimizer")), list | None) for state in tracked)
-    if not is_fsdp or any(piece.ndim > 1 and piece.shape[1:] != shape[1:] for piece in pieces):
+    are_rows = all(piece.ndim <= 1 or piece.shape[1:] == shape[1:] for piece in pieces)
+    if not (is_fsdp and are_rows):
         return None
     elements = torch.cat([piece.flatten() for piece in pieces])
     copies = elements.view(-1, shape.numel()) if len(elements) % shape.numel() == 0 else None

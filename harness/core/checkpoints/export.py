@@ -32,7 +32,8 @@ def checkpoint_at(path: Path) -> Path | None:
         return None
     folder = CheckpointFolder(path if is_run else path.parent)
     checkpoints = folder.kept()
-    return folder.of(([checkpoint for checkpoint in checkpoints if checkpoint.is_finite] or checkpoints)[-1].number)
+    finite = [checkpoint for checkpoint in checkpoints if checkpoint.is_finite]
+    return folder.of((finite or checkpoints)[-1].number)
 
 
 def is_of_format_1(checkpoint: Path) -> bool:
@@ -48,9 +49,11 @@ def export(checkpoint: Path, file: Path) -> None:
     """
     reader = Reader(checkpoint)
     names = reader.index["state_dict"]
-    if missing := [name for name in names if (MODEL, name) not in reader.entries] if names else ["a model"]:
+    missing = [name for name in names if (MODEL, name) not in reader.entries]
+    if missing or not names:
+        lacking = missing[0] if missing else "a model"
         reason = "its algorithm had observed no model, or has sharded that tensor by itself"
-        raise UserError(f"{checkpoint} lacks {missing[0]}, since {reason}: resume the run until it has finished")
+        raise UserError(f"{checkpoint} lacks {lacking}, since {reason}: resume the run until it has finished")
 
     def read_lazily(*key: str) -> torch.Tensor:
         template = torch.empty(list(reader.entries[key].shape or ()), dtype=reader.dtype(key), device="meta")

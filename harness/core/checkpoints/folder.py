@@ -86,9 +86,8 @@ def described(path: Path) -> Checkpoint:
             raise ValueError("a later version of Twinclock wrote it")
         arguments = {declared.name: stored[declared.name] for declared in fields(Checkpoint) if declared.name in stored}
         arguments |= {key: int(stored[key]) for key in ("number", "samples", "updates")}
-        return Checkpoint(
-            **arguments | {"spent": Spent(**stored["spent"]), "unmovable": tuple(stored.get("unmovable", ()))}
-        )
+        arguments |= {"spent": Spent(**stored["spent"]), "unmovable": tuple(stored.get("unmovable", ()))}
+        return Checkpoint(**arguments)
 
 
 @dataclass(frozen=True)
@@ -125,8 +124,9 @@ class CheckpointFolder:
             return []
         checkpoints = [latest]
         for number in self._numbers():
-            with suppress(UserError):
-                checkpoints += [described(self.of(number) / DESCRIPTION)] if number < latest.number else []
+            if number < latest.number:
+                with suppress(UserError):
+                    checkpoints.append(described(self.of(number) / DESCRIPTION))
         return sorted(checkpoints, key=lambda checkpoint: checkpoint.number)
 
     def write(self, number: int, rank: int, state: dict[str, Any]) -> int:
@@ -157,7 +157,8 @@ class CheckpointFolder:
         self._name(checkpoint)
         if not checkpoint.is_last:
             complete = self.kept()
-            self._delete_all_but([*complete[-max(1, keep) :], *[saved for saved in complete if saved.is_finite][-1:]])
+            finite = [saved for saved in complete if saved.is_finite]
+            self._delete_all_but(complete[-max(1, keep) :] + finite[-1:])
 
     def go_back(self, checkpoint: Checkpoint | None) -> None:
         """Make an earlier checkpoint the latest, and delete the later ones. With None, delete all checkpoints."""
@@ -171,7 +172,8 @@ class CheckpointFolder:
     def finish(self, keep: int) -> None:
         """Delete a finished run's checkpoints, except the last `keep` and the one from which it can be extended."""
         complete = self.kept() if keep else []
-        self._delete_all_but([*complete[-keep:], *[saved for saved in complete if not saved.follows_last_step][-1:]])
+        extendable = [saved for saved in complete if not saved.follows_last_step]
+        self._delete_all_but(complete[-keep:] + extendable[-1:])
         if not complete:
             self.delete()
 

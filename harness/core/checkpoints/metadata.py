@@ -9,6 +9,7 @@ threads have none, and simulated ranks would be charged for them.
 
 import pickle
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from typing import Any, NamedTuple
 
 import torch
@@ -20,6 +21,8 @@ _VERSION = "1.0.0"  # the version of DCP's format; later versions of torch still
 
 
 class _Call(NamedTuple):
+    """An instance to pickle, given as its class in `torch.distributed.checkpoint.<module>` and its arguments."""
+
     name: str
     arguments: tuple[Any, ...] = ()
     module: str = "metadata"
@@ -65,7 +68,7 @@ def _generate_opcodes(value: Any) -> Iterator[bytes]:
         parts = value.arguments
         end = pickle.TUPLE + pickle.REDUCE
     elif isinstance(value, _Pairs):
-        parts = tuple(part for pair in value.items for part in pair)
+        parts = tuple(chain.from_iterable(value.items))
         end = pickle.DICT
     elif isinstance(value, list):
         parts = tuple(value)

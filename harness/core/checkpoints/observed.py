@@ -38,11 +38,9 @@ def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
     for path in filter(Path.exists, (note_of(folder, "snapshot", rank) for rank in range(num_ranks))):
         with readable(path):
             snapshots.append(Snapshot(*torch.load(path, weights_only=True, mmap=True)))
-    return (
-        [snapshots[0]._replace(values=snapshots[0].values[0])]
-        if snapshots and snapshots[0].values.ndim == 2
-        else snapshots
-    )
+    if snapshots and snapshots[0].values.ndim == 2:
+        return [snapshots[0]._replace(values=snapshots[0].values[0])]
+    return snapshots
 
 
 def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
@@ -54,9 +52,7 @@ def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
 
 def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iterator[tuple[str, torch.Tensor]]:
     """Yield the name and value of each parameter. Each element is averaged over the snapshots that hold it."""
-    slices_by_snapshot = [
-        None if snapshot.part is None else _slice_by_parameter(snapshot.part, layout) for snapshot in snapshots
-    ]
+    slices_by_snapshot = [None if part is None else _slice_by_parameter(part, layout) for _, part, _ in snapshots]
     for number, slot in enumerate(layout):
         pieces: list[tuple[slice | torch.Tensor, torch.Tensor]] = []
         for (values, part, _), slices in zip(snapshots, slices_by_snapshot, strict=True):
@@ -98,5 +94,6 @@ def _slice_by_parameter(part: torch.Tensor, layout: Sequence[Slot]) -> Mapping[i
     slices = defaultdict(list)
     start = 0
     for number, count in zip(numbers.tolist(), counts.tolist(), strict=True):
-        slices[number].append(slice(start, start := start + count))
+        slices[number].append(slice(start, start + count))
+        start += count
     return slices

@@ -25,10 +25,9 @@ def rates_in(state: Any) -> dict[str, float]:
 def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) -> None:
     """Multiply the learning rates in a saved state by now / then, the initial `rates_in` of the two executions."""
     factors = {path: now[path] / then[path] for path in then.keys() & now.keys() if then[path]}
-    for path, holder, key in (
-        list(_find_rates(state, "", False)) if any(factor != 1 for factor in factors.values()) else ()
-    ):
-        holder[key] = holder[key] * _find_nearest_factor(path, factors)
+    if any(factor != 1 for factor in factors.values()):
+        for path, holder, key in list(_find_rates(state, "", False)):
+            holder[key] = holder[key] * _find_nearest_factor(path, factors)
     for path, optimizer in _find_optimizers(state, ""):
         for number, group in enumerate(optimizer["param_groups"]):
             for index in group["params"]:
@@ -47,25 +46,24 @@ def _find_nearest_factor(path: str, factors: Mapping[str, float]) -> float:
     """Return the factor for a path. A rate that began at 0, or was added later, uses the nearest path's factor."""
     while path and path not in factors:
         path = path.rpartition("/")[0]
-        if neighbours := sorted(candidate for candidate in factors if candidate.startswith(f"{path}/")):
-            return factors[neighbours[0]]
+        neighbours = [candidate for candidate in factors if candidate.startswith(f"{path}/")]
+        if neighbours:
+            return factors[min(neighbours)]
     return factors.get(path, 1.0)
 
 
 def _list_children(state: Any) -> list[tuple[Any, Any]]:
-    return (
-        list(state.items())
-        if isinstance(state, Mapping)
-        else list(enumerate(state))
-        if isinstance(state, list | tuple)
-        else []
-    )
+    if isinstance(state, Mapping):
+        return list(state.items())
+    return list(enumerate(state)) if isinstance(state, list | tuple) else []
 
 
 def _find_rates(state: Any, path: str, is_rate: bool) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the path, the container and the key of each learning rate that can be changed in place."""
     for key, value in _list_children(state):
         is_number = isinstance(value, float) or getattr(value, "shape", None) == ()
-        if is_number and (is_rate or key in _RATES) and not isinstance(state, tuple):
+        has_rate_name = is_rate or key in _RATES
+        if is_number and has_rate_name and not isinstance(state, tuple):
             yield f"{path}/{key}", state, key
         elif isinstance(value, Mapping | list | tuple):
             yield from _find_rates(value, f"{path}/{key}", key in _RATES)

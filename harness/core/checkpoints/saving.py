@@ -110,16 +110,18 @@ class ModelSaver:
         entries = joined_entries(folder, self._num_ranks)
         contents = self._models.contents
         names = {} if contents is None else contents.names
-        trainable = [] if contents is None else [plain_name(slot.name) for slot in contents.layout]
+        layout = [] if contents is None else contents.layout
+        trainable = [plain_name(slot.name) for slot in layout]
+        # Tied names share the entry of the first name. The model's entries come first, in its own order.
         entries |= {(MODEL, key): entries[MODEL, first] for key, first in names.items() if (MODEL, first) in entries}
-        entries = {key: entries[key] for key in [(MODEL, name) for name in names] if key in entries} | entries
+        entries = {(MODEL, name): entries[MODEL, name] for name in names if (MODEL, name) in entries} | entries
         groups = self._join_groups(trainable)
         entries = {_number_group(key, list(groups)): entry for key, entry in entries.items()}
-        member_lists = [
-            Item((*GROUPS, str(number), "params"), members) for number, members in enumerate(groups.values())
-        ]
-        entries |= self._writer.write_more(folder, member_lists)
-        changers = {name: rank for rank in reversed(range(self._num_ranks)) for name in self.notes[rank]["changed"]}
+        lists = [Item((*GROUPS, str(number), "params"), members) for number, members in enumerate(groups.values())]
+        entries |= self._writer.write_more(folder, lists)
+        changers: dict[str, int] = {}  # by name, the lowest rank that has changed a buffer or an attribute
+        for rank in reversed(range(self._num_ranks)):
+            changers |= dict.fromkeys(self.notes[rank]["changed"], rank)
         index_fields = {
             "state_dict": list(names),
             "trainable": trainable,
@@ -128,6 +130,7 @@ class ModelSaver:
         finish(folder, entries, index_fields)
 
     def _weights(self, named_state: NamedState) -> Iterator[Item]:
+        """Yield the weights that would be evaluated, and those that train if they are other ones."""
         weights = {plain_name(name): shard for name, shard in named_state.weights().items()}
         if not self._point.moves_weights:
             yield from (Item((MODEL, name), shard) for name, shard in weights.items())
@@ -157,9 +160,8 @@ class ModelSaver:
         if not snapshots or (contents := self._models.contents) is None:
             return
         first = snapshots[0]
-        layout = (
-            contents.full_layout if first.part is None and len(first.values) == contents.length else contents.layout
-        )
+        has_full_length = first.part is None and len(first.values) == contents.length
+        layout = contents.full_layout if has_full_length else contents.layout
         if layout and (first.part is not None or len(first.values) >= layout[-1].stop):
             for name, tensor in observed.parameters_of(snapshots, layout):
                 yield Item((MODEL, plain_name(name)), Shard.whole(tensor))
@@ -168,8 +170,9 @@ class ModelSaver:
     def _join_groups(self, trainable: Sequence[str]) -> dict[str, list[str]]:
         """Return the parameters of each group over all ranks, in the order of the model."""
         members: dict[str, set[str]] = {}
-        for group, names in (pair for note in self.notes for pair in note["groups"].items()):
-            members.setdefault(group, set()).update(map(plain_name, names))
+        for note in self.notes:
+            for group, names in note["groups"].items():
+                members.setdefault(group, set()).update(map(plain_name, names))
         return {group: [name for name in trainable if name in members[group]] for group in sorted(members)}
 
 

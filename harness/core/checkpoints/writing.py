@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import IntEnum
+from itertools import chain
 from math import prod
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -41,6 +42,14 @@ class Item(NamedTuple):
     kind: Kind = Kind.EQUAL
 
 
+class _Offer(NamedTuple):
+    """One `Piece` of an item, with the unsharded shape. A plain value is a single part, whose shape is None."""
+
+    item: Item
+    part: Any
+    shape: torch.Size | None
+
+
 def note_of(folder: Path, what: str, rank: int) -> Path:
     """Return the path of a temporary file for one rank's message. `finish` deletes the file."""
     return folder / f"{_NOTES}{what}-{rank}"
@@ -51,78 +60,72 @@ class Writer:
 
     def __init__(self, rank: int) -> None:
         self._rank = rank
-        self._offered: list[tuple[Item, Any, torch.Size | None]] = []  # (item, piece or value, unsharded shape)
+        self._offered: list[_Offer] = []
         self._constant: tuple[list[str], Path, list[Any]] | None = None  # (labels, path, entries) of the last constants
 
     def offer(self, folder: Path, items: Iterable[Item], more: Mapping[str, Any]) -> None:
         """Send rank 0 the list of pieces that this rank could write, together with the entries of `more`."""
-        self._offered = [(item, *part_and_shape) for item in items for part_and_shape in _split_value(item.value)]
-        offers = [
-            (_label_part(item, part, shape), item.kind, _count_bytes(part, shape))
-            for item, part, shape in self._offered
-        ]
+        self._offered = list(_split_items(items))
+        offers = [(_label_offer(offer), offer.item.kind, _count_bytes(offer)) for offer in self._offered]
         write_json(note_of(folder, "offer", self._rank), {"offers": offers, **more})
 
     def write(self, folder: Path, further: Iterable[Item] = ()) -> int:
         """Write the pieces assigned to this rank, then `further` one at a time. Return the bytes written."""
         assigned = [self._offered[number] for number in read_json(note_of(folder, "task", self._rank))]
-        constant = [offer for offer in assigned if offer[0].kind == Kind.CONSTANT]
         self._offered = []
-        changing = [offer for offer in assigned if offer[0].kind != Kind.CONSTANT]
-        written = self._write_file(folder, 0, changing, further)
+        constant = [offer for offer in assigned if offer.item.kind == Kind.CONSTANT]
+        changing = [offer for offer in assigned if offer.item.kind != Kind.CONSTANT]
+        written = self._write_file(folder, 0, chain(changing, _split_items(further)))
         size = sum(entry.chunks[0].length for _, entry in written)
-        labels = [_label_part(*offer) for offer in constant]
-        path = folder / file_name(self._rank, 1)
-        if constant and not self._try_to_link(labels, path):
-            self._constant = labels, path, self._write_file(folder, 1, constant, ())
-            size += sum(entry.chunks[0].length for _, entry in self._constant[2])
-        if constant and self._constant is not None:
-            self._constant, written = (labels, path, self._constant[2]), written + self._constant[2]
+        if constant:
+            labels = list(map(_label_offer, constant))
+            path = folder / file_name(self._rank, 1)
+            entries = self._link_constants(labels, path)
+            if entries is None:
+                entries = self._write_file(folder, 1, constant)
+                size += sum(entry.chunks[0].length for _, entry in entries)
+            self._constant = labels, path, entries
+            written += entries
         write_json(note_of(folder, "chunks", self._rank), written)
         return size
 
     def write_more(self, folder: Path, items: Sequence[Item]) -> dict[Key, Entry]:
         """Write values that are known only after all ranks have written, and return their entries."""
-        return dict(self._write_file(folder, 2, [], items)) if items else {}
+        return dict(self._write_file(folder, 2, _split_items(items))) if items else {}
 
-    def _write_file(
-        self, folder: Path, file_number: int, offers: list[Any], further: Iterable[Item]
-    ) -> list[tuple[Key, Entry]]:
+    def _write_file(self, folder: Path, file_number: int, offers: Iterable[_Offer]) -> list[tuple[Key, Entry]]:
         file_id = self._rank, file_number
         with durable(folder / file_name(*file_id)) as file:
-            written = [(item.key, append(file, file_id, *rest)) for item, *rest in offers]
-            return written + [
-                (item.key, append(file, file_id, *part_and_shape))
-                for item in further
-                for part_and_shape in _split_value(item.value)
-            ]
+            return [(item.key, append(file, file_id, part, shape)) for item, part, shape in offers]
 
-    def _try_to_link(self, labels: list[str], path: Path) -> bool:
-        if self._constant is not None and self._constant[0] == labels:
-            with suppress(OSError):  # some file systems have no hard links
-                os.link(self._constant[1], path)
-                return True
-        return False
+    def _link_constants(self, labels: list[str], path: Path) -> list[tuple[Key, Entry]] | None:
+        """Hard-link the last file of constants if it has these pieces, and return its entries; else return None."""
+        if self._constant is not None:
+            last_labels, last_path, entries = self._constant
+            if last_labels == labels:
+                with suppress(OSError):  # some file systems have no hard links
+                    os.link(last_path, path)
+                    return entries
+        return None
 
 
 def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[dict[str, Any]]:
     """Choose a writer for each piece, and return the metadata that each rank has sent with its offer."""
     notes = [read_json(note_of(folder, "offer", rank)) for rank in range(num_ranks)]
-    holders = defaultdict(list)
+    holders = defaultdict(list)  # by label, the offers of one piece
     unwanted = {json.dumps(key) for key in left_out}
     for rank, note in enumerate(notes):
         for number, (label, kind, size) in enumerate(note.pop("offers")):
             if label.rpartition("@")[0] not in unwanted:
                 holders[label].append((kind, size, rank, number))
     tasks = [list[int]() for _ in notes]
-    loads = [[0] * num_ranks for _ in Kind]
-    for offers in sorted(holders.values(), key=lambda offers: -offers[0][1]):
-        _, _, rank, number, kind, size = min(
-            (kind, 0 if kind == Kind.CHANGED else loads[kind][rank], rank, number, kind, size)
-            for kind, size, rank, number in offers
-        )
+    loads = [[0] * num_ranks for _ in Kind]  # the bytes assigned so far, by kind and rank
+    for offers in sorted(holders.values(), key=lambda offers: -offers[0][1]):  # the largest piece first
+        by_priority = [(kind, loads[kind][rank], rank, number, size) for kind, size, rank, number in offers]
+        kind, _, rank, number, size = min(by_priority)
         tasks[rank].append(number)
-        loads[kind][rank] += size
+        if kind != Kind.CHANGED:  # its loads stay 0, so that the lowest rank wins
+            loads[kind][rank] += size
     for rank, task in enumerate(tasks):
         write_json(note_of(folder, "task", rank), sorted(task))
     return notes
@@ -135,11 +138,7 @@ def joined_entries(folder: Path, num_ranks: int) -> dict[Key, Entry]:
         for key, fields in read_json(note_of(folder, "chunks", rank)):
             entry = Entry.of_json(fields)
             entries.setdefault(tuple(key), entry._replace(chunks=[])).chunks.extend(entry.chunks)
-    return {
-        key: entry
-        for key, entry in entries.items()
-        if sum(prod(chunk.sizes) for chunk in entry.chunks) == prod(entry.shape or ())
-    }
+    return {key: entry for key, entry in entries.items() if _is_covered(entry)}
 
 
 def finish(folder: Path, entries: Mapping[Key, Entry], more: Mapping[str, Any]) -> None:
@@ -152,16 +151,21 @@ def finish(folder: Path, entries: Mapping[Key, Entry], more: Mapping[str, Any]) 
         path.unlink()
 
 
-def _split_value(value: Any) -> Iterator[tuple[Any, torch.Size | None]]:
-    if isinstance(value, Shard):
-        yield from ((piece, value.shape) for piece in value.pieces)
-    else:
-        yield value, None
+def _is_covered(entry: Entry) -> bool:
+    return sum(prod(chunk.sizes) for chunk in entry.chunks) == prod(entry.shape or ())
 
 
-def _label_part(item: Item, part: Any, shape: torch.Size | None) -> str:
-    return f"{json.dumps(item.key)}@{'' if shape is None else part.offsets}"
+def _split_items(items: Iterable[Item]) -> Iterator[_Offer]:
+    for item in items:
+        if isinstance(item.value, Shard):
+            yield from (_Offer(item, piece, item.value.shape) for piece in item.value.pieces)
+        else:
+            yield _Offer(item, item.value, None)
 
 
-def _count_bytes(part: Any, shape: torch.Size | None) -> int:
-    return 0 if shape is None else part.values.nbytes
+def _label_offer(offer: _Offer) -> str:
+    return f"{json.dumps(offer.item.key)}@{'' if offer.shape is None else offer.part.offsets}"
+
+
+def _count_bytes(offer: _Offer) -> int:
+    return 0 if offer.shape is None else offer.part.values.nbytes
