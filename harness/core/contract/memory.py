@@ -76,7 +76,8 @@ class PlaceMemory(ABC):
             sequential: whether rows will be visited in the order in which they are stored; only virtual time depends on
                 it.
         """
-        if kernel.row_data is None or (not fresh and self.num_memories == 1 and None in shares):
+        may_stay = not fresh and self.num_memories == 1 and None in shares
+        if kernel.row_data is None or may_stay:
             return Rows(kernel, share.first)
         return copied(name, kernel, shares, share, self.shared)
 

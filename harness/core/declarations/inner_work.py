@@ -55,7 +55,8 @@ def call_outside(name: str, send: Callable[[], None]) -> None:
 @contextmanager
 def watched_by(watcher: Watcher | None) -> Iterator[None]:
     """Run each marked function that this thread calls in the block inside the context that `watcher` returns."""
-    before, _thread.watcher = _thread.watcher, watcher
+    before = _thread.watcher
+    _thread.watcher = watcher
     try:
         yield
     finally:

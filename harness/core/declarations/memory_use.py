@@ -29,7 +29,9 @@ class Saving:
         algorithm.batch_size=1 (about 1 GiB) algorithm.checkpointing=true (at most 2 GiB)
         """
         least, most = (f"{nbytes / GIB:.3g}" for nbytes in (self.least_bytes, self.most_bytes))
-        saves = f"about {most}" if least == most else f"{least} to {most}" if self.least_bytes else f"at most {most}"
+        if least == most:
+            return f"{self.typed} (about {most} GiB)"
+        saves = f"{least} to {most}" if self.least_bytes else f"at most {most}"
         return f"{self.typed} ({saves} GiB)"
 
 
@@ -95,15 +97,14 @@ class MemoryUse:
 
     def advice(self, savings: Sequence[Saving]) -> str:
         """Return a sentence with the settings that save enough memory, or else with those that help."""
-        enough = [saving for saving in savings if saving.least_bytes >= self.missing_bytes]
-        unsure = [saving for saving in savings if saving.least_bytes < self.missing_bytes <= saving.most_bytes]
-        too_small = [
-            saving for saving in savings if NEGLIGIBLE * self.missing_bytes < saving.most_bytes < self.missing_bytes
-        ]
+        missing = self.missing_bytes
+        enough = [saving for saving in savings if saving.least_bytes >= missing]
+        unsure = [saving for saving in savings if saving.least_bytes < missing <= saving.most_bytes]
+        too_small = [saving for saving in savings if NEGLIGIBLE * missing < saving.most_bytes < missing]
         parts = [f"to free enough memory, by estimate, set {_join_with_or(enough)}"] if enough else []
         if unsure:
             parts.append(f"it may be enough{'' if enough else ', by estimate,'} to set {_join_with_or(unsure)}")
-        may_add_up = sum(saving.most_bytes for saving in too_small) >= self.missing_bytes
+        may_add_up = sum(saving.most_bytes for saving in too_small) >= missing
         alone = "not enough alone" + (" (several together may be)" if may_add_up else "")
         if too_small and not enough:
             parts.append(f"it helps, but is {alone}, to set {_join_with_or(too_small)}")

@@ -35,6 +35,5 @@ def permute(tensor: torch.Tensor, targets: tuple[int, ...], group: dist.ProcessG
         return Arrival(received, tensor, group.permute(received, tensor, targets))
     receive_sizes = [len(tensor) if target == rank else 0 for target in targets]
     send_sizes = [len(tensor) if other == targets[rank] else 0 for other in range(len(targets))]
-    return Arrival(
-        received, tensor, dist.all_to_all_single(received, tensor, receive_sizes, send_sizes, group, async_op=True)
-    )
+    work = dist.all_to_all_single(received, tensor, receive_sizes, send_sizes, group, async_op=True)
+    return Arrival(received, tensor, work)

@@ -125,7 +125,8 @@ class Preflight:
         for axis in reversed(self.axes):
             rank, coordinate = divmod(rank, axis.size)
             if axis.own_batches:
-                batch, batches = batch + coordinate * batches, batches * axis.size
+                batch += coordinate * batches
+                batches *= axis.size
         return batch, batches
 
     def batches_of_update(self, num_workers: int, synchronous: bool) -> int:

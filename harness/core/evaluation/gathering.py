@@ -40,7 +40,7 @@ class Gathering:
     Args:
         likes: a tensor with the shape and dtype of each parameter, in the same order on all workers.
         device: the device on which the unsharded parameters are returned.
-        should_stop: returns whether to abandon the rounds.
+        should_stop: returns whether to abandon the rounds. The default, `bool`, always returns False.
     """
 
     def __init__(
@@ -92,9 +92,8 @@ class Gathering:
         """Return this worker's shards of the mean of several replicas, on the CPU, and their consensus distance."""
         means = {}
         squares = 0.0
-        for (name, template), num_held in zip(
-            self.likes.items(), self.summed(list(map(self._held, self.likes))), strict=True
-        ):
+        held_by_all = self.summed(list(map(self._held, self.likes)))
+        for (name, template), num_held in zip(self.likes.items(), held_by_all, strict=True):
             pieces = self._shards.get(name, ())
             copies = num_held / max(1, template.numel())
             # Differences from a common tensor are summed, so that the mean of equal replicas is exact, also in 16 bits.
@@ -135,7 +134,7 @@ class Gathering:
     def _fill_buffer(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
         """Return a flat buffer with this worker's pieces of some parameters, -inf elsewhere, and a view for each."""
         sizes = [self.likes[name].numel() for name in names]
-        padded = [*(-(-size // ALIGNED) * ALIGNED for size in sizes[:-1]), sizes[-1]]
+        padded = [math.ceil(size / ALIGNED) * ALIGNED for size in sizes[:-1]] + sizes[-1:]
         flat = torch.empty(sum(padded), dtype=self.likes[names[0]].dtype, device=self._device)
         _view_as_real(flat).fill_(-math.inf)
         parts = zip(names, flat.split(padded), sizes, strict=True)

@@ -15,6 +15,7 @@ is lost. During it `torch.distributed.is_initialized()` is false, so that torchm
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, lru_cache, partial
+from itertools import chain
 from pathlib import Path
 from threading import get_ident
 
@@ -119,14 +120,13 @@ class WorkerEvaluator:
 
     def _widen_templates(self, shards: Shards) -> dict[str, torch.Tensor]:
         """Return `_likes`, in float32 if the shards are master weights, since 16 bits would lose their updates."""
-        masters = torch.tensor(
-            [sum(piece.values.dtype == torch.float32 for pieces in shards.values() for piece in pieces)]
-        )
-        self._place.all_reduce_aside(masters, dist.ReduceOp.SUM)
-        return {
-            name: template.float() if masters and template.itemsize == 2 else template
-            for name, template in self._likes.items()
-        }
+        pieces = chain.from_iterable(shards.values())
+        num_masters = torch.tensor([sum(piece.values.dtype == torch.float32 for piece in pieces)])
+        self._place.all_reduce_aside(num_masters, dist.ReduceOp.SUM)
+        if not num_masters:
+            return dict(self._likes)
+        widened = {name: template.float() for name, template in self._likes.items() if template.itemsize == 2}
+        return self._likes | widened
 
     @contextmanager
     def _model(self, gathering: Gathering, buffers: Buffers, is_saved: bool) -> Iterator[nn.Module]:

@@ -51,12 +51,13 @@ def check_kind(measures: Measures, key: str, kind: type) -> None:
 
 def copied(measures: Measures) -> Measures:
     """Return a copy of the measures that later measurements do not change."""
-    tallies = {
-        key: Tally(measure.pairs, list(measure.recent))
-        for key, measure in measures.items()
-        if isinstance(measure, Tally)
-    }
-    return {key: list(value) if isinstance(value, list) else value for key, value in measures.items()} | tallies
+    copies = dict(measures)
+    for key, measure in copies.items():
+        if isinstance(measure, Tally):
+            copies[key] = Tally(measure.pairs, list(measure.recent))
+        elif isinstance(measure, list):
+            copies[key] = list(measure)
+    return copies
 
 
 def so_far(measures: Sequence[Measures]) -> list[Measures]:
@@ -67,13 +68,16 @@ def so_far(measures: Sequence[Measures]) -> list[Measures]:
     >>> so_far([{"sync": [1.0], "wait": [2.0]}, {"sync": [3.0]}, {}])
     [{'sync': [1.0]}, {'sync': [3.0]}]
     """
-    measuring = [of_rank for of_rank in measures if any(isinstance(value, list | Tally) for value in of_rank.values())]
-    common = set.intersection(*map(set, measuring)) if measuring else set()
-    return [
-        {key: value for key, value in of_rank.items() if key in common or isinstance(value, Conclusion)}
-        for of_rank in measures
-        if of_rank
-    ]
+    key_sets = []  # the keys of each rank that has measured anything
+    for of_rank in measures:
+        if any(isinstance(value, list | Tally) for value in of_rank.values()):
+            key_sets.append(set(of_rank))
+    common = set.intersection(*key_sets) if key_sets else set()
+    return [_select_measures(of_rank, common) for of_rank in measures if of_rank]
+
+
+def _select_measures(measures: Measures, keys: set[str]) -> Measures:
+    return {key: value for key, value in measures.items() if key in keys or isinstance(value, Conclusion)}
 
 
 def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
@@ -94,14 +98,14 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
     [1, 1, 0, 1]
     """
     summary: dict[str, Any] = {}
-    concluded = [
-        (key, value) for of_rank in measures for key, value in of_rank.items() if isinstance(value, Conclusion)
-    ]
-    for key, conclusion in concluded:
-        if key in summary:
-            raise UserError(f"{key!r} is recorded by worker.conclude on several ranks: use one rank, or worker.measure")
-        summary[key] = conclusion.value
-    for key in sorted({key for of_rank in measures for key in of_rank} - set(summary)):
+    for of_rank in measures:
+        conclusions = {key: value for key, value in of_rank.items() if isinstance(value, Conclusion)}
+        for key, conclusion in conclusions.items():
+            if key in summary:
+                fix = "use one rank, or worker.measure"
+                raise UserError(f"{key!r} is recorded by worker.conclude on several ranks: {fix}")
+            summary[key] = conclusion.value
+    for key in sorted(set[str]().union(*measures) - set(summary)):
         values, counts = count_values(of_rank[key] for of_rank in measures if key in of_rank)
         if len(values):
             p95 = values[np.searchsorted(100 * np.cumsum(counts), 95 * counts.sum())]
@@ -109,18 +113,28 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
             summary |= {f"{key}_mean": float(mean), f"{key}_p95": p95.item(), f"{key}_max": values[-1].item()}
             if has_histogram(values):
                 summary[f"{key}_hist"] = np.bincount(values, counts).astype(np.int64).tolist()
-    for key in list(summary):
-        if key.startswith(USERS_SUMMARY):
-            summary = summary.pop(key) | summary
-    replicas = [summary.pop(key) for key in list(summary) if key.startswith(CHECKSUMS)]
-    unequal = [name for checksums in replicas for name in checksums if checksums[name] != replicas[0].get(name)]
+    return _merge_keys_of_ranks(summary)
+
+
+def _merge_keys_of_ranks(summary: dict[str, Any]) -> dict[str, Any]:
+    """Replace the keys that name a rank, such as those of `CHECKSUMS`, by keys for the whole run."""
+    for values in _pop_prefixed(summary, USERS_SUMMARY):
+        summary = values | summary
+    replicas = _pop_prefixed(summary, CHECKSUMS)
+    unequal = []
+    for checksums in replicas:
+        unequal += [name for name in checksums if checksums[name] != replicas[0].get(name)]
     if unequal:
         summary[UNEQUAL] = list(dict.fromkeys(unequal))
-    for prefix, warning in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
-        for key in [key for key in summary if key.startswith(prefix)]:
-            summary.setdefault(warning, summary.pop(key))
-    sketches = [sketch for key in list(summary) if key.startswith(SKETCHES) for sketch in summary.pop(key).items()]
+    for prefix, key in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
+        for warning in _pop_prefixed(summary, prefix):
+            summary.setdefault(key, warning)
+    sketches = [sketch for by_reader in _pop_prefixed(summary, SKETCHES) for sketch in by_reader.items()]
     return summary | _compare_sketches(sketches)
+
+
+def _pop_prefixed(summary: dict[str, Any], prefix: str) -> list[Any]:
+    return [summary.pop(key) for key in list(summary) if key.startswith(prefix)]
 
 
 def _compare_sketches(sketches: list[tuple[str, Hashes]]) -> dict[str, Any]:

@@ -16,7 +16,7 @@ class InFlight:
         # For each rank: the time of its last count, its seconds per update, and its samples per update.
         self._last: dict[int, tuple[float, float, float]] = {}
         self._left: dict[int, int] = {}  # by rank, the samples of its chunk that it has not counted yet
-        self._unfinished: dict[int, int] = {}  # by rank, those that it has counted
+        self._unfinished: dict[int, int] = {}  # by rank, the counted samples of its unfinished chunk
 
     def claim(self, rank: int, samples: int) -> None:
         """Record that a worker has claimed a chunk."""
@@ -41,7 +41,8 @@ class InFlight:
         """Record that a worker has counted its samples. `now` is called only if the worker has run a kernel."""
         if updates := self._running.pop(rank, 0):
             time_s = now()
-            self._last[rank] = time_s, (time_s - self._last.get(rank, (0.0,))[0]) / updates, samples / updates
+            since_s = self._last[rank][0] if rank in self._last else 0.0
+            self._last[rank] = time_s, (time_s - since_s) / updates, samples / updates
 
     def samples(self, rank: int, time_s: float) -> int:
         """Estimate the samples in flight from each worker's last speed; a worker without one gets `rank`'s speed."""

@@ -168,7 +168,7 @@ class Program:
         """The number of samples in a micro-batch, or in a batch if there is no gradient accumulation."""
         settings = self.algorithm.known_settings
         samples = min(self.algorithm.count_batch_samples(self.problem), self.problem.num_samples)
-        return max(1, -(-samples // (settings.accumulate * settings.micro_batches)))
+        return max(1, math.ceil(samples / (settings.accumulate * settings.micro_batches)))
 
     def layout(self, num_ranks: int) -> str:
         """Return a description of the parallel layout. A checkpoint with another layout is resharded on loading."""

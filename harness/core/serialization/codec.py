@@ -73,7 +73,8 @@ class Decoder:
         classes: dict[str, Any] = {}
         hints = list(self._kinds)
         while hints:
-            hints += get_args(hint := hints.pop())
+            hint = hints.pop()
+            hints += get_args(hint)
             if isinstance(hint, type) and _name(hint) not in classes:
                 if is_dataclass(hint) or hasattr(hint, "_fields"):
                     classes[_name(hint)] = hint
@@ -100,6 +101,8 @@ class Decoder:
 
 
 class _Writer:
+    """Converts a value to a tree for JSON, and collects the bytes of its tensors and arrays in `blocks`."""
+
     def __init__(self, aside: Callable[[torch.Tensor], int | None] | None) -> None:
         self._aside = aside
         self._length = 0
@@ -150,13 +153,12 @@ class _Writer:
         if tensor.layout != torch.strided:
             sparse = tensor.detach().to_sparse_coo().coalesce()
             block = tensor.values().shape[1:3] if tensor.layout in (torch.sparse_bsr, torch.sparse_bsc) else None
-            return [
-                "sparse",
-                *self._convert_all([tensor.layout, block, tensor.shape, sparse.indices(), sparse.values()]),
-            ]
+            parts = [tensor.layout, block, tensor.shape, sparse.indices(), sparse.values()]
+            return ["sparse", *self._convert_all(parts)]
         if tensor.is_quantized:
             return ["quantized", *self._convert_all([tensor.dequantize(), tensor.dtype, _read_scales(tensor)])]
-        if type(tensor) is not torch.Tensor or not tensor.is_cpu or tensor.requires_grad or tensor.is_conj():
+        is_plain = type(tensor) is torch.Tensor and tensor.is_cpu
+        if not is_plain or tensor.requires_grad or tensor.is_conj():
             if tensor.is_meta or type(tensor).__torch_dispatch__ is not torch.Tensor.__torch_dispatch__:
                 raise NoData(f"a {type(tensor).__name__} without values of its own cannot be sent to another process")
             tensor = tensor.detach().as_subclass(torch.Tensor).resolve_conj().cpu()
@@ -171,6 +173,8 @@ class _Writer:
 
 
 class _Reader:
+    """Rebuilds a value from the tree and the blocks of a `_Writer`."""
+
     def __init__(self, classes: Mapping[str, Any], blocks: memoryview, aside: Callable[[int], Any] | None) -> None:
         self._classes = classes
         self._blocks = blocks
@@ -194,8 +198,6 @@ class _Reader:
                 if not content and 0 in shape:
                     return torch.empty(shape, dtype=_look_up_constant(dtype))
                 return torch.frombuffer(content, dtype=_look_up_constant(dtype)).view(shape)
-            case ["aside", int(number)] if self._aside is not None:
-                return self._aside(number)
             case ["sparse", *parts]:
                 layout, block, shape, indices, values = self._values(parts)
                 sparse = torch.sparse_coo_tensor(indices, values, shape, check_invariants=True).coalesce()
@@ -215,6 +217,8 @@ class _Reader:
             case ["ndarray" | "number" as kind, str(dtype), shape, span]:  # `frombuffer` refuses arrays of objects
                 numbers = np.frombuffer(bytearray(self._block(span)), dtype).reshape(shape)
                 return numbers if kind == "ndarray" else numbers[()]
+            case ["aside", int(number)] if self._aside is not None:
+                return self._aside(number)
             case ["constant", name]:
                 return _look_up_constant(name)
             case ["range", start, stop, step]:
@@ -235,7 +239,8 @@ class _Reader:
     def _rebuild_object(self, name: str, values: dict[str, Any]) -> Any:
         if (kind := self._classes.get(name)) is None or issubclass(kind, BaseException):
             raise NoData(f"the class {name!r:.100} is not allowed in a message")
-        if list(values) != ([declared.name for declared in fields(kind)] if is_dataclass(kind) else list(kind._fields)):
+        names = [declared.name for declared in fields(kind)] if is_dataclass(kind) else kind._fields
+        if list(values) != list(names):
             raise NoData(f"{name} has other fields here")
         if issubclass(kind, tuple):
             return tuple.__new__(kind, values.values())
@@ -247,7 +252,7 @@ class _Reader:
     def _error(self, names: list[str], text: str, plain: dict[str, Any]) -> BaseException:
         """Rebuild an error as its own class, or as the nearest base class that is allowed."""
         kinds = [allowed for allowed in self._classes.values() if issubclass(allowed, BaseException)]
-        for kind in kinds:
+        for kind in kinds:  # the list grows, so that the loop reaches all subclasses
             kinds += kind.__subclasses__()
         by_name = {_name(kind): kind for kind in kinds}
         for kind in (by_name[name] for name in names if name in by_name):

@@ -102,9 +102,9 @@ def spooled(observation: Observation, folder: Path | None) -> Observation:
     def moved(tensor: torch.Tensor) -> torch.Tensor:
         return TensorFile.of(tensor, folder).open() if _is_plain(tensor, MAPPED_BYTES) else tensor
 
-    buffers = {
-        seed: {name: moved(buffer) for name, buffer in of_seed.items()} for seed, of_seed in observation.buffers.items()
-    }
+    buffers = {}
+    for seed, by_name in observation.buffers.items():
+        buffers[seed] = {name: moved(buffer) for name, buffer in by_name.items()}
     return replace(observation, parameters=moved(observation.parameters), buffers=buffers)
 
 
@@ -142,7 +142,8 @@ class Packer:
 
     def pack(self, observation: Observation) -> tuple[bytes, list[torch.Tensor]]:
         """Return a snapshot without its large tensors, and those tensors separately."""
-        repeats, self._part = observation.part is self._part, observation.part
+        repeats = observation.part is self._part
+        self._part = observation.part
         large: list[torch.Tensor] = []
 
         def aside(tensor: torch.Tensor) -> int | None:

@@ -14,9 +14,8 @@ class Synchronization:
     def __init__(self, place: Place, num_workers: int) -> None:
         self._place = place
         self._num_workers = num_workers
-        # Per thread: the names of the locks that it holds.
         self._thread = threading.get_ident()
-        self._own = threading.local()
+        self._own = threading.local()  # for each thread, the names of the locks that it holds
 
     def in_background(self) -> bool:
         """Return whether the caller is a background activity, and not the worker itself."""

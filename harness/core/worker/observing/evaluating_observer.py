@@ -40,7 +40,7 @@ class EvaluatingObserver(Observer):
         super().__init__(place, program)
         folder = program.attempt.folder
         # A run that is asked to stop must finish an evaluation that steers it, since its checkpoint needs the result.
-        should_stop = bool if folder is None or program.steering_metrics else folder.stop_file.exists
+        should_stop = bool if folder is None or program.steering_metrics else folder.stop_file.exists  # bool() is False
         self._evaluator = WorkerEvaluator(place, program.problem, program.seed, program.pass_size, should_stop)
         self._check_model = check_model
         self._has_ended = False
@@ -84,9 +84,8 @@ class EvaluatingObserver(Observer):
             if place.rank == 0:
                 stamp = replace(stamp, sent_bytes=self.sent.read_bytes(None))
             probe = None if probe is None else self._keep_if_needed(probe)
-            due_points = [
-                (number, is_probe) for number, is_probe in ((probe, True), (milestone, False)) if number is not None
-            ]
+            points = (probe, True), (milestone, False)
+            due_points = [(number, is_probe) for number, is_probe in points if number is not None]
             if due_points or is_last:
                 self._make_room()
                 stamp = self._evaluate_and_save(stamp, bool(due_points), is_last)
@@ -102,8 +101,9 @@ class EvaluatingObserver(Observer):
         names = self._program.steering_metrics
         if not names:
             return
-        contribution = [metrics.get(name, math.nan) if self._place.rank == 0 else 0.0 for name in names]
-        values = torch.tensor(contribution, dtype=torch.float64)
+        values = torch.zeros(len(names), dtype=torch.float64)
+        if self._place.rank == 0:
+            values = torch.tensor([metrics.get(name, math.nan) for name in names], dtype=torch.float64)
         self._place.all_reduce_aside(values, ReduceOp.SUM)
         self.feedback.add_evaluation(self.samples, dict(zip(names, values.tolist(), strict=True)))
 

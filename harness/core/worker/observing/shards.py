@@ -48,11 +48,11 @@ def values_and_part(
             raise UserError(f"worker.observe was given a sharded model, and the algorithm does not declare it: {fix}")
         return _flatten_local(model), None
     num_trainable = sum(shape.numel() for shape in program.problem.traits.shapes.values())
-    if (num_given := sum(tensor.numel() for tensor in tensors)) < num_trainable:
+    num_given = sum(tensor.numel() for tensor in tensors)
+    if num_given < num_trainable:
+        cause = f"worker.observe was given {num_given:,} of the model's {num_trainable:,} trainable elements"
         fix = "pass their indices in the flat model as `part`, or observe a model under fully_shard"
-        raise UserError(
-            f"worker.observe was given {num_given:,} of the model's {num_trainable:,} trainable elements: {fix}"
-        )
+        raise UserError(f"{cause}: {fix}")
     return _flatten_local(model), _find_flat_indices(tensors) if any(map(_is_dtensor, tensors)) else None
 
 
@@ -76,7 +76,8 @@ def _find_flat_indices(tensors: list[Any]) -> torch.Tensor:
     local_indices = []
     start = 0
     for tensor in tensors:
-        indices = torch.arange(start, start := start + tensor.numel()).view(tensor.shape)
+        indices = torch.arange(start, start + tensor.numel()).view(tensor.shape)
+        start += tensor.numel()
         if _is_dtensor(tensor):
             shard = sys.modules[_DTENSORS].distribute_tensor
             indices = shard(indices, tensor.device_mesh, tensor.placements, src_data_rank=None).to_local()

@@ -92,7 +92,7 @@ class ClaimsInLockstep(Dealing):
             if start is None:
                 return
             self._presence._begin_batch()
-            size = min(batch_size, -(-(share.budget - start) // batches))
+            size = min(batch_size, (share.budget - start + batches - 1) // batches)  # the last step is rounded up
             in_pool = start + self._shares.index % batches * size
             position = self._cursor.samples if share.workers == 1 else in_pool
             self._cursor.samples += size

@@ -130,7 +130,8 @@ class IndexSampler:
         """Return the pool of each worker; None if the workers of a pool have different orders of samples."""
         shares = self.shares.list_all(self._program.problem.num_samples)
         pools = [share.pool for share in shares]
-        return pools if all(share.workers == pools.count(share.pool) for share in shares) else None
+        have_common_orders = all(share.workers == pools.count(share.pool) for share in shares)
+        return pools if have_common_orders else None
 
     def order(self, num_samples: int) -> Order:
         """Return the order in which this worker visits the rows of its shard, counted from the shard's first row."""

@@ -54,7 +54,7 @@ class Orders:
         program = self._program
         num_workers = self._shares.num_workers
         # The budget is rounded up to a multiple of the number of workers.
-        equal_part = -(-program.budget_samples // num_workers) * share.workers + num_workers
+        equal_part = (program.budget_samples + num_workers - 1) // num_workers * share.workers + num_workers
         most = equal_part if program.algorithm.synchronous else share.budget + num_workers
         likely = most if share.workers > 1 else equal_part
         if program.ending is not None:

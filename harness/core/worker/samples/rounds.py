@@ -66,5 +66,5 @@ class Rounds(Dealing):
 
     def _find_batch(self, share: Share, start: int, batch_size: int) -> tuple[int, int]:
         """Return the position and the size of this worker's batch in the round that begins after `start` samples."""
-        size = min(batch_size, -(-(self._budget - start) // self._num_workers))
+        size = min(batch_size, (self._budget - start + self._num_workers - 1) // self._num_workers)  # rounded up
         return start // self._num_workers * share.workers + share.index * size, size

@@ -42,7 +42,8 @@ class Shares:
 
     def count_epochs(self, num_samples: int) -> int:
         """Return the number of epochs that the fastest pool can reach."""
-        return max(-(-share.budget // share.extent) for share in self.group_by_node(num_samples).values())
+        shares = self.group_by_node(num_samples).values()
+        return max((share.budget + share.extent - 1) // share.extent for share in shares)
 
     @cached_property
     def sample_fraction(self) -> float:

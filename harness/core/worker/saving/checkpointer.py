@@ -127,6 +127,7 @@ class Checkpointer:
         self._place.barrier(self._num_ranks)
 
     def _commit(self, begin_s: float, samples: int, updates: int, is_last: bool, follows_last_step: bool) -> None:
+        """On rank 0, make the written checkpoint the latest, and raise `Stopped` if the run is asked to stop."""
         description = self._tracked.finish(self._number)
         now_s = self._place.clock.now()
         before = self._attempt.before(getattr(self._place.clock, "start_s", None))

@@ -55,9 +55,8 @@ class Counting:
         sent.subtract(self._repeated)
         claims = place.interleaving.num_claims
         measures = earlier.new_of(place.measures)
-        counts = Counts.of_rank(place.rank, place.totals() | sent, claims, measures) + Counts(
-            curves=self._list_curves()
-        )
+        counts = Counts.of_rank(place.rank, place.totals() | sent, claims, measures)
+        counts += Counts(curves=self._list_curves())
         (counts if place.rank else earlier + counts).write(folder, place.rank)
 
     def _sent(self) -> Counter[str]:
