@@ -96,9 +96,14 @@ def numeric_columns(
     Raises:
         UserError: if a column of numbers also has text, or its decimal separator is ambiguous.
     """
-    readings = {name: by_style for name in names if (by_style := _parse_in_each_style(table, name, decimal, required))}
-    written = (by_style for name, by_style in readings.items() if name not in table.typed)
-    proven = {style for by_style in written if len(by_style) == 1 for style in by_style} or set(usual)
+    readings = {}
+    proven: set[str] = set()  # the styles that are the only fit for some column
+    for name in names:
+        if by_style := _parse_in_each_style(table, name, decimal, required):
+            readings[name] = by_style
+            if len(by_style) == 1 and name not in table.typed:
+                proven.update(by_style)
+    proven = proven or set(usual)
     return {name: _choose_reading(table, name, by_style, proven) for name, by_style in readings.items()}, proven
 
 
@@ -114,7 +119,8 @@ def _parse_in_each_style(table: "Columns", name: str, decimal: str, required: bo
     distinct, index = numbered_texts(cells)
     by_style = {style: np.array([number(cell, style) for cell in distinct])[index] for style in _MARKS}
     allowed = {style: values for style, values in by_style.items() if decimal in ("auto", style)}
-    if fitting := {style: values for style, values in allowed.items() if not np.isinf(values).any()}:
+    fitting = {style: values for style, values in allowed.items() if not np.isinf(values).any()}
+    if fitting:
         _check_currency(table, name, distinct)
         return fitting
     is_text = np.isinf(by_style["point"]) & np.isinf(by_style["comma"])
@@ -155,6 +161,7 @@ def numbered_texts(cells: np.ndarray) -> tuple[list[str], np.ndarray]:
 
 
 def _choose_reading(table: "Columns", name: str, readings: dict[str, np.ndarray], proven: set[str]) -> np.ndarray:
+    """Return a column's values. If both styles fit and differ, the other columns or the file's separator decide."""
     first, *others = readings.values()
     if not others or np.array_equal(first, others[0], equal_nan=True):
         return first

@@ -91,9 +91,8 @@ def read_columns(path: Path, label: str, header: bool | None = None) -> Columns:
         if is_json(path, head):
             return _convert_frame(path, *read_json(path, head, chain(head, lines)))
         start = find_start(path, head, label, header)
-        return _read_csv_columns(
-            path, chain(head[start.skipped :], lines), start, any(map(str.strip, head[: start.skipped]))
-        )
+        has_title = any(map(str.strip, head[: start.skipped]))
+        return _read_csv_columns(path, chain(head[start.skipped :], lines), start, has_title)
 
 
 def _read_csv_columns(path: Path, lines: Iterator[str], start: Start, has_title: bool) -> Columns:
@@ -103,11 +102,8 @@ def _read_csv_columns(path: Path, lines: Iterator[str], start: Start, has_title:
     width = cells.shape[1]
     first_line = f"line {start.skipped + 1} of {path}"
     if start.is_header:
-        notices = (
-            []
-            if start.is_plain
-            else [f"{first_line} is taken as the header: set problem.header=false if it is a sample"]
-        )
+        notice = f"{first_line} is taken as the header: set problem.header=false if it is a sample"
+        notices = [] if start.is_plain else [notice]
     else:
         width = np.flatnonzero((cells != "").any(axis=0))[-1] + 1  # rows may end with a separator
         title = "; the lines above it are left out" if has_title else ""
@@ -142,8 +138,9 @@ def _convert_frame(path: Path, frame: "pd.DataFrame", counted: str) -> Columns:
 def _locate_named_columns(path: Path, header: Sequence[str]) -> dict[str, int]:
     """Return the position of each column that has a name."""
     positions = {name: i for i, name in enumerate(header) if not is_unnamed(name)}
-    for name in (name for name, count in Counter(header).items() if count > 1 and name in positions):
-        raise UserError(f"{path} has two columns named {name}: rename one of them")
+    for name, count in Counter(header).items():
+        if count > 1 and name in positions:
+            raise UserError(f"{path} has two columns named {name}: rename one of them")
     if not positions:
         raise UserError(f"{path} has no column with a name: write names into its header")
     return positions

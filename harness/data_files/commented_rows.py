@@ -105,11 +105,13 @@ def _read_named_file(path: str, field: str) -> list[str]:
 
 
 def _choose_separator(head: list[str]) -> str:
-    """Return the tables' choice, but a tab where lines have equally many, since blanks would hide empty cells."""
+    """Return the usual separator, but a tab if most lines have equally many, since blanks would hide empty cells."""
     separator = find_separator(head)
     with_tabs = [line for line in head if "\t" in line]
-    is_regular = len({line.count("\t") for line in with_tabs}) == 1 and not any(" " in line for line in with_tabs)
-    return "\t" if separator == BLANKS and is_regular and 2 * len(with_tabs) > len(head) else separator
+    tab_counts = {line.count("\t") for line in with_tabs}
+    is_regular = len(tab_counts) == 1 and not any(" " in line for line in with_tabs)
+    prefers_tabs = is_regular and 2 * len(with_tabs) > len(head)
+    return "\t" if separator == BLANKS and prefers_tabs else separator
 
 
 def _remove_comment(line: str) -> str:

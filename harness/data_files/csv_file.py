@@ -13,7 +13,8 @@ from harness.data_files.cells import TEXT, check_room, texts
 from harness.data_files.header import BLANKS, Start, tabbed
 from harness.errors import UserError
 
-_CHUNK_ROWS, _CHUNK_CELLS = 256, 1 << 17  # pandas parses at least this much at a time
+_CHUNK_ROWS = 256  # pandas parses at least this many rows at a time, and about `_CHUNK_CELLS` cells
+_CHUNK_CELLS = 1 << 17
 _TOTALS = ("total", "totals", "grand total", "sum")
 
 

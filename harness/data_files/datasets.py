@@ -62,8 +62,8 @@ def _find_or_fetch(path: str, download: bool, field: str) -> Path:
                 fix = "set problem.download=true to fetch it again"
                 raise UserError(f"{field}={path!r} is cut off in the cache, at {candidate}: {fix}")
     if source and download:
-        names = [member for member in SOURCES if SOURCES[member] == source] if source.is_archive else [name]
-        fetch_files(source, cache(), names, field)
+        members = [member for member in SOURCES if SOURCES[member] == source]
+        fetch_files(source, cache(), members if source.is_archive else [name], field)
         return cache() / name
     looked = ", ".join(str(place) for place in places)
     fix = f"set problem.download=true to fetch {source.address}" if source else "name its folder in TWINCLOCK_DATA"
@@ -97,7 +97,7 @@ def find_folder(path: str, field: str = "problem.path", download: bool = False) 
         files = [find(name, download, field) for name in names]
         return files[0].parent
     if folder is None:
-        if packed := next((place for place in places if place.is_file()), None):
+        if packed := next(filter(Path.is_file, places), None):
             raise UserError(f"{field}={path!r} is the file {packed}: unpack it, and name its folder")
         looked = ", ".join(str(place) for place in places)
         where = "" if looked == path else f", looked for at {looked}"
@@ -109,10 +109,10 @@ def _find_source(path: str) -> tuple[str, Source | None]:
     """Return the name under which the cache keeps a data set, and where it is downloaded from, if that is known."""
     if _is_address(path):
         return _name_download(path), Source(path)
-    return next(
-        ((name, source) for name, source in SOURCES.items() if _strip_suffixes(name) == _strip_suffixes(path)),
-        (path, None),
-    )
+    for name, source in SOURCES.items():
+        if _strip_suffixes(name) == _strip_suffixes(path):
+            return name, source
+    return path, None
 
 
 def _name_download(address: str) -> str:
@@ -129,9 +129,8 @@ def _list_places(path: str) -> list[Path]:
         return [cache() / _name_download(path)]
     folders = [folder for folder in os.environ.get("TWINCLOCK_DATA", "").split(os.pathsep) if folder]
     expanded = Path(os.path.expanduser(path))
-    return list(
-        dict.fromkeys([expanded.absolute(), *(Path(folder) / expanded for folder in folders), cache() / expanded])
-    )
+    places = [expanded.absolute(), *(Path(folder) / expanded for folder in folders), cache() / expanded]
+    return list(dict.fromkeys(places))
 
 
 def _strip_suffixes(name: str) -> str:
@@ -145,6 +144,5 @@ def _list_spellings(place: Path) -> Iterator[Path]:
     plain = _strip_suffixes(place.name)
     for spelling in (place, *(place.with_name(plain + suffix) for suffix in ("", *SUFFIXES))):
         yield spelling
-        yield from (
-            Path(unicodedata.normalize(form, str(spelling))) for form in ("NFC", "NFD") if not str(spelling).isascii()
-        )
+        if not str(spelling).isascii():
+            yield from (Path(unicodedata.normalize(form, str(spelling))) for form in ("NFC", "NFD"))

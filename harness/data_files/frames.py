@@ -4,6 +4,7 @@ import io
 import json
 import re
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -43,7 +44,8 @@ def read_parquet(path: Path) -> "pd.DataFrame | None":
         reason = " ".join(str(error).split()).partition(". ")[0]
         raise UserError(f"{path} cannot be read as Parquet ({reason}): fetch or convert it again") from error
     frame = frame.reset_index([name for name in frame.index.names if name is not None and name not in frame.columns])
-    if any(isinstance(cell, dict) for _, column in frame.items() if column.dtype == object for cell in column):
+    object_columns = (column for _, column in frame.items() if column.dtype == object)
+    if any(isinstance(cell, dict) for cell in chain.from_iterable(object_columns)):
         frame = pd.json_normalize(frame.to_dict("records"))
     return frame.set_axis(range(1, len(frame) + 1))
 

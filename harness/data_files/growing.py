@@ -54,7 +54,8 @@ class Growing:
         self._share = share
         needed = _USES * sum(self._filled[name] * array.itemsize for name, array in self._arrays.items()) / share
         if needed > 2 * self._checked:
-            self._checked, free = needed, free_bytes()
+            free = free_bytes()
+            self._checked = needed
             if needed > free:
                 raise UserError(
                     f"{self._path} needs about {needed / 1e9:.3g} GB of memory, and {free / 1e9:.3g} GB are free: "

@@ -88,6 +88,7 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
     if header is not False and (label_row := _find_label_row(rows, label, table)):
         is_first = not table or label_row.skipped <= table[0].skipped
         below = [row for row in rows[label_row.separator] if row.skipped > label_row.skipped]
+        # `is_plain` is None if the row is a sample, and otherwise says whether it is clearly a header.
         is_plain = True if header and is_first else _judge_label_row(label_row, below, label, is_first)
         if is_plain is None and is_first and _is_only_a_name(label_row, below, label):
             is_plain = False
@@ -127,10 +128,10 @@ def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
     """Return the rows of the most frequent length, with the separator that gives most such rows and numbers."""
     tables = []
     for candidates in filter(None, rows.values()):
-        width = max(Counter(len(row.cells) for row in candidates).items(), key=lambda pair: pair[::-1])[0]
-        tables.append(
-            list(dropwhile(lambda row: _count_filled(row) == 1, (row for row in candidates if len(row.cells) == width)))
-        )
+        counts = Counter(len(row.cells) for row in candidates)
+        _, width = max((count, width) for width, count in counts.items())
+        table = [row for row in candidates if len(row.cells) == width]
+        tables.append(list(dropwhile(lambda row: _count_filled(row) == 1, table)))  # without the lines of a title
 
     def rate_table(table: list[Start]) -> tuple[bool, float, int]:
         separator = table[0].separator
@@ -138,7 +139,10 @@ def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
         numbers: float = sum(len(cell) < 40 and bool(_NUMBER.fullmatch(cell)) for cell in cells)
         if separator == BLANKS:  # splitting at blanks also finds numbers inside texts, so these numbers count little
             has_commas = any("," in cell for cell in cells)  # then splitting at commas gives as many numbers
-            numbers = numbers + has_commas / 2 if numbers == len(cells) else (2 * numbers > len(cells)) / 2
+            if numbers == len(cells):
+                numbers += 0.5 if has_commas else 0.0
+            else:
+                numbers = 0.5 if 2 * numbers > len(cells) else 0.0
         is_regular = len(table) >= 0.8 * max(map(len, tables))
         return is_regular, numbers / len(table[-5:]), -_BY_RARITY.index(separator)
 
@@ -147,42 +151,34 @@ def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
 
 def _find_label_row(rows: dict[str, list[Start]], label: str, table: list[Start]) -> Start | None:
     """Return the first row that has the label in a cell. Rows split at blanks count only if the table is."""
-    folded_label = folded(label)
-    by_line = sorted(
-        (row for separator in _SEPARATORS[:-1] for row in rows[separator]),
-        key=lambda row: (row.skipped, -_count_filled(row)),
-    )
-    split_at_blanks = table if table and table[0].separator == BLANKS else []
-    return next(
-        (
-            row
-            for row in (*by_line, *split_at_blanks)
-            if _count_filled(row) > 1 and folded_label in map(folded, row.cells)
-        ),
-        None,
-    )
+    candidates = [row for separator in _SEPARATORS[:-1] for row in rows[separator]]
+    candidates.sort(key=lambda row: (row.skipped, -_count_filled(row)))
+    if table and table[0].separator == BLANKS:
+        candidates += table
+    for row in candidates:
+        if _count_filled(row) > 1 and folded(label) in map(folded, row.cells):
+            return row
+    return None
 
 
 def _judge_label_row(row: Start, below: list[Start], label: str, is_first: bool) -> bool | None:
     """Return True if a row that has the label is a header, False if it probably is, and None if it is a sample."""
     evidence = _gather_evidence(row, below)
     is_number = math.isfinite(_parse_number(label))
-    if (
-        is_number
-        and not is_first
-        and not (_parse_number(label) > len(row.cells) and evidence.names and _is_series(evidence.numbers))
-    ):
-        return None
-    if evidence.names > (len(evidence.numbers) if POSITION.fullmatch(label) and int(label) <= len(row.cells) else 0):
+    if is_number and not is_first:  # the label must be too large for a position, and the row's numbers a series
+        is_in_series = evidence.names and _is_series(evidence.numbers)
+        if not (_parse_number(label) > len(row.cells) and is_in_series):
+            return None
+    may_be_position = POSITION.fullmatch(label) and int(label) <= len(row.cells)
+    if evidence.names > (len(evidence.numbers) if may_be_position else 0):
         return True
     is_value = is_number or folded(label) in map(folded, evidence.repeated)
     if not evidence.numbers:
         is_sample = evidence.repeated >= set(_take_ends(row.cells)) - {""} or (evidence.repeated and not is_first)
         return None if is_sample else not is_value
-    is_series = _is_series(evidence.numbers) and not any(
-        _is_series(_gather_evidence(next_row, []).numbers) for next_row in below[:1]
-    )
-    # a series of numbers, such as years or wavelengths, names columns
+    # A series of numbers, such as years or wavelengths, names columns, unless the next row is a series too.
+    is_next_series = below and _is_series(_gather_evidence(below[0], []).numbers)
+    is_series = _is_series(evidence.numbers) and not is_next_series
     if is_series or 2 * evidence.outliers > len(evidence.numbers):
         return not is_value
     return None if is_value or not is_first else False
@@ -192,9 +188,8 @@ def _is_only_a_name(row: Start, below: list[Start], label: str) -> bool:
     """Return whether a label is neither a position nor a value that the rows below have too."""
     is_position = POSITION.fullmatch(label) and int(label) <= len(row.cells)
     is_value = math.isfinite(_parse_number(label)) and not label.isdecimal()
-    return not (
-        is_position or is_value or any(folded(label) in map(folded, _take_ends(other.cells)) for other in below)
-    )
+    is_repeated = any(folded(label) in map(folded, _take_ends(other.cells)) for other in below)
+    return not (is_position or is_value or is_repeated)
 
 
 def _is_header(row: Start, below: list[Start]) -> bool | None:
@@ -220,6 +215,7 @@ def _check_position(path: Path, row: Start, label: str, header: bool | None) -> 
 
 
 def _gather_evidence(row: Start, below: list[Start]) -> _Evidence:
+    """Compare each cell of a row with its column. `_parse_number` gives nan for missing cells, and inf for text."""
     rows_below = (_take_ends(other.cells[: len(row.cells)]) for other in below if other.cells != row.cells)
     names = 0
     numbers = []
@@ -241,7 +237,8 @@ def _gather_evidence(row: Start, below: list[Start]) -> _Evidence:
 
 def _is_series(numbers: list[float]) -> bool:
     steps = {round(after - before, 9) for before, after in pairwise(numbers[: _COMPARED // 4])}
-    return steps == {1} or (len(numbers) > 2 and len(steps) == 1 and steps != {0})
+    is_evenly_spaced = len(numbers) > 2 and len(steps) == 1 and steps != {0}
+    return steps == {1} or is_evenly_spaced
 
 
 def _parse_number(cell: str) -> float:

@@ -94,7 +94,9 @@ def read_known_columns(path: str, field: str, patterns: Sequence[str], has_count
     count = next((parse_whole_number(row.cells[0]) for row in rows[:start] if _is_count(row)), None)
     header = _find_header(rows[:start], rows[start:], separator, width)
     header = header or _find_commented_header(comments, rows[start : start + 1], patterns)
-    rows = [row for row in rows[start:] if header is None or row.cells != header.cells]  # joined files repeat it
+    rows = rows[start:]
+    if header is not None:  # joined files repeat it
+        rows = [row for row in rows if row.cells != header.cells]
     names = header.cells if header else []
     positions = list(range(width))
     is_named = False
@@ -242,7 +244,7 @@ def _choose_columns(header: Row, patterns: Sequence[str], source: str) -> tuple[
     known column, unless that has its usual name.
     """
     matches = _match_columns(header.cells, patterns)
-    taken = {position for match in matches for position in match}
+    taken = set[int]().union(*matches)
     left = []
     for position, name in enumerate(header.cells):
         is_left_out = _has_row_numbers(name) if matches[0] else is_unnamed(name)

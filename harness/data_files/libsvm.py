@@ -65,10 +65,8 @@ def signs(sets: Sequence[torch.Tensor], paths: Sequence[object]) -> list[torch.T
     for labels, path in zip(sets[1:], paths[1:], strict=True):
         present = labels.unique()
         if not torch.isin(present, classes).all():
-            raise UserError(
-                f"{path} has the classes {_format_classes(present)}, and {paths[0]} has {_format_classes(classes)}: give both files the "
-                "same labels"
-            )
+            cause = f"{path} has the classes {_format_classes(present)}, and {paths[0]} has {_format_classes(classes)}"
+            raise UserError(f"{cause}: give both files the same labels")
     return [torch.where(labels == classes[1], 1.0, -1.0).to(labels.dtype) for labels in sets]
 
 
@@ -93,7 +91,8 @@ def _parse(path: Path, dtype: torch.dtype, normalize: bool) -> Arrays:
 
 def _parse_text(path: Path) -> Arrays:
     arrays = Growing(path, _ARRAYS)
-    arrays.end("indptr", 1)[0] = rows = nonzeros = 0
+    rows = nonzeros = 0
+    arrays.end("indptr", 1)[0] = 0  # the first row begins at 0
     arrays.fill(1.0, indptr=1)
     for block in blocks(path):
         text = np.frombuffer(block.text, np.uint8)

@@ -129,6 +129,7 @@ def _parse_columns(lines: list[str], form: Layout) -> np.ndarray:
 
 
 def _check_pairs(path: Path, ratings: Ratings, names: list[list[str]] | None) -> None:
+    """Refuse a file in which a user rates an item twice. `names` has the text ids of the users and of the items."""
     items, item_indices = numbered(ratings.items)
     pairs = numbered(ratings.users)[1] * len(items) + item_indices
     distinct, first = np.unique(pairs, return_index=True)

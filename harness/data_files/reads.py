@@ -119,12 +119,14 @@ def _create_log() -> None:
 
 def _start(path: str) -> None:
     global _log
-    is_new, _log = _log < 0, os.open(path, os.O_RDWR | os.O_APPEND)
+    is_new = _log < 0
+    _log = os.open(path, os.O_RDWR | os.O_APPEND)
     if is_new:
         sys.addaudithook(_record_event)
 
 
 def _record_event(event: str, arguments: tuple) -> None:
+    """Record the file or folder of an audit event, if the user's code has caused it. This is the audit hook."""
     if event not in _KINDS:
         return
     with suppress(OSError, TypeError, ValueError):  # for example, a file descriptor in place of a path

@@ -74,7 +74,9 @@ def listing_stamp(folder: str) -> str:
 def tree_stamp(pattern: str, skipped: str) -> str:
     """Return a stamp of all files at or below a path or pattern, except in one folder; `UNKNOWN` for too many."""
     files = list(islice(_list_tree(pattern, skipped), MOST_FILES + 1))
-    return UNKNOWN if len(files) > MOST_FILES else joined(f"{file} {file_stamp(file)}" for file in sorted(files))
+    if len(files) > MOST_FILES:
+        return UNKNOWN
+    return joined(f"{file} {file_stamp(file)}" for file in sorted(files))
 
 
 def input_stamp(pattern: str, skipped: str) -> str:
@@ -93,7 +95,8 @@ def add_content(stamp: str, pattern: str, skipped: str) -> str:
 def add_digest(times: str, entry: str, skipped: str = os.devnull) -> str:
     """Return the time stamps of a "file:", "list:" or "tree:" with a digest, which saving the same content keeps."""
     kind, _, path = entry.partition(":")
-    if kind not in ("file", "list", "tree") or times in ("", UNKNOWN) or (kind == "file" and path.endswith(".py")):
+    is_code = kind == "file" and path.endswith(".py")  # its stamp is a hash already
+    if kind not in ("file", "list", "tree") or times in ("", UNKNOWN) or is_code:
         return times
     try:
         if kind == "list":
@@ -158,7 +161,8 @@ def _digest_files(files: list[str], root: str) -> str:
             continue
         status = os.stat(file)
         may_be_secret = os.path.basename(file).startswith(".") or file.startswith("/run/secrets/")
-        if file.endswith(".py") or (number < MOST_HASHED_FILES and status.st_size <= left_bytes and not may_be_secret):
+        fits = number < MOST_HASHED_FILES and status.st_size <= left_bytes
+        if file.endswith(".py") or (fits and not may_be_secret):
             left_bytes -= status.st_size
             contents.append(stamp(Path(file)))
         else:

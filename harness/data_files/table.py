@@ -73,9 +73,8 @@ def _find_named_columns(names: Sequence[str]) -> tuple[int, int, int] | None:
     """Return the columns of user, item and rating, found by their names; None if one is missing or ambiguous."""
     columns: dict[str, int] = {}
     for kind, pattern in reversed(_NAMES):  # in reverse, so that user_rating counts as a rating and not as a user
-        candidates = [
-            place for place, name in enumerate(names) if pattern.search(name) and place not in columns.values()
-        ]
+        matching = [place for place, name in enumerate(names) if pattern.search(name)]
+        candidates = [place for place in matching if place not in columns.values()]
         if kind == "rating":
             candidates = [place for place in candidates if not _NO_RATING.search(names[place])]
             candidates = [place for place in candidates if not _STATISTIC.match(names[place])] or candidates

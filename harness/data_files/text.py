@@ -90,7 +90,8 @@ def read_lines(path: Path) -> Generator[str, None, None]:
         UserError: if the file cannot be read.
     """
     with opened(path, errors="windows-1252") as (_, text):
-        yield from (line if line.isascii() and "\x1a" not in line else line.translate(_INVISIBLE) for line in text)
+        for line in text:
+            yield line if line.isascii() and "\x1a" not in line else line.translate(_INVISIBLE)
 
 
 @contextmanager

@@ -34,7 +34,8 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
         try:
             *ids, rating = _fields(line, form)
             values.append(float(rating.replace(",", ".")))
-            if not math.isfinite(values[-1]) or any(name.lower() in MISSING or _NO_ID.fullmatch(name) for name in ids):
+            has_bad_id = any(name.lower() in MISSING or _NO_ID.fullmatch(name) for name in ids)
+            if has_bad_id or not math.isfinite(values[-1]):
                 raise ValueError(line)
         except (ValueError, IndexError, csv.Error) as error:
             raise not_a_rating(path, number, line) from error
@@ -43,7 +44,11 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
         if "," in rating:
             with_commas.add(rating)
     names = [sorted(numbering) for numbering in numberings]
-    users, items = (np.argsort([numberings[i][name] for name in names[i]])[np.array(numbers[i])] for i in range(2))
+    # Ids were numbered in the order of their appearance. Renumber them in the order of `names`.
+    renumbered = []
+    for numbering, sorted_names, column in zip(numberings, names, numbers, strict=True):
+        renumbered.append(np.argsort([numbering[name] for name in sorted_names])[np.array(column)])
+    users, items = renumbered
     return Ratings(users, items, np.array(values)), names, " ".join(with_commas)
 
 

@@ -105,7 +105,8 @@ def _detect_token_bits(path: Path, size: int) -> int:
     halves[halves == 0xFFFF] = 0  # the upper halves of negative ids, which are refused later
     lower = halves[0::2].max(initial=0)
     upper = halves[1::2].max(initial=0)
-    if not (lower and (upper == 0 or (upper < 16 and lower >= 4096))):
+    has_upper_halves = upper == 0 or (upper < 16 and lower >= 4096)
+    if not (lower and has_upper_halves):
         return 16
     return 32 if halves.reshape(-1, 4)[:, 2:].any() else 64
 

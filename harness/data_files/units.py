@@ -35,9 +35,9 @@ def quantity(cell: str) -> tuple[str, str] | None:
     (None, None, None, None, ('3', 'decade'))
     """
     match = _QUANTITY.fullmatch(cell) if len(cell) < 60 else None
-    if not match or _CODE.fullmatch(match["after"] or "") or ("(" in cell) != bool(match["end"]):
+    if not match or ("(" in cell) != bool(match["end"]):
         return None
-    if _NO_UNIT.fullmatch(match["after"] or ""):
+    if _CODE.fullmatch(match["after"] or "") or _NO_UNIT.fullmatch(match["after"] or ""):
         return None
     if match["number"].count(".") == 2 and re.search(r"\.\d\d?\.", match["number"]):  # a date or a version
         return None
@@ -63,5 +63,8 @@ def common_unit(cells: np.ndarray) -> str | None:
 def without_unit(cells: np.ndarray, unit: str) -> np.ndarray:
     """Strip this unit from the cells. Cells with another unit are unchanged."""
     distinct, index = numbered_texts(cells)
-    bare = [parsed[0] if (parsed := quantity(cell)) and parsed[1] == unit else cell for cell in distinct]
+    bare = []
+    for cell in distinct:
+        parsed = quantity(cell)
+        bare.append(parsed[0] if parsed and parsed[1] == unit else cell)
     return np.array(bare, cells.dtype)[index]

@@ -55,7 +55,8 @@ class _OpenFiles:
 
     def close(self, unfinished: Collection[str]) -> None:
         """Leave only unfinished files in the list. One that is still open changes again when Python flushes it."""
-        if still_open := [path for path in unfinished if _find_descriptor(path) is not None]:
+        still_open = [path for path in unfinished if _find_descriptor(path) is not None]
+        if still_open:
             self._save(still_open)
         else:
             self._file.unlink(missing_ok=True)
