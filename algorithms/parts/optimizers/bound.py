@@ -34,7 +34,7 @@ class BoundOptimizer:
     ) -> None:
         self.optimizers = optimizers
         self.first_learning_rate = float(learning_rate)
-        groups = [group for optimizer in optimizers for group in optimizer.param_groups]
+        groups = _list_groups(optimizers)
         self._factors = [(group, group["lr"] / learning_rate if learning_rate else 1.0) for group in groups]
         self.names: dict[Any, str] = {parameter: name for name, parameter in (parameters or {}).items()}
         # the name of each group's first parameter
@@ -42,11 +42,9 @@ class BoundOptimizer:
         self._with_modes: list[Any] = [optimizer for optimizer in optimizers if _has_modes(optimizer)]
         self.has_modes = bool(self._with_modes)
         self.after_mode: Callable[[], None] | None = None
-        foreign = [
-            optimizer
-            for optimizer in optimizers
-            if not type(optimizer).__module__.startswith(("torch.", "algorithms.parts."))
-        ]
+        # An optimizer of another package may replace a parameter's memory; see `_return_to_memory`.
+        trusted = ("torch.", "algorithms.parts.")
+        foreign = [optimizer for optimizer in optimizers if not type(optimizer).__module__.startswith(trusted)]
         self._memory = [(parameter, parameter.detach()) for parameter in _list_parameters(foreign)]
         for optimizer in self._with_modes:
             optimizer.train()
@@ -54,7 +52,10 @@ class BoundOptimizer:
     @property
     def state(self) -> Mapping[Any, Any]:
         """The optimizer state, by parameter."""
-        return {parameter: state for optimizer in self.optimizers for parameter, state in optimizer.state.items()}
+        state: dict[Any, Any] = {}
+        for optimizer in self.optimizers:
+            state.update(optimizer.state.items())
+        return state
 
     def state_dict(self) -> list[dict[str, Any]]:
         """Return the state of each optimizer."""
@@ -64,13 +65,13 @@ class BoundOptimizer:
         """Restore a `state_dict`, and keep its dtypes, which torch would cast to the parameters' dtypes."""
         for optimizer, saved in zip(self.optimizers, state, strict=True):
             optimizer.load_state_dict(saved)
-            parameters = [parameter for group in optimizer.param_groups for parameter in group["params"]]
+            parameters = _list_parameters([optimizer])
             for index, values in saved["state"].items():
                 for key, value in values.items() if isinstance(index, int) else ():
                     if isinstance(value, torch.Tensor) and optimizer.state[parameters[index]][key].dtype != value.dtype:
                         optimizer.state[parameters[index]][key] = value
         # `load_state_dict` has replaced the group objects
-        groups = [group for optimizer in self.optimizers for group in optimizer.param_groups]
+        groups = _list_groups(self.optimizers)
         self._factors = [(group, factor) for group, (_, factor) in zip(groups, self._factors, strict=True)]
         if self.has_modes:
             announce(self)
@@ -130,5 +131,9 @@ def _has_modes(optimizer: torch.optim.Optimizer) -> bool:
     return callable(getattr(optimizer, "train", None)) and callable(getattr(optimizer, "eval", None))
 
 
+def _list_groups(optimizers: Sequence[torch.optim.Optimizer]) -> list[dict[str, Any]]:
+    return [group for optimizer in optimizers for group in optimizer.param_groups]
+
+
 def _list_parameters(optimizers: Sequence[torch.optim.Optimizer]) -> list[nn.Parameter]:
-    return [parameter for optimizer in optimizers for group in optimizer.param_groups for parameter in group["params"]]
+    return [parameter for group in _list_groups(optimizers) for parameter in group["params"]]

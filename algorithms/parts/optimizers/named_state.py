@@ -85,12 +85,13 @@ class ModelAndOptimizer(NamedState):
         self._settings = settings
         self._optimizer = optimizer
         self._weights = weights
-        self._updated = {held.name: held for held in (weights if updated is None else updated)}
+        optimized = weights if updated is None else updated
+        self._updated = {local.name: local for local in optimized}
         self._copies = [*(updated or ()), *copies]
 
     @override
     def weights(self) -> Mapping[str, Shard]:
-        return {held.name: held.shard() for held in self._weights if held.is_written}
+        return {weight.name: weight.shard() for weight in self._weights if weight.is_written}
 
     @override
     def optimizer_items(self) -> Iterator[Item]:
@@ -105,8 +106,12 @@ class ModelAndOptimizer(NamedState):
 
     @override
     def groups(self) -> Mapping[str, list[str]]:
-        found = [(optimizer, group) for optimizer in self._bound.optimizers for group in optimizer.param_groups]
-        return {self._make_sort_key(*each): self._names(each[1]) for each in found if self._names(each[1])}
+        names_by_key = {}
+        for optimizer in self._bound.optimizers:
+            for group in optimizer.param_groups:
+                if names := self._names(group):
+                    names_by_key[self._make_sort_key(optimizer, group)] = names
+        return names_by_key
 
     @override
     def rest(self) -> dict[str, Any]:
@@ -120,8 +125,10 @@ class ModelAndOptimizer(NamedState):
 
     @override
     def load_(self, reader: Reader, weights_key: str, rest: Any, is_moved: bool) -> None:
-        for held in [*self._weights, *self._copies]:
-            reader.fill_((weights_key, plain_name(held.name)), held.shard())
+        for weight in [*self._weights, *self._copies]:
+            reader.fill_((weights_key, plain_name(weight.name)), weight.shard())
+
+        # In a saved key, key[2] is the name of a parameter or the number of a group, and key[3] is torch's key.
         keys = defaultdict(list)
         for key in reader.under(*STATE):
             keys[key[2]].append(key)
@@ -131,7 +138,11 @@ class ModelAndOptimizer(NamedState):
             needs_views = any(saved.values()) if flat.is_plain else not self._are_alike(reader, saved)
             if needs_views or (rest["has_views"] and not is_moved):
                 flat.bind_views()
-        factor = flat.first_learning_rate / rest["learning_rate"] if rest["learning_rate"] else 1.0
+        self._load_optimizers(reader, saved, rest)
+
+    def _load_optimizers(self, reader: Reader, saved: Mapping[str, list[Key]], rest: Any) -> None:
+        """Build a `state_dict` for each of torch's optimizers from the saved options and tensors, and load it."""
+        factor = self._optimizer.first_learning_rate / rest["learning_rate"] if rest["learning_rate"] else 1.0
         groups = [(key[2], reader.value(key)) for key in reader.under(*GROUPS) if key[3] == "params"]
         group_numbers = {name: number for number, names in groups for name in names}
         states = []
@@ -160,12 +171,11 @@ class ModelAndOptimizer(NamedState):
         flat = self._optimizer
         if isinstance(flat, FlatOptimizer) and not flat.has_views:
             return [(self._updated[slot.name], slot.view) for slot in flat.layout if slot.name in self._updated]
-        return [
-            (self._updated[name], lambda same: same) for name in [self._bound.names[parameter]] if name in self._updated
-        ]
+        name = self._bound.names[parameter]
+        return [(self._updated[name], lambda same: same)] if name in self._updated else []
 
     def _names(self, group: Mapping[str, Any]) -> list[str]:
-        return [held.name for parameter in group["params"] for held, _ in self._find_held(parameter)]
+        return [local.name for parameter in group["params"] for local, _ in self._find_held(parameter)]
 
     def _make_sort_key(self, optimizer: torch.optim.Optimizer, group: Mapping[str, Any]) -> str:
         """Return a key that sorts a parameter group as an optimizer of the whole model would; "" for an empty group."""
@@ -176,28 +186,27 @@ class ModelAndOptimizer(NamedState):
         return ""
 
     def _iterate_items(self, parameter: torch.Tensor, state: Mapping[str, Any]) -> Iterator[Item]:
-        for held, view in self._find_held(parameter):
-            for key, value in state.items() if held.is_written and held.shard().pieces else ():
+        for local, view in self._find_held(parameter):
+            if not (local.is_written and local.shard().pieces):
+                continue
+            for key, value in state.items():
                 if is_dense(value) and value.shape == parameter.shape:
-                    value = held.shard(view(value))
+                    value = local.shard(view(value))
                 else:
                     value = Shard.whole(value) if is_dense(value) else plain(value, f"the optimizer's {key}")
-                yield Item((*STATE, plain_name(held.name), key), value)
+                yield Item((*STATE, plain_name(local.name), key), value)
 
-    def _is_sharded(self, reader: Reader, key: Key, held: Held) -> bool:
-        return reader.entries[key].shape == list(held.shape) and key[3] not in _COUNTS
+    def _is_sharded(self, reader: Reader, key: Key, local: Held) -> bool:
+        return reader.entries[key].shape == list(local.shape) and key[3] not in _COUNTS
 
     def _are_alike(self, reader: Reader, saved: Mapping[str, list[Key]]) -> bool:
         """Return whether all parameters have taken the same steps, so that one flat parameter can stand for them."""
-        summaries = {
-            str(
-                sorted(
-                    (key[3], self._is_sharded(reader, key, self._updated[name]) or _text(reader.value(key)))
-                    for key in keys
-                )
-            )
-            for name, keys in saved.items()
-        }
+        summaries = set()
+        for name, keys in saved.items():
+            # Sharded tensors may differ. Only the other values, such as the step count, are compared.
+            local = self._updated[name]
+            values = [(key[3], self._is_sharded(reader, key, local) or _text(reader.value(key))) for key in keys]
+            summaries.add(str(sorted(values)))
         return len(summaries) <= 1
 
     def _loaded(
@@ -205,16 +214,18 @@ class ModelAndOptimizer(NamedState):
     ) -> dict[str, Any]:
         """Load the optimizer state of one tensor, reusing the memory of any existing state."""
         state: dict[str, Any] = {}
-        for held, view in self._find_held(parameter):
-            for key in saved[held.name]:
-                if not self._is_sharded(reader, key, held):
-                    state[key[3]] = state[key[3]] if key[3] in state else reader.value(key, parameter.device)
+        for local, view in self._find_held(parameter):
+            for key in saved[local.name]:
+                field = key[3]
+                if not self._is_sharded(reader, key, local):
+                    if field not in state:
+                        state[field] = reader.value(key, parameter.device)
                     continue
-                if key[3] not in state:
-                    existing = fresh.get(key[3])
+                if field not in state:
+                    existing = fresh.get(field)
                     is_reusable = isinstance(existing, torch.Tensor) and existing.shape == parameter.shape
-                    state[key[3]] = existing if is_reusable else torch.zeros_like(parameter, dtype=reader.dtype(key))
-                reader.fill_(key, held.shard(view(state[key[3]])))
+                    state[field] = existing if is_reusable else torch.zeros_like(parameter, dtype=reader.dtype(key))
+                reader.fill_(key, local.shard(view(state[field])))
         return state
 
 

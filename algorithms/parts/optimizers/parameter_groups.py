@@ -34,7 +34,8 @@ def check_group(group: Group) -> None:
 
 def matches(name: str, patterns: str | Sequence[str]) -> bool:
     """Return whether a parameter's name matches one of these shell patterns."""
-    return any(fnmatchcase(name, str(pattern)) for pattern in ([patterns] if isinstance(patterns, str) else patterns))
+    pattern_list = [patterns] if isinstance(patterns, str) else patterns
+    return any(fnmatchcase(name, str(pattern)) for pattern in pattern_list)
 
 
 def selects(group: Group, name: str, shape: torch.Size) -> bool:
@@ -53,8 +54,9 @@ def torch_groups(
         return list(parameters.values())
     param_groups = []
     remaining = dict(parameters)
-    for group in [*groups, {}]:
-        if selected := [remaining.pop(name) for name in list(remaining) if selects(group, name, shapes[name])]:
+    for group in [*groups, {}]:  # the empty group selects all that remain
+        selected = [remaining.pop(name) for name in list(remaining) if selects(group, name, shapes[name])]
+        if selected:
             options = {key: value for key, value in group.items() if key not in OWN_KEYS}
             param_groups.append({**options, "params": selected, "lr": learning_rate * group.get("lr_scale", 1)})
     return param_groups

@@ -113,8 +113,8 @@ class Muon(Optimizer):
         hidden = {name: p for name, p in parameters.items() if p.ndim == 2 and not matches(name, self.adamw_names)}
         others = {name: p for name, p in parameters.items() if name not in hidden}
         adamw = Adam(self.weight_decay, self.beta1, self.beta2, self.epsilon, decoupled=True, groups=self.groups)
-        both = super().bind(hidden, learning_rate, shapes), adamw.bind(others, learning_rate, shapes)
-        optimizers = [optimizer for bound in both for optimizer in bound.optimizers]
+        bound_muon = super().bind(hidden, learning_rate, shapes)
+        optimizers = [*bound_muon.optimizers, *adamw.bind(others, learning_rate, shapes).optimizers]
         return BoundOptimizer(optimizers, float(learning_rate) or 1.0, parameters)
 
 

@@ -92,9 +92,9 @@ class TorchSchedule(Schedule):
     def lengths_left_out(self) -> list[str]:
         """Return the scheduler's arguments for the length of the run that `options` does not set."""
         set_keys = {key for key, value in self.options.items() if value is not None}
-        return (
-            [] if "epochs" in set_keys else [key for key in _LENGTHS if key in _parameters(self.name).keys() - set_keys]
-        )
+        if "epochs" in set_keys:
+            return []
+        return [key for key in _LENGTHS if key in _parameters(self.name).keys() - set_keys]
 
     @override
     def shape(self, epochs: float, total_epochs: float) -> float:
@@ -111,12 +111,12 @@ class TorchSchedule(Schedule):
         program = worker.program
         num_samples = program.problem.num_samples
         schedulers = _of_workers.setdefault(worker, {})
-        key = id(self), round(total_epochs * num_samples)
+        budget = round(total_epochs * num_samples)
+        key = id(self), budget
         if key not in schedulers:
             with worker.clock.paused():
-                schedulers[key] = Scheduler(
-                    self, program.algorithm, program.problem, worker.sampler.step_samples, key[1]
-                )
+                step_samples = worker.sampler.step_samples
+                schedulers[key] = Scheduler(self, program.algorithm, program.problem, step_samples, budget)
         if self.metric is None:
             rate = schedulers[key].rate(round(epochs * num_samples))
         else:
@@ -163,8 +163,8 @@ class Scheduler:
         if self._optimizer.groups or not self._optimizer.is_elementwise:
             self._shapes = _find_trainable_shapes(problem)
         self.interval = schedule.interval_samples(step_samples, problem.num_samples)
-        self.steps = -(-budget // self.interval)
-        self._epoch_steps = -(-problem.num_samples // self.interval)
+        self.steps = (budget + self.interval - 1) // self.interval
+        self._epoch_steps = (problem.num_samples + self.interval - 1) // self.interval
         self._what = f"algorithm.schedule={schedule.name}"
         self._is_fake = problem.is_fake
         self._start_over()
@@ -201,6 +201,7 @@ class Scheduler:
         self._rate = self._read_rate()
 
     def _start_over(self) -> None:
+        """Build the stand-in optimizers and their schedulers anew, at step 0."""
         with reported("algorithm.optimizer cannot be made", "correct its settings"):
             parameters = stand_ins(self._shapes)
             bound = self._optimizer.bind(parameters, self._learning_rate)
@@ -210,7 +211,8 @@ class Scheduler:
         numbers = {parameter: number for number, group in enumerate(self._groups) for parameter in group["params"]}
         self._numbers = {name: numbers[parameter] for name, parameter in parameters.items() if parameter in numbers}
         self._schedulers = [self._build_scheduler(optimizer) for optimizer in bound.optimizers]
-        self._count, self._rate = 0, self._read_rate()
+        self._rate = self._read_rate()
+        self._count = 0
 
     def _build_scheduler(self, optimizer: Any) -> Any:
         """Build the scheduler on an optimizer, and turn the optimizer's `step` into a no-op."""
@@ -220,17 +222,14 @@ class Scheduler:
         options = schedule.options | dict.fromkeys(schedule.lengths_left_out(), self.steps)
         defaults: dict[str, Any] = {"max_lr": [group["lr"] for group in optimizer.param_groups]}
         defaults["steps_per_epoch"] = self._epoch_steps
-        defaults |= {"mode": "max"} if schedule.metric and is_rising(schedule.metric) else {}
-        options |= {
-            key: defaults[key] for key in defaults if key in _parameters(schedule.name) and options.get(key) is None
-        }
+        if schedule.metric and is_rising(schedule.metric):
+            defaults["mode"] = "max"
+        left_out = [key for key in defaults if options.get(key) is None]
+        options |= {key: defaults[key] for key in left_out if key in _parameters(schedule.name)}
         with reported(f"{self._what} cannot be made", "correct its arguments"):
             scheduler = self._made({**options, "_target_": schedule.name}, optimizer)
-            needs = [
-                name
-                for name, parameter in inspect.signature(scheduler.step).parameters.items()
-                if _is_needed(parameter)
-            ]
+            step_parameters = inspect.signature(scheduler.step).parameters
+            needs = [name for name, parameter in step_parameters.items() if _is_needed(parameter)]
             optimizer.step()  # otherwise torch warns that `scheduler.step()` came before `optimizer.step()`
         self._check_step_arguments(needs)
         if isinstance(scheduler, OneCycleLR) and scheduler.total_steps < self.steps and not self._is_fake:
@@ -317,6 +316,5 @@ def _is_needed(parameter: inspect.Parameter) -> bool:
 def _find_trainable_shapes(problem: "Problem") -> Mapping[str, torch.Size]:
     if not problem.is_fake:
         return problem.traits.shapes
-    return {
-        name: parameter.shape for name, parameter in shapes_of(problem).named_parameters() if parameter.requires_grad
-    }
+    parameters = shapes_of(problem).named_parameters()
+    return {name: parameter.shape for name, parameter in parameters if parameter.requires_grad}
