@@ -100,7 +100,9 @@ def _check_pipeline(algorithm: GradientAlgorithm, problem: Problem, settings: Pa
     return notes
 
 
-def notes_of_idle_settings(algorithm: GradientAlgorithm, problem: Problem, settings: Parallelism) -> list[str]:
+def notes_of_idle_settings(  # noqa: C901 - one independent case for each setting
+    algorithm: GradientAlgorithm, problem: Problem, settings: Parallelism
+) -> list[str]:
     """Return warnings about the settings that have no effect in the mesh that the user has chosen."""
     if settings.mesh is None:
         return []

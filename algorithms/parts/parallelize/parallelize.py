@@ -39,7 +39,7 @@ from harness.core.worker.compiler import Compiler, find_compiler
 from harness.problems.base import Problem
 
 
-def parallelize(
+def parallelize(  # noqa: C901 - one `if` for each technique, in the order in which they are applied
     algorithm: GradientAlgorithm,
     problem: Problem,
     worker: Worker,
@@ -176,7 +176,8 @@ def _bind_optimizer(local: LocalModel, sharding: Sharding | None, footprint: Foo
         replicas = local.mesh.group_or_none("data", "context")
     if local.overlap:
         return MasterParameters(*common, replicas, settings.precision, distributed=False, overlap=local.overlap)
-    if local.parameters and (settings.distributed_optimizer or any(settings.precision) or settings.sizes.expert > 1):
+    needs_master = settings.distributed_optimizer or any(settings.precision) or settings.sizes.expert > 1
+    if local.parameters and needs_master:
         return MasterParameters(
             *common, replicas, settings.precision, settings.distributed_optimizer, settings.all_reduce_gradients
         )

@@ -4,6 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from functools import cached_property
+from math import ceil
 from typing import Any
 
 from algorithms.base import Axis
@@ -122,7 +123,8 @@ class Parallelism:
     def overlap_pieces(self) -> int:
         """The number of chunks in which tensor-parallel collectives overlap matmuls; 0 for no overlap."""
         schedule = self.pipeline_schedule
-        if self.tensor_overlap == "none" or (self.sizes.pipeline > 1 and schedule and schedule.delays_weights):
+        delays_weights = self.sizes.pipeline > 1 and schedule and schedule.delays_weights
+        if self.tensor_overlap == "none" or delays_weights:
             return 0
         return PIECES if self.tensor_overlap == "all" else 1
 
@@ -155,7 +157,7 @@ class Parallelism:
 
     def micro_batch_size(self, algorithm: GradientAlgorithm) -> int:
         """Return the number of samples in the largest micro-batch."""
-        return -(-algorithm.batch_size // (algorithm.accumulate * self.micro_batches))
+        return ceil(algorithm.batch_size / (algorithm.accumulate * self.micro_batches))
 
 
 class SplitSettings(NamedSettings, ABC):

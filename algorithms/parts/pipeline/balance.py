@@ -45,11 +45,10 @@ def _cut(costs: tuple[float, ...], num_parts: int) -> list[range]:
     # Maps a number of leading layers to their best partition: (largest sum, sum of squares, boundaries).
     best: dict[int, tuple[float, float, tuple[int, ...]]] = {0: (0.0, 0.0, (0,))}
     for _ in range(num_parts):
-        ends = range(min(best) + 1, len(sums))
-        best = {
-            end: min(_add_part(best[start], end, sums[end] - sums[start]) for start in best if start < end)
-            for end in ends
-        }
+        extended = {}  # the best partitions with one more part
+        for end in range(min(best) + 1, len(sums)):
+            extended[end] = min(_add_part(best[start], end, sums[end] - sums[start]) for start in best if start < end)
+        best = extended
     return [range(*part) for part in pairwise(best[len(costs)][2])]
 
 

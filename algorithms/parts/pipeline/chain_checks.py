@@ -77,7 +77,9 @@ def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no
     if num_stages == 1 or not (changed or no_ties):
         return
     model = model_to_look_at(problem)
-    stages: Sequence[nn.Module] = (units := find_units(chain := chain_of(model, opened=problem.opened_layers)))
+    chain = chain_of(model, opened=problem.opened_layers)
+    units = find_units(chain)
+    stages: Sequence[nn.Module] = units
     if balance != "measured":  # with measured costs, a stage may end after any unit
         stages = split_into_stages(chain, num_stages, count_costs(units, balance, problem, samples))
     held_by = find_holders(stages)
@@ -103,7 +105,8 @@ def _cut_off_parameter(problem: Layered, opened: frozenset[str]) -> str:
                 outputs.retain_grad()
                 boundaries.append((unit, outputs))
         backward_without_memory(model, [problem.objective(outputs, targets)])
-    cut_off = {parameter for unit, output in boundaries if output.grad is None for parameter in unit.parameters()}
+    detached_units = [unit for unit, output in boundaries if output.grad is None]
+    cut_off = {parameter for unit in detached_units for parameter in unit.parameters()}
     return next((name for name in problem.traits.unused if model.get_parameter(name) in cut_off), "")
 
 
@@ -112,12 +115,14 @@ def _has_own_forward(model: nn.Module) -> bool:
 
 
 def _explain_coupled_layers(model: nn.Sequential, trace: Trace, has_own_code: bool) -> str:
+    """Return why the layers of a model depend on more than each other's outputs; "" if they do not."""
     for name, _ in model.named_parameters(recurse=False):
         return f"the parameter {name} is in none of its layers"
     for name, stacks in trace.readers.items():
         if any(len(stack) < 2 or stack[1] not in trace.layers[name] for stack in stacks):
             return f"the parameter {name} is read outside of its layer"
-    if "" in trace.counts or ("",) in trace.branches or (trace.counts and has_own_code):
+    counts_or_branches = "" in trace.counts or ("",) in trace.branches  # "" is the name of the model itself
+    if counts_or_branches or (trace.counts and has_own_code):
         return "it counts its passes or branches, so its `forward` or the loss may later do more than call its layers"
     leaky = [name for name, _ in model.named_children() if name in trace.leaky]
     return f"an activation of its layer {leaky[0]} is used without being returned" if leaky else ""
@@ -130,16 +135,16 @@ def _chain_has_the_graph(problem: Layered) -> bool:
         for block in list(decoder.blocks)[1:] if (decoder := decoder_of(model)) else ():
             block.forward = lambda hidden, *_, **__: hidden  # the chain calls blocks just as the model does
         whole = model(inputs)
-        return _count_operators(getattr(whole, "logits", whole)) == _count_operators(
-            chain_of(model, inputs.shape[1:])(inputs)
-        )
+        model_operators = _count_operators(getattr(whole, "logits", whole))
+        return model_operators == _count_operators(chain_of(model, inputs.shape[1:])(inputs))
 
 
 def _count_operators(output: torch.Tensor) -> Counter[str]:
     nodes = [output.grad_fn] if output.grad_fn else []
     visited = set(nodes)
-    for node in nodes:
-        nodes += (earlier := {parent for parent, _ in node.next_functions if parent is not None} - visited)
+    for node in nodes:  # the list grows until it has the whole graph
+        earlier = {parent for parent, _ in node.next_functions if parent is not None} - visited
+        nodes += earlier
         visited |= earlier
     return Counter(node.name() for node in nodes if not node.name().startswith(_VIEWS))
 

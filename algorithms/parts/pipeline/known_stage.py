@@ -116,6 +116,7 @@ class KnownStage(PipelineStage):
         return self._take_over_large_sends(super().get_bwd_send_ops(bwd_chunk_id), direction=1)
 
     def _take_over_large_sends(self, operations: list[dist.P2POp], direction: int) -> list[dist.P2POp]:
+        """Start large sends here (`sends.py`), and return the sends that are left to torch's schedule."""
         if self.sends is None or not _are_large(operations):
             return operations
         self.sends[direction].begin(operations)
@@ -183,13 +184,14 @@ class KnownStage(PipelineStage):
     def _forward_unpadded(self, inputs: torch.Tensor, unpadded: Sequence[torch.Tensor]) -> torch.Tensor:
         if not unpadded:  # the micro-batch is all padding
             return torch.zeros_like(self._output, device=self.device)
-        outputs = self._forward(
-            inputs[: len(unpadded[0])] if self.is_first else inputs[tuple(map(slice, unpadded[0].shape))]
-        )
+        region = slice(len(unpadded[0])) if self.is_first else tuple(map(slice, unpadded[0].shape))
+        outputs = self._forward(inputs[region])
         if self.is_last:
             return outputs
-        missing = [full - size for full, size in zip(self._output.shape, unpadded[1].shape, strict=True)]
-        return pad(cast_outputs(outputs, unpadded[1]), [end for size in reversed(missing) for end in (0, size)])
+        padding: list[int] = []  # `pad` takes two numbers for each dimension, and begins with the last dimension
+        for full, size in zip(self._output.shape, unpadded[1].shape, strict=True):
+            padding = [0, full - size, *padding]
+        return pad(cast_outputs(outputs, unpadded[1]), padding)
 
     @override
     def _post_metadata_inference_cleanup(self) -> None:

@@ -32,9 +32,8 @@ algorithm.batch_size=4
     if order.fits(num_workers, micro_batches) and micro_batches <= batch_size:
         return
     next_fit = next(number for number in count(micro_batches) if order.fits(num_workers, number))
-    smaller_fits = [
-        number for number in range(1, min(micro_batches, batch_size) + 1) if order.fits(num_workers, number)
-    ]
+    most = min(micro_batches, batch_size)
+    smaller_fits = [number for number in range(1, most + 1) if order.fits(num_workers, number)]
     changes = [f"{names.prefix}.micro_batches={next_fit}"] if next_fit != micro_batches else []
     if next_fit > batch_size:
         changes.append(f"algorithm.batch_size={next_fit}")
@@ -50,7 +49,7 @@ def check_batch_norm(problem: Problem, micro_batches: int, batch_size: int) -> l
             f"BatchNorm layer {problem.traits.batch_norm} needs 2 samples in each of {micro_batches} micro-batches, "
             f"got algorithm.batch_size={batch_size}: set algorithm.batch_size={2 * micro_batches}"
         )
-    changed = trace_of(problem).changed_buffers[: micro_batches > 1]
+    changed = trace_of(problem).changed_buffers[: 1 if micro_batches > 1 else 0]  # one buffer serves as an example
     return [f"{name} is updated for each micro-batch, as with algorithm.accumulate={micro_batches}" for name in changed]
 
 

@@ -97,7 +97,8 @@ class Passes:
         counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)
         rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
         rows = self._read(batch) if self._is_first or self._is_last else []
-        rows_by_round = [tensor.split(list(map(sum, rounds))) if len(rounds) > 1 else [tensor] for tensor in rows]
+        round_sizes = list(map(sum, rounds))
+        rows_by_round = [tensor.split(round_sizes) if len(rounds) > 1 else [tensor] for tensor in rows]
         self._unreached.update(self._held.numbers if rounds else ())
         if self._weighing:
             self._count_labels(self._weighing, rows, counts)
@@ -143,7 +144,8 @@ class Passes:
             targets = list(map(_ignore_padding, rows[1].split(self._size), counts))
             stages[-1].expecting = partial(self._expect_targets, stages[-1].submod, targets)
         try:
-            schedule.step(*rows[: self._is_first], target=rows[1] if self._is_last else None, return_outputs=False)
+            inputs = rows[:1] if self._is_first else []
+            schedule.step(*inputs, target=rows[1] if self._is_last else None, return_outputs=False)
         except RuntimeError as error:  # torch wraps a stage's exception in a RuntimeError
             if isinstance(error.__cause__, UserError):
                 raise error.__cause__ from None
@@ -158,9 +160,8 @@ class Passes:
 
     def _list_unpadded_shapes(self, stage: KnownStage, counts: Sequence[int]) -> list[list[torch.Tensor]]:
         """Return tensors like a stage's unpadded input and output, for each micro-batch that is not empty."""
-        return [
-            self._find_shapes(count)[stage.stage_index : stage.stage_index + 2] if count else [] for count in counts
-        ]
+        input_and_output = slice(stage.stage_index, stage.stage_index + 2)
+        return [self._find_shapes(count)[input_and_output] if count else [] for count in counts]
 
     def _find_shapes(self, samples: int) -> list[torch.Tensor]:
         if samples not in self._shapes:
@@ -174,6 +175,7 @@ class Passes:
         return last.loss(partial(self._compute_loss_term, outputs, targets, *next(self._counts)))
 
     def _compute_loss_term(self, outputs: torch.Tensor, targets: torch.Tensor, number: int, count: int) -> torch.Tensor:
+        """Return the loss of a micro-batch without its padding, weighted by its fraction of the batch."""
         if count == 0:
             return (outputs * 0).sum()
         if count < self._size:
@@ -184,20 +186,19 @@ class Passes:
             return (self._weighing.loss(number, compute) if self._weighing else compute()) * (count / self._samples)
 
     def _prepare(self) -> tuple[Any, list[KnownStage]]:
-        held = self._held
+        """Build torch's schedule and this worker's stages for the current size of micro-batches."""
         device = self._worker.device
         trace = trace_of(self._problem)
         stages = []
-        shapes = self._shapes[self._size] = held.shapes(self._size)
-        reuses = any(trace.uses[name] > len(numbers) for name, numbers in held.stages_of.items())
+        shapes = self._shapes[self._size] = self._held.shapes(self._size)
+        reuses = any(trace.uses[name] > len(numbers) for name, numbers in self._held.stages_of.items())
         # Torch's split backward pass finds only weights on the path from the input, miscounts reused weights, and calls
         # no post-accumulate hooks.
         may_split = not (reuses or paths_differ(self._problem) or self._problem.traits.hooked)
-        for number in held.numbers:
+        modules = self._held.stages
+        for number in self._held.numbers:
             inputs, outputs = shapes[number : number + 2]
-            stage = KnownStage(
-                held.stages[number], number, len(held.stages), device, inputs, outputs, group=self._group
-            )
+            stage = KnownStage(modules[number], number, len(modules), device, inputs, outputs, group=self._group)
             stage.autocast = self._autocast
             stage.unreached = self._unreached
             stage.splits_backward = inputs.requires_grad and may_split

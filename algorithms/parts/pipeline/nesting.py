@@ -59,7 +59,8 @@ def _only_calls_layers(module: nn.Module) -> bool:
     kind = type(module)
     is_plain = kind.forward is nn.Sequential.forward and kind.__call__ is nn.Sequential.__call__
     hooks = module._forward_hooks, module._forward_pre_hooks, module._backward_hooks, module._backward_pre_hooks
-    return is_plain and not any(hooks) and not module._parameters and not module._buffers
+    has_own_tensors = module._parameters or module._buffers
+    return is_plain and not any(hooks) and not has_own_tensors
 
 
 def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:

@@ -49,9 +49,8 @@ def without_values(output: torch.Tensor) -> torch.Tensor:
 
 
 def _make_hollow(output: torch.Tensor) -> torch.Tensor:
-    return output.new_empty_strided(
-        output.shape, (0,) * output.dim()
-    )  # not a view, since torch detaches outputs in place
+    # The result is not a view, since torch detaches outputs in place.
+    return output.new_empty_strided(output.shape, (0,) * output.dim())
 
 
 class _Hollow(torch.autograd.Function):

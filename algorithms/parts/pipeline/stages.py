@@ -108,7 +108,7 @@ def split_into_stages(model: nn.Sequential, num_stages: int, costs: Sequence[flo
         costs: the cost of each unit of the model.
     """
     units = find_units(model)
-    return [chain_layers(units[index] for index in part) for part in partition_layers(costs, num_stages)]
+    return [chain_layers(units[part.start : part.stop]) for part in partition_layers(costs, num_stages)]
 
 
 def chain_layers(parts: Iterable[nn.Sequential]) -> nn.Sequential:
@@ -139,8 +139,9 @@ def count_costs(parts: Sequence[nn.Sequential], balance: str, problem: Layered, 
         return [0.25 if index in (0, len(parts) - 1) else 1.0 for index in range(len(parts))]
     if balance == "parameters":
         return [float(count_parameters(part)) for part in parts]
-    layer_outlines = iter(outlines(problem, samples))
-    return [sum(next(layer_outlines).flops for _ in part) for part in parts]
+    flops = [layer.flops for layer in outlines(problem, samples)]
+    ends = [0, *accumulate(map(len, parts))]
+    return [sum(flops[begin:end]) for begin, end in pairwise(ends)]
 
 
 def _measured(units: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:

@@ -41,11 +41,12 @@ class Stashed:
         for original, copy in copies.items():
             if original.grad is not None:
                 copy.grad = original.grad  # the gradient's version counter shows whether the parameter was used
-        slots = [(module._parameters, *item) for module in stage.modules() for item in module._parameters.items()]
         self._stage = stage
-        self._slots = [
-            (table, key, parameter, copies[parameter]) for table, key, parameter in slots if parameter in copies
-        ]
+        self._slots: list[tuple[dict, str, nn.Parameter, nn.Parameter]] = []  # (table, key, original, copy)
+        for module in stage.modules():
+            for key, parameter in module._parameters.items():
+                if parameter in copies:
+                    self._slots.append((module._parameters, key, parameter, copies[parameter]))
 
     def stage(self, inputs: torch.Tensor) -> torch.Tensor:
         """Return the stage's outputs with these weights. `torch.func.functional_call` does that with more overhead."""
