@@ -29,11 +29,11 @@ class SentBuffers(Stateful):
     def __init__(self, model: nn.Module) -> None:
         saved = model.state_dict(keep_vars=True)
         rewritten = watched.rewritten() if (watched := watched_parameters()) else ()
-        candidates = [
-            *model.named_buffers(),
-            *((name, parameter) for name, parameter in model.named_parameters() if name in rewritten),
-        ]
-        sent = {name: tensor.detach() if name in rewritten else tensor for name, tensor in candidates if name in saved}
+        parameters = [(name, parameter) for name, parameter in model.named_parameters() if name in rewritten]
+        sent = {}
+        for name, tensor in [*model.named_buffers(), *parameters]:
+            if name in saved:
+                sent[name] = tensor.detach() if name in rewritten else tensor
         sent = {name: tensor for name, tensor in sent.items() if tensor.layout == torch.strided}
         self._model = model if sent else nn.Module()
         self._sizes = {name: tensor.nbytes for name, tensor in sent.items()}

@@ -30,4 +30,6 @@ def fragments_of(names: Sequence[str], count: int, strided: bool) -> list[list[s
 
 
 def _find_block_name(name: str) -> str:
-    return match[0] if (match := _BLOCK.match(name)) else name.rpartition(".")[0] or name
+    if match := _BLOCK.match(name):
+        return match[0]
+    return name.rpartition(".")[0] or name

@@ -68,9 +68,8 @@ def pad_weights(module: nn.Module, optimizer: Optimizer, num_shards: int) -> tup
         return pad(weights, (0, -len(weights) % num_shards)), layout
     shards = whole_parameter_shards(layout, num_shards)
     length = max(shard.stop - shard.start for shard in shards)
-    padded_layout = [
-        slot._replace(start=rank * length + slot.start, stop=rank * length + slot.stop)
-        for rank, shard in enumerate(shards)
-        for slot in layout_of_shard(layout, shard.start, shard.stop)
-    ]
+    padded_layout = []
+    for rank, shard in enumerate(shards):
+        for slot in layout_of_shard(layout, shard.start, shard.stop):
+            padded_layout.append(slot._replace(start=rank * length + slot.start, stop=rank * length + slot.stop))
     return torch.cat([pad(weights[shard], (0, length - len(weights[shard]))) for shard in shards]), padded_layout

@@ -71,10 +71,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     @override
     def known_settings(self) -> KnownSettings:
         inner = shared_settings(self.inner, KnownSettings)
-        settings = super().known_settings
-        return replace(
-            settings, micro_batches=inner.micro_batches, param_dtype=inner.param_dtype, balance=inner.balance
-        )
+        outer = super().known_settings
+        return replace(outer, micro_batches=inner.micro_batches, param_dtype=inner.param_dtype, balance=inner.balance)
 
     @property
     @override
@@ -118,7 +116,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         samples = round(epochs * problem.num_samples)
         if self.synchronous:
             samples = drop_tiny_last_step(samples, all_step_samples)
-        return -(-samples // all_step_samples)
+        return (samples + all_step_samples - 1) // all_step_samples
 
     def buffers_at_server(self, model: nn.Module, num_workers: int) -> SentBuffers:
         """Return the server's side of `replica.sent_buffers()`. The leader of a pipeline sends no buffers."""
@@ -158,9 +156,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
 
     def _inherits_preflight(self) -> bool:
         """Return whether `outer_preflight` describes another complete algorithm, from which this one derives."""
-        complete = [
-            base for base in type(self).__mro__[1:] if issubclass(base, OuterAlgorithm) and not isabstract(base)
-        ]
+        bases = [base for base in type(self).__mro__[1:] if issubclass(base, OuterAlgorithm)]
+        complete = [base for base in bases if not isabstract(base)]
         return any(base.outer_preflight is type(self).outer_preflight for base in complete)
 
     def _warn_of_single_replica(self, size: int, num_workers: int) -> list[str]:
@@ -174,11 +171,8 @@ def _expand_direct_pairs(
     outer: Preflight, inner: Preflight, size: int, leaders: Sequence[int]
 ) -> frozenset[tuple[int, int]]:
     """Expand the direct pairs of replicas, and the pairs inside each replica, to pairs of global ranks."""
-    across = {
-        (source * size + offset, target * size + offset)
-        for source, target in outer.direct_pairs
-        for offset in range(size)
-    }
-    return frozenset(
-        across | {(leader + source, leader + target) for source, target in inner.direct_pairs for leader in leaders}
-    )
+    across = set[tuple[int, int]]()
+    for source, target in outer.direct_pairs:
+        across.update((source * size + offset, target * size + offset) for offset in range(size))
+    inside = {(leader + source, leader + target) for source, target in inner.direct_pairs for leader in leaders}
+    return frozenset(across | inside)

@@ -80,7 +80,7 @@ class SplitReplica(Replica):
     @override
     def weights(self) -> Weights:  # type: ignore[override]
         groups = [group for group in (self.mesh.group_or_none("tensor"), *self._local.data_groups) if group is not None]
-        pieces = [Piece.of(parameter, held, groups) for parameter, held in self._local.held()]
+        pieces = [Piece.of(parameter, tensor, groups) for parameter, tensor in self._local.held()]
         return Weights(pieces, torch.empty(0, device=self._worker.device), self._local.reload)
 
     @cached_property
@@ -125,9 +125,10 @@ class SplitReplica(Replica):
         self._has_given_gradient = True
         gradients, marked = self._local.reduce(self._step.sum_partial)
         pairs = zip(self.weights.layout, gradients, strict=True)
-        whole = self.gather(
-            self.weights.join([gradient if slot.name in marked else gradient + 0.0 for slot, gradient in pairs])
-        )
+        # Adding 0.0 turns a computed -0.0 into 0.0, so that only unused parameters keep that mark (`step/unused.py`).
+        vector = self.weights.join([gradient if slot.name in marked else gradient + 0.0 for slot, gradient in pairs])
+        whole = self.gather(vector)
+        del vector  # it need not stay in memory beside the whole gradient
         if not (self.is_leader and self._worker.sees_values):
             return whole, []
         return whole, still_marked([slot.name for slot in self.whole_layout], whole, self.whole_layout)

@@ -52,9 +52,10 @@ class Piece:
 
     def take(self, held: torch.Tensor) -> torch.Tensor:
         """Return this worker's rows of a tensor like `held`, as a view."""
+        rows = held
         for cut in self.cuts:
-            held = cut.take(torch.atleast_1d(held))
-        return held
+            rows = cut.take(torch.atleast_1d(rows))
+        return rows
 
     def with_cuts(self) -> LocalParameter:
         """Return where this worker's rows lie in the unsplit model, as a `LocalParameter`."""
@@ -102,7 +103,9 @@ class Weights:
 
     def read(self) -> torch.Tensor:
         """Return the weights, shape (elements,). The result may be the model's own vector: clone it to keep it."""
-        return self.join([piece.held for piece in self.pieces]) if self._flat is None else self._flat
+        if self._flat is not None:
+            return self._flat
+        return self.join([piece.held for piece in self.pieces])
 
     def read_into(self, vector: torch.Tensor) -> None:
         """Bring an earlier result of `read` up to date."""

@@ -70,11 +70,8 @@ class Range:
         if self.kind == "one_of":
             return list(self.numbers)
         inner = np.linspace(*self._scale_ends(), points)[1:-1]
-        return [
-            float(self.numbers[0]),
-            *(float(f"{self._value(scaled):.12g}") for scaled in inner),
-            float(self.numbers[1]),
-        ]
+        rounded = [float(f"{self._value(scaled):.12g}") for scaled in inner]
+        return [float(self.numbers[0]), *rounded, float(self.numbers[1])]
 
     def extremes(self, drawn: bool) -> tuple[float, ...]:
         """Return the values to validate: all values of `one_of`, or the lowest and the highest value of a range.

@@ -70,7 +70,7 @@ class Rungs(Jobs):
     def __init__(self, trials: int, reduction: int | None, budget: int) -> None:
         self.sizes = [trials]
         while reduction is not None and self.sizes[-1] > reduction:
-            self.sizes.append(-(-self.sizes[-1] // reduction))
+            self.sizes.append(math.ceil(self.sizes[-1] / reduction))
         self._budgets = _divide_evenly(budget, len(self.sizes))
         self._reached = dict.fromkeys(range(trials), 0)
         self._queue: list[tuple[int, int, int]] = []  # the fields of the waiting jobs; the next job is last
@@ -165,7 +165,8 @@ def rank_trials(losses: dict[int, float]) -> list[int]:
     >>> rank_trials({0: 0.5, 1: float("nan"), 2: 0.1, 3: 0.5})
     [2, 0, 3]
     """
-    return sorted((trial for trial in losses if math.isfinite(losses[trial])), key=lambda trial: (losses[trial], trial))
+    finite = [trial for trial in losses if math.isfinite(losses[trial])]
+    return sorted(finite, key=lambda trial: (losses[trial], trial))
 
 
 def _divide_evenly(amount: int, parts: int) -> list[int]:

@@ -81,7 +81,7 @@ class Trainer:
     def _batches(self, begin: int, end: int, batch_size: int) -> Iterator[torch.Tensor]:
         """Yield batches in a new order in every epoch, the same for all trials."""
         size = len(self._training)
-        for epoch in range(begin // size, -(-end // size)):
+        for epoch in range(begin // size, (end + size - 1) // size):
             order = np.random.default_rng([self._worker.seed, _ORDER, epoch]).permutation(self._training)
             part = order[max(begin - epoch * size, 0) : end - epoch * size]
             yield from self._worker.sampler.batches_of(torch.from_numpy(part), batch_size)

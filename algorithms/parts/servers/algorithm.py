@@ -145,9 +145,8 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
             server = PipelinedServer(self, worker, weights, layout, len(shards), push_epochs, pieces)
         else:
             server_class = Server if find_combining(self).is_mean else CombiningServer
-            server = server_class(
-                self, worker, weights, lay_out_pieces(layout, pieces), len(shards), push_epochs, pieces
-            )
+            shard_layout = lay_out_pieces(layout, pieces)
+            server = server_class(self, worker, weights, shard_layout, len(shards), push_epochs, pieces)
         if number == 0 and statistics.buffers and self._keeps_statistics(worker):
             server.statistics = ServerStatistics(statistics, self.leaders(worker.num_workers))
         worker.state.track(server=server)

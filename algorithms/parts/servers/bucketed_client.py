@@ -1,6 +1,7 @@
 """The worker's side of parameter servers whose pushes overlap the backward pass; see `buckets.py`."""
 
 from collections.abc import Sequence
+from itertools import product
 
 import torch
 import torch.distributed as dist
@@ -36,20 +37,17 @@ class BucketedConnection(ServerConnection):
         super().__init__(worker, compressor, model.weights, model.layout, shards=[], pull_every=pull_every)
         by_server = dict(enumerate(shards if replica.is_leader else [], worker.num_workers))
         self._layouts = {server: lay_out_pieces(model.layout, pieces) for server, pieces in by_server.items()}
-        self._weight_pieces = {server: [model.weights[piece] for piece in by_server[server]] for server in by_server}
-        self._gradient_pieces = {server: [model.gradient[piece] for piece in by_server[server]] for server in by_server}
+        self._weight_pieces = {server: _view_pieces(model.weights, pieces) for server, pieces in by_server.items()}
+        self._gradient_pieces = {server: _view_pieces(model.gradient, pieces) for server, pieces in by_server.items()}
         # The answer of a single server is the whole vector. Those of several have to be sorted into it.
-        self._weights = {
-            server: torch.cat(pieces) if len(shards) > 1 else model.weights
-            for server, pieces in self._weight_pieces.items()
-        }
+        if len(shards) > 1:
+            self._weights = {server: torch.cat(pieces) for server, pieces in self._weight_pieces.items()}
+        else:
+            self._weights = dict.fromkeys(by_server, model.weights)
         self._buckets = range(len(shards[0]))
-        self._encoders = {
-            (server, bucket): compressor.sender(worker.generator) for server in by_server for bucket in self._buckets
-        }
-        worker.state.track(
-            **{f"sender{server}_{bucket}": encoder for (server, bucket), encoder in self._encoders.items()}
-        )
+        self._encoders = {key: compressor.sender(worker.generator) for key in product(by_server, self._buckets)}
+        senders = {f"sender{server}_{bucket}": encoder for (server, bucket), encoder in self._encoders.items()}
+        worker.state.track(**senders)
         self._sends: dict[int, Works] = {}  # the buckets in flight, by server
         buckets = whole_parameter_shards(model.layout, len(self._buckets))
         self._passes = BucketedBackward(replica, buckets, self._send_bucket)
@@ -96,3 +94,7 @@ class BucketedConnection(ServerConnection):
             wait_for_messages(self._sends.pop(server))
             works.append(dist.isend(announce(self._headers[code].view(torch.uint8), code), server))
         return works
+
+
+def _view_pieces(vector: torch.Tensor, pieces: Pieces) -> list[torch.Tensor]:
+    return [vector[piece] for piece in pieces]

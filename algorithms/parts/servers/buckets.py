@@ -92,9 +92,8 @@ class BucketedBackward:
                 "adds to it again: set algorithm.push_buckets=1, or checkpoint with use_reentrant=False"
             )
         self._missing[bucket].discard(name)
-        for candidate in (
-            list(reversed(self._missing)) if self._group else [bucket]
-        ):  # a group's collectives need one order
+        candidates = list(reversed(self._missing)) if self._group else [bucket]  # a group's collectives need one order
+        for candidate in candidates:
             if self._missing[candidate]:
                 break
             self._release_bucket(candidate)

@@ -117,7 +117,7 @@ class ServerConnection:
         """Begin to send each server a copy of its shard of a gradient."""
         listed = self._sent.get("unused", [])
         is_delayed = bool(self._sent) and not self._compressor.is_exact  # compression delays parts of earlier gradients
-        unused = [name for name in unused if name in listed or not is_delayed]
+        unused = [name for name in unused if name in listed] if is_delayed else list(unused)
         self._sent["unused"] = unused
         code = GOES_ON if unused == listed else LISTS_UNUSED
         works = self._send_shards(code if self._is_pull_due else code + SKIPS_PULL, gradient)

@@ -14,7 +14,7 @@ each of its parameters, which is set if the parameter was unused.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from itertools import compress
+from itertools import compress, product
 from typing import TYPE_CHECKING
 
 import torch
@@ -61,19 +61,17 @@ class PipelinedConnection(ServerConnection):
         self._is_group = replica.size > 1
         self._servers = dict(enumerate(shards if replica.is_leader else [], worker.num_workers))
         buckets = [slice(first.start, last.stop) for first, last in zip(shards[0], shards[-1], strict=True)]
-        self._pieces = {
-            (server, bucket): pieces[bucket]
-            for bucket in reversed(range(len(buckets)))
-            for server, pieces in self._servers.items()
-        }
+        self._pieces: dict[tuple[int, int], slice] = {}  # in the order of the backward pass
+        for bucket in reversed(range(len(buckets))):
+            for server, pieces in self._servers.items():
+                self._pieces[server, bucket] = pieces[bucket]
         self._slots = {key: lay_out_pieces(model.layout, [piece]) for key, piece in self._pieces.items()}
         self._answers = {
             key: copy_in_background(_pad(model.weights[piece]).clone()) for key, piece in self._pieces.items()
         }
         self._encoders = {key: compressor.sender(worker.generator) for key in self._pieces}
-        worker.state.track(
-            **{f"sender{server}_{bucket}": encoder for (server, bucket), encoder in self._encoders.items()}
-        )
+        senders = {f"sender{server}_{bucket}": encoder for (server, bucket), encoder in self._encoders.items()}
+        worker.state.track(**senders)
         self._pulls: Works = []
         self._passes = BucketedBackward(replica, buckets, self._send_bucket)
 
@@ -155,7 +153,8 @@ class PipelinedServer(Server):
         ]
         worker.state.track(**{f"optimizer{bucket}": optimizer for bucket, optimizer in enumerate(self._optimizers)})
         self._buckets = range(len(pieces))[::-1]
-        self._buffers = {(rank, bucket): self._make_buffers(bucket) for rank in self._ranks for bucket in self._buckets}
+        keys = product(self._ranks, self._buckets)
+        self._buffers = {(rank, bucket): self._make_buffers(bucket) for rank, bucket in keys}
         self._receives: dict[int, Works] = {}  # each worker's next bucket
 
     @override

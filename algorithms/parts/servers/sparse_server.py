@@ -67,7 +67,8 @@ class SparseServer(Server):
 
     @override
     def answer(self, ranks: Sequence[int]) -> None:
-        answers = {version: self._pack_changes(version) for version in {self._pulled[rank] for rank in ranks}}
+        versions = {self._pulled[rank] for rank in ranks}
+        answers = {version: self._pack_changes(version) for version in versions}
         for rank in list(ranks):
             self.waiting.remove(rank)
             for message in filter(len, answers[self._pulled[rank]]):

@@ -186,7 +186,9 @@ class Merged(SharedModelCopy):
         self._whole = whole or (lambda: self.common)
         self._restore = restore
         self._samples = self._updates = 0
-        self.stateful = ("model", "_known", "_samples", "_updates", *(("common", "_turn") if worker.rank == 0 else ()))
+        self.stateful = ("model", "_known", "_samples", "_updates")
+        if worker.rank == 0:
+            self.stateful = (*self.stateful, "common", "_turn")
         with worker.clock.paused():
             empty = self.common[:0]
             merge(empty, empty, empty, 1.0)  # compile the kernel now, before the clock starts

@@ -186,7 +186,8 @@ class SharedModelAlgorithm(Algorithm):
         with worker.clock.paused():
             number_bytes = encode(torch.empty(0, dtype=getattr(torch, problem.dtype)), self.precision, 1.0).itemsize
             moves_hot = self.sharing == "hot_replica" and self._can_renumber(problem.kernel)
-            return laid_out(problem.kernel, self.layout, number_bytes, worker.seed, self.hot_coordinates * moves_hot)
+            num_hot = self.hot_coordinates if moves_hot else 0
+            return laid_out(problem.kernel, self.layout, number_bytes, worker.seed, num_hot)
 
     def replica(
         self, worker: Worker, problem: Problem, weights: torch.Tensor, layout: Layout | None = None

@@ -51,7 +51,8 @@ def share_state_(worker: Worker, settings: Optimizer, optimizer: FlatOptimizer, 
     parameters = {name: parameter for parameter, name in optimizer.bound.names.items()}
     shapes = {name: parameter.shape for name, parameter in parameters.items()}
     initial = _find_initial_state(settings, shapes, next(iter(parameters.values())).dtype, learning_rate)
-    for key in sorted({key for state in initial.values() for key in state}):
+    state_keys = {key for state in initial.values() for key in state}
+    for key in sorted(state_keys):
         parts = {name: _expand_like(state[key], shapes[name]) for name, state in initial.items() if key in state}
         shared = worker.memory.shared(f"optimizer's {key}", torch.cat([part.flatten() for part in parts.values()]))
         views = shared.split([part.numel() for part in parts.values()])

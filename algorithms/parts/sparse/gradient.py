@@ -159,7 +159,8 @@ def close_gaps(slots: Sequence[Slot]) -> list[Slot]:
 
 def view_dense_stretches(vector: torch.Tensor, layout: Sequence[Slot], tables: Collection[str]) -> list[torch.Tensor]:
     """Return views of the parts of flat weights that lie before, between and after the tables."""
-    stretches = [list(slots) for is_table, slots in groupby(layout, lambda slot: slot.name in tables) if not is_table]
+    neighbours = groupby(layout, lambda slot: slot.name in tables)
+    stretches = [list(slots) for is_table, slots in neighbours if not is_table]
     return [vector[slots[0].start : slots[-1].stop] for slots in stretches]
 
 

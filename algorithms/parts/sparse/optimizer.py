@@ -95,7 +95,8 @@ def _try_step(bound: BoundOptimizer, tables: Collection[str], row: int, learning
     before = [other_row.clone() for other_row in other_rows]
     bound.step(learning_rate)
     # Momentum's state becomes sparse, and grows with every step. This shows even while a warm-up's rate is 0.
-    values = [value for state in bound.state.values() if isinstance(state, dict) for value in state.values()]
+    states = [state for state in bound.state.values() if isinstance(state, dict)]
+    values = [value for state in states for value in state.values()]
     has_sparse_state = any(isinstance(value, torch.Tensor) and value.is_sparse for value in values)
     return all(map(torch.equal, other_rows, before)) and not has_sparse_state
 
@@ -115,7 +116,6 @@ def _bind_with_tables(
         return optimizer.bind(parameters, learning_rate, shapes)
     adam = make_dense_adam(optimizer)
     sparse = optimizer.bind({name: parameters[name] for name in tables}, learning_rate, shapes)
-    dense = adam.bind(
-        {name: tensor for name, tensor in parameters.items() if name not in tables}, learning_rate, shapes
-    )
+    dense_parameters = {name: parameter for name, parameter in parameters.items() if name not in tables}
+    dense = adam.bind(dense_parameters, learning_rate, shapes)
     return BoundOptimizer([*sparse.optimizers, *dense.optimizers], float(learning_rate) or 1.0, parameters)

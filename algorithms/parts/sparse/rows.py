@@ -5,6 +5,7 @@ needs a message's size in advance, so the numbers of rows travel first.
 """
 
 from collections.abc import Sequence
+from math import ceil
 
 import torch
 import torch.distributed as dist
@@ -80,7 +81,7 @@ class RowFormat:
         own_counts = count_rows(tables)
         counts = _all_gather(self._like.new_tensor(own_counts, dtype=torch.int64), num_ranks, group).tolist()
         longest = max(map(self.count_bytes, counts))
-        size = max(1, -(-longest // _INDEX_BYTES)) * _INDEX_BYTES  # every rank's indices must be aligned
+        size = max(1, ceil(longest / _INDEX_BYTES)) * _INDEX_BYTES  # every rank's indices must be aligned
         messages = _all_gather(self.pack(tables, size - self.count_bytes(own_counts)), num_ranks, group)
         tables_by_rank = map(self.unpack, messages, counts)
         return [sum_rows(terms) for terms in zip(*tables_by_rank, strict=True)]
