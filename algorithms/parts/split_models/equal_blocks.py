@@ -55,22 +55,26 @@ def _reuse_result(results: dict[str, Any], name: str, /, *_: Any, **__: Any) -> 
 
 def _select_entries(trace: Any, block: str) -> dict[str, Any]:
     """Return the trace's entries that name this block or something inside it, for each field of the trace."""
-    entries = {}
+    entries: dict[str, Any] = {}
     for field in fields(trace):
         recorded = getattr(trace, field.name)
-        if isinstance(recorded, list | set | dict):
-            keys = [key for key in recorded if _replace_prefix(key, block, "") != key]
-            entries[field.name] = {key: recorded[key] for key in keys} if isinstance(recorded, dict) else keys
+        if isinstance(recorded, dict):
+            entries[field.name] = {key: recorded[key] for key in recorded if _names_block(key, block)}
+        elif isinstance(recorded, list | set):
+            entries[field.name] = [key for key in recorded if _names_block(key, block)]
     return entries
 
 
+def _names_block(entry: Any, block: str) -> bool:
+    return _replace_prefix(entry, block, "") != entry
+
+
 def _replace_prefix(entry: Any, old: str, new: str) -> Any:
+    """Return an entry of a trace in which all names within the module `old` lie within `new` instead."""
     if isinstance(entry, str):
         return new + entry.removeprefix(old) if f"{entry}.".startswith(f"{old}.") else entry
     if isinstance(entry, dict):
         return {_replace_prefix(key, old, new): _replace_prefix(member, old, new) for key, member in entry.items()}
-    return (
-        type(entry)(_replace_prefix(member, old, new) for member in entry)
-        if type(entry) in (list, set, tuple)
-        else entry
-    )
+    if type(entry) in (list, set, tuple):
+        return type(entry)(_replace_prefix(member, old, new) for member in entry)
+    return entry

@@ -55,7 +55,8 @@ class FlatParameters(LocalWeights):
 
     @override
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
-        marked = [self._parameters[int(index)].name for index in self._unused.mark()] if self._unused else []
+        unused_indices = self._unused.mark() if self._unused else []  # a `ParameterList` names its tensors by index
+        marked = [self._parameters[int(index)].name for index in unused_indices]
         sum_partial()
         for group in self.data_groups if self._parameters else ():
             dist.all_reduce(self.gradient, group=group)

@@ -36,9 +36,7 @@ class DimShard:
     def take_ranges(self, ranges: Sequence[range]) -> list[range]:
         """Return this rank's shard of the indices along `dim`, which are given and returned as ranges."""
         length = sum(map(len, ranges)) // self.fused
-        rank = self.group.rank()
-        size = self.group.size()
-        begin, end = (min(index * -(-length // size), length) for index in (rank, rank + 1))
+        begin, end = _locate_chunk(length, self.group.rank(), self.group.size())
         taken = []
         for matrix in range(self.fused):
             position = -matrix * length
@@ -51,7 +49,7 @@ class DimShard:
         """Return the unsharded tensor, by an all-gather."""
         size = dist.get_world_size(self.group)
         shard = shard.movedim(self.dim, 0)
-        padded = shard.new_zeros(-(-self.length // size), *shard.shape[1:])
+        padded = shard.new_zeros((self.length + size - 1) // size, *shard.shape[1:])
         padded[: len(shard)] = shard
         full = shard.new_empty(size * len(padded), *shard.shape[1:])
         dist.all_gather_single(full, padded, self.group)
@@ -139,12 +137,12 @@ def local_parameters(model: nn.Module, held: nn.Module | None = None) -> list[Lo
     for name, parameter in trainable(model).items():
         places[parameter] = name, parameter.shape, offset
         offset += parameter.numel()
-    return [
-        LocalParameter(*places.pop(parameter), module, attribute)
-        for module in (model if held is None else held).modules()
-        for attribute, parameter in module.named_parameters(recurse=False)
-        if parameter in places
-    ]
+    parameters = []
+    for module in (model if held is None else held).modules():
+        for attribute, parameter in module.named_parameters(recurse=False):
+            if parameter in places:  # `pop` lists a tied parameter only once
+                parameters.append(LocalParameter(*places.pop(parameter), module, attribute))
+    return parameters
 
 
 def shards_of_dtensor(tensor: Any) -> list[DimShard]:
@@ -178,7 +176,8 @@ def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part 
 
 def _split_into_pieces(parameters: Sequence[LocalParameter], vector: torch.Tensor) -> dict[str, list[Piece]]:
     shapes = [parameter.take(torch.empty(parameter.shape, device="meta")).shape for parameter in parameters]
-    tensors = vector.split([shape.numel() for shape in shapes]) if shapes else ()
+    sizes = [shape.numel() for shape in shapes]
+    tensors = vector.split(sizes) if sizes else ()
     return {
         parameter.name: parameter.pieces(tensor.view(shape))
         for parameter, tensor, shape in zip(parameters, tensors, shapes, strict=True)
@@ -192,5 +191,11 @@ def shard_along(full: torch.Tensor, dim: int, rank: int, size: int, fused: int =
     tensor([ 2,  3,  6,  7, 10, 11])
     """
     length = full.shape[dim] // fused
-    begin, end = (min(index * -(-length // size), length) for index in (rank, rank + 1))
+    begin, end = _locate_chunk(length, rank, size)
     return full.unflatten(dim, (fused, length)).narrow(dim + 1, begin, end - begin).flatten(dim, dim + 1)
+
+
+def _locate_chunk(length: int, rank: int, num_ranks: int) -> tuple[int, int]:
+    """Return where a rank's chunk begins and ends, as `torch.chunk` cuts a dimension of this length."""
+    chunk_length = (length + num_ranks - 1) // num_ranks
+    return min(rank * chunk_length, length), min((rank + 1) * chunk_length, length)

@@ -76,11 +76,8 @@ class MasterParameters(LocalWeights):
         self.data_groups = [] if replicas is None else [replicas]
         experts = [parameter for parameter in parameters if parameter.expert_replicas is not None]
         others = [parameter for parameter in parameters if parameter.expert_replicas is None]
-        self._buckets = [
-            _Bucket(members, members[0].expert_replicas or replicas, distributed)
-            for members in (experts, others)
-            if members
-        ]
+        kinds = [members for members in (experts, others) if members]
+        self._buckets = [_Bucket(members, members[0].expert_replicas or replicas, distributed) for members in kinds]
         tensors = nn.ParameterList(parameter.tensor for parameter in parameters)
         lengths = [bucket.length for bucket in self._buckets]
         with worker.clock.paused():
@@ -95,12 +92,13 @@ class MasterParameters(LocalWeights):
             self._unused = UnusedParameters(tensors) if worker.sees_values and not settings.optimizer.is_plain else None
             if overlap:
                 overlap.bind(self._gradient, self._mark_unused)
-            by_name = {held[0].name: held for bucket in self._buckets for held in bucket.held()}
+            # Bring the buckets' triples back into the order of `parameters`.
+            by_name = {triple[0].name: triple for bucket in self._buckets for triple in bucket.held()}
             updated, weights, self._master_gradients = map(
                 list, zip(*(by_name[parameter.name] for parameter in parameters), strict=True)
             )
         last = self._buckets[-1]
-        flat = None if self._buckets[1:] else (last.master, last.master_gradient, last.master_layout)
+        flat = None if len(self._buckets) > 1 else (last.master, last.master_gradient, last.master_layout)
         shards = replicas if experts else last.shards
         self._optimizer = SplitOptimizer(settings, worker, mesh, updated, weights, flat, shards)
 
@@ -117,7 +115,8 @@ class MasterParameters(LocalWeights):
         return self._master_gradients, marked
 
     def _mark_unused(self) -> list[str]:
-        return [self._parameters[int(index)].name for index in self._unused.mark()] if self._unused else []
+        unused_indices = self._unused.mark() if self._unused else []  # a `ParameterList` names its tensors by index
+        return [self._parameters[int(index)].name for index in unused_indices]
 
     @override
     def zero_grad(self) -> None:
@@ -129,7 +128,7 @@ class MasterParameters(LocalWeights):
 
     @override
     def flat(self) -> torch.Tensor:
-        if self._buckets[1:]:
+        if len(self._buckets) > 1:
             return torch.cat([parameter.tensor.detach().flatten() for parameter in self._parameters])
         return self._weights[: self._buckets[0].layout[-1].stop]
 
@@ -161,7 +160,7 @@ class _Bucket:
         self.layout = slots_of(parameters)
         rank = 0 if self.shards is None else self.shards.rank()
         size = 1 if self.shards is None else self.shards.size()
-        length = -(-self.layout[-1].stop // size)
+        length = (self.layout[-1].stop + size - 1) // size
         self._own = slice(rank * length, (rank + 1) * length)
         self.length = size * length
         self.master_layout = [

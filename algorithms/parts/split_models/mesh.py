@@ -119,9 +119,8 @@ class Mesh(Component):
             rule = f"must multiply to {'a divisor of ' if open_ended else ''}{names.num_workers}={num_workers}"
             fewest = max(1, inferred) * product if open_ended else product
             raise UserError(f"{field} {rule}, got {_format_sizes(factors)}: set {names.num_workers}={fewest}")
-        sizes = MeshSizes(
-            **{name: inferred if size is None else size for name, size in factors.items()}, expert=self.expert
-        )
+        complete = {name: inferred if size is None else size for name, size in factors.items()}
+        sizes = MeshSizes(**complete, expert=self.expert)
         if sizes.stage_size % self.expert:
             rule = f"must divide the {sizes.stage_size} workers that hold the same layers (data x context x tensor)"
             fewer = max(size for size in range(1, self.expert) if sizes.stage_size % size == 0)
@@ -139,4 +138,5 @@ class Mesh(Component):
 
 def _format_sizes(sizes: Mapping[str, int | None]) -> str:
     """Return the mesh as a user types it."""
-    return "{" + ", ".join(f"{name}: {'null' if size is None else size}" for name, size in sizes.items()) + "}"
+    pairs = [f"{name}: {'null' if size is None else size}" for name, size in sizes.items()]
+    return "{" + ", ".join(pairs) + "}"

@@ -43,19 +43,17 @@ class MetaModel:
             self._built = on_meta(problem, worker.seed, worker.device)
             self.model = self._built.model
             watch(self.model, worker.seed, worker.device)
-        self.slots = [
-            LocalParameter(f"{path}.{attribute}".lstrip("."), parameter.shape, 0, module, attribute)
-            for path, module in self.model.named_modules()
-            for attribute, parameter in module.named_parameters(recurse=False, remove_duplicate=False)
-            if parameter.is_meta
-        ]
+        for path, module in self.model.named_modules():
+            for attribute, parameter in module.named_parameters(recurse=False, remove_duplicate=False):
+                if parameter.is_meta:
+                    name = f"{path}.{attribute}".lstrip(".")
+                    self.slots.append(LocalParameter(name, parameter.shape, 0, module, attribute))
 
     def fill_(self, held: nn.Module) -> None:
         """Initialise the parameters of the modules that this rank holds. Call this after they have been sharded."""
         modules = set(held.modules())
-        slots = list(
-            {slot.tensor: slot for slot in self.slots if slot.module in modules and slot.tensor.is_meta}.values()
-        )
+        unfilled = [slot for slot in self.slots if slot.module in modules and slot.tensor.is_meta]
+        slots = list({slot.tensor: slot for slot in unfilled}.values())  # one slot for each tied parameter
         for slot in slots:
             if not isinstance(slot.tensor, DTensor):
                 replace_(slot.tensor, torch.empty_like(slot.tensor, device=self._device))

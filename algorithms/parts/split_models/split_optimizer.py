@@ -158,9 +158,8 @@ class SplitOptimizer:
         gradients = self._gather_shards(gradients)
         if marked and self._worker.sees_values:
             pairs = zip(self._parameters, gradients, strict=True)
-            marked = {
-                parameter.name for parameter, gradient in pairs if parameter.name in marked and _is_marked(gradient)
-            }
+            candidates = [(parameter.name, gradient) for parameter, gradient in pairs if parameter.name in marked]
+            marked = {name for name, gradient in candidates if _is_marked(gradient)}
         if self._flat_optimizer is not None:
             self._flat_optimizer.step(learning_rate, marked)
             return
@@ -191,9 +190,7 @@ class SplitOptimizer:
 
     def _collect_weights(self) -> dict[str, torch.Tensor]:
         gathered = {f"gathered {name}": parameter for name, parameter in self.updated.items() if self._gathers}
-        return {
-            parameter.name: weight for parameter, weight in zip(self._parameters, self._weights, strict=True)
-        } | gathered
+        return {parameter.name: weight for parameter, weight in self.held()} | gathered
 
     def _gather_shards(self, tensors: Sequence[torch.Tensor]) -> Sequence[torch.Tensor]:
         if not self._gathers:

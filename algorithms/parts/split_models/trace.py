@@ -217,6 +217,7 @@ class _Recorder(DispatchMode):
         return result
 
     def _follow_tensors(self, inputs: list[torch.Tensor], outputs: list[torch.Tensor]) -> None:
+        """Record which parameters and activations an operator has read, and where its outputs come from."""
         for tensor in inputs:
             if id(tensor) in self._names:
                 self.trace.readers.setdefault(self._names[id(tensor)], set()).add(self._stack)

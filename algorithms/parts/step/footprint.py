@@ -73,10 +73,11 @@ class Footprint:
 
 
 def _count_bytes(tensors: Iterable[torch.Tensor | None]) -> int:
-    present = [tensor for tensor in tensors if tensor is not None]
-    return sum(
-        tensor._indices().nbytes + tensor._values().nbytes if tensor.is_sparse else tensor.nbytes for tensor in present
-    )
+    total = 0
+    for tensor in tensors:
+        if tensor is not None:
+            total += tensor._indices().nbytes + tensor._values().nbytes if tensor.is_sparse else tensor.nbytes
+    return total
 
 
 class _Allocations(DispatchMode):

@@ -78,6 +78,7 @@ class _Guard:
         self._unused.discard(index)
 
     def before_step(self, index: int) -> None:
+        """Set the `grad` of an unused parameter to None, so that the optimizer skips it."""
         parameter = self._check_parameter(index)
         may_skip = index in self._unused and not getattr(self._model(), _IN_PLACE, False)
         if may_skip and parameter.grad is not None and is_marked(self._gradients[index]):
@@ -93,8 +94,11 @@ class _Guard:
 
     def _bind_again(self) -> None:
         """Zero and bind all gradients that are None: another worker may use a parameter that this one does not."""
-        alive = [(index, each) for index, reference in enumerate(self._parameters) if (each := reference()) is not None]
-        unbound = {index: parameter for index, parameter in alive if parameter.grad is None}
+        unbound = {}
+        for index, reference in enumerate(self._parameters):
+            parameter = reference()
+            if parameter is not None and parameter.grad is None:
+                unbound[index] = parameter
         if len(unbound) == len(self._layout):
             self._flat.fill_(MARK)
         else:
@@ -108,6 +112,7 @@ class _Guard:
             vars(model).pop(_IN_PLACE, None)
 
     def _check_parameter(self, index: int) -> nn.Parameter:
+        """Return a parameter, and refuse it if its `data` or `grad` is no longer a view of the flat vectors."""
         parameter = self._parameters[index]()
         if parameter.untyped_storage() is not self._storages[index]:
             raise _make_replaced_error(self._layout[index].name, "data", "weights")
@@ -129,9 +134,8 @@ def _hook_optimizers() -> None:
     """Register step hooks for all torch optimizers, once per process that has a guarded model."""
 
     def guarded(optimizer: torch.optim.Optimizer) -> Iterator[tuple[_Guard, int, Any]]:
-        return filter(
-            None, (_guarded.get(parameter) for group in optimizer.param_groups for parameter in group["params"])
-        )
+        for group in optimizer.param_groups:
+            yield from filter(None, map(_guarded.get, group["params"]))
 
     def before_step(optimizer: torch.optim.Optimizer, *_: Any) -> None:
         for guard, index, _hook in guarded(optimizer):

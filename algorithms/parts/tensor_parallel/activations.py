@@ -66,18 +66,16 @@ class TensorGroup:
             if outside is x and version == x._version:
                 return inside
         inside = enter(x)
-        self._entered = [
-            *self._entered[-2:],
-            (x, x._version, inside),
-        ]  # keep three, since LoRA's inputs come between query, key and value
+        # Keep three, since LoRA's inputs come between query, key and value.
+        self._entered = [*self._entered[-2:], (x, x._version, inside)]
         return inside
 
     def leave(self, y: torch.Tensor) -> torch.Tensor:
         """Return the output of a row-parallel layer, by an all-reduce or reduce-scatter of the partial sums."""
         self.forget()
-        return _communicate(
-            y, *((self.scatter, self.all_positions) if self.sequence_parallel else (self.sum, _identity))
-        )
+        if self.sequence_parallel:
+            return _communicate(y, self.scatter, self.all_positions)
+        return _communicate(y, self.sum, _identity)
 
     def forget(self) -> None:
         """Free the inputs that `enter` has cached, once no further layer needs them."""

@@ -73,7 +73,8 @@ def _try_plan(problem: Layered, degree: int) -> str:
     floor = 1e-2 * max((gradient.norm() for gradient in expected.values()), default=0.0)
     for name, gradient in reversed(expected.items()):
         is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL
-        if is_partial and LATENT not in plan.values() and gradient.any() and torch.equal(actual[name], gradient):
+        expects_one_term = is_partial and LATENT not in plan.values()
+        if expects_one_term and gradient.any() and torch.equal(actual[name], gradient):
             return f'every rank has the full gradient of {name}: remove the style "partial" from its module'
         if not is_partial and not _is_close(actual[name], gradient, floor):
             return f'each rank would get only one term of the gradient of {name}: give its module the style "partial"'
@@ -90,11 +91,10 @@ def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
         resize_heads_(model, plan_of(problem), degree)
         with _attach_hooks(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
             draws = record_trace(problem.without_chunks(), model).draws
-    unsplit = trace_of(problem).draws
-    return {
-        name: {shape != whole for shape, whole in zip(draws.get(name, ()), unsplit[name], strict=False)}
-        for name in unsplit
-    }
+    are_sharded = {}
+    for name, unsplit_shapes in trace_of(problem).draws.items():
+        are_sharded[name] = {shape != whole for shape, whole in zip(draws.get(name, ()), unsplit_shapes, strict=False)}
+    return are_sharded
 
 
 class _OneRank:
@@ -109,6 +109,7 @@ class _OneRank:
         self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
 
     def record(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        """Keep an activation of the unsplit pass, and later its gradient."""
         recorded = full.clone()
         self._recorded[name].append(recorded)
         if recorded.requires_grad:
@@ -121,6 +122,7 @@ class _OneRank:
         return fused_shard(full, full.dim() - 1, self._rank, self._degree, self._ratios.get(name, (1,)))
 
     def shard(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        """Return this rank's features of an output. The other features get their recorded gradient."""
         self.last = name
         recorded = self._recorded[name].popleft()
         if name in self._latents:  # a latent stays replicated, and gets the gradient of all ranks' heads
@@ -132,6 +134,7 @@ class _OneRank:
         return self.take(name, full)
 
     def unshard(self, name: str, shard: torch.Tensor) -> torch.Tensor:
+        """Compare a shard with the recording, and complete it with the recorded features of the other ranks."""
         recorded = self._recorded[name].popleft().detach()
         expected = self.take(name, recorded)
         if shard.shape != expected.shape or not _is_close(shard, expected):

@@ -29,7 +29,8 @@ class UnequalShard(DimShard):
         (rest,) = ranges
         taken = list[range]()
         for size in _divide_length(self.length, self.ratios):
-            taken, rest = taken + DimShard(self.group, self.dim, size).take_ranges([rest[:size]]), rest[size:]
+            taken += DimShard(self.group, self.dim, size).take_ranges([rest[:size]])
+            rest = rest[size:]
         return taken
 
     @override

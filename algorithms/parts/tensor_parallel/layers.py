@@ -17,6 +17,7 @@ weights, and shard them without communication.
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from math import ceil
 from typing import Any
 
 import torch
@@ -120,10 +121,9 @@ class LayerSplit:
         held_modules = set((model if held is None else held).modules())
         modules = {name: module for name, module in model.named_modules() if module in held_modules}
         summed = [name.rpartition(".") for name in partial_parameters(model, self._plan, self.sequence_layers, True)]
-        slots = [
-            (modules[owner], key) for owner, _, key in summed if owner in modules and not is_divided(modules[owner])
-        ]
-        self._partial = list({getattr(*slot): slot for slot in slots}.values())
+        owned = [(modules[owner], key) for owner, _, key in summed if owner in modules]
+        slots = [(module, key) for module, key in owned if not is_divided(module)]
+        self._partial = list({getattr(*slot): slot for slot in slots}.values())  # one slot for each tied parameter
         shards = self._shards(modules, parameters)
         local = {
             full: nn.Parameter(
@@ -148,17 +148,19 @@ class LayerSplit:
         """Sum the gradients of replicated parameters that have seen sharded activations, after a batch's passes."""
         if self._plan:
             self._forget()  # free the inputs that a recomputation has cached
-        grads = [getattr(module, name).grad for module, name in self._partial]
-        gradients = [grad.to_local() if isinstance(grad, DTensor) else grad for grad in grads if grad is not None]
+        gradients = []
+        for module, name in self._partial:
+            gradient = getattr(module, name).grad
+            if gradient is not None:
+                gradients.append(gradient.to_local() if isinstance(gradient, DTensor) else gradient)
         for gradient in gradients:
             if gradient.numel() >= _LARGE:
                 dist.all_reduce(gradient, group=self._group.group)
-        if gradients := [gradient for gradient in gradients if gradient.numel() < _LARGE]:
-            flat = torch.cat([gradient.flatten() for gradient in gradients])
+        small = [gradient for gradient in gradients if gradient.numel() < _LARGE]
+        if small:
+            flat = torch.cat([gradient.flatten() for gradient in small])
             dist.all_reduce(flat, group=self._group.group)
-            for gradient, summed in zip(
-                gradients, flat.split([gradient.numel() for gradient in gradients]), strict=True
-            ):
+            for gradient, summed in zip(small, flat.split([gradient.numel() for gradient in small]), strict=True):
                 gradient.copy_(summed.view_as(gradient))
 
     def objective(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
@@ -213,9 +215,10 @@ class LayerSplit:
     def _describe_features(self, num_local: int) -> Features:
         """Return how the output features are split, given the number that this rank has."""
         rows = getattr(self._unsplit.get_submodule(self._final[0]), "out_features", 0)
-        return Features(self._group, -(-rows // self._group.size) if rows % self._group.size else num_local)
+        return Features(self._group, ceil(rows / self._group.size) if rows % self._group.size else num_local)
 
     def _shards(self, modules: Mapping[str, nn.Module], parameters: Sequence[LocalParameter]) -> dict[Any, DimShard]:
+        """Return this rank's shard of each parameter that the plan splits, and record it in `parameters`."""
         shards = {}
         for name, module in modules.items():
             for key, full in module.named_parameters(recurse=False):
@@ -229,6 +232,7 @@ class LayerSplit:
         return shards
 
     def _replace_forward_(self, module: Any, style: str, group: TensorGroup) -> None:
+        """Give a module the parallel forward pass of its style; see `parallel_linear.py`."""
         if style == LATENT:
             module.register_forward_hook(partial(_enter_latent, group))
         if style not in (*FUSED, ROW) or style == COLUMN_OF_LATENT or isinstance(module, nn.Identity):

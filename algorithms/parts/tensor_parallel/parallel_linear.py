@@ -35,7 +35,7 @@ def vocab_parallel_embedding(module: nn.Embedding, group: TensorGroup, tokens: t
     """Look up the tokens whose rows this rank has, take zeros for the others, and sum over ranks."""
     rows = len(module.weight)
     padding = module.padding_idx
-    first = -(-module.num_embeddings // group.size) * group.rank
+    first = (module.num_embeddings + group.size - 1) // group.size * group.rank  # the first token of this rank
     local_tokens = tokens - first
     elsewhere = (local_tokens < 0) | (local_tokens >= rows)
     padding = padding - first if padding is not None and 0 <= padding - first < rows else None

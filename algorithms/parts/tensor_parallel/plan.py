@@ -3,7 +3,7 @@
 import copy
 from collections.abc import Collection, Mapping
 from itertools import accumulate, takewhile
-from math import gcd
+from math import ceil, gcd
 from typing import Any
 
 from torch import nn
@@ -61,6 +61,7 @@ def plan_of(problem: Layered) -> dict[str, str]:
 
 
 def _resolve_style(name: str, module: Any, style: str) -> dict[str, str]:
+    """Return the styles that one entry of a plan gives to a module, or to the modules inside it."""
     if style == PARTIAL:
         return {key: style for key, _ in module.named_modules(prefix=name)}
     if style in (SEQUENCE, LATENT):
@@ -71,7 +72,8 @@ def _resolve_style(name: str, module: Any, style: str) -> dict[str, str]:
         adapters |= {f"{name}.lora_A.{adapter}": PARTIAL for adapter in module.lora_A if style == COLUMN_OF_LATENT}
         return _resolve_style(f"{name}.base_layer", module.base_layer, style) | adapters
     is_linear = type(module).forward is nn.Linear.forward or is_transposed(module)
-    if not ((is_embedding(module) and style == ROW) or is_linear) or "weight" not in module._parameters:
+    can_be_split = (is_embedding(module) and style == ROW) or is_linear
+    if not can_be_split or "weight" not in module._parameters:
         rule = 'only a plain nn.Linear can be split, and an nn.Embedding by "row"'
         raise UserError(f"the tensor_plan splits {name}, a {type(module).__name__}, and {rule}: leave it out")
     return {name: style}
@@ -118,11 +120,9 @@ def module_placement(how: str, module: nn.Module, parameter: str) -> Placement:
 
 def sequence_parallel_layers(plan: Mapping[str, str]) -> set[str]:
     """Return the layers of the chain whose activations sequence parallelism shards."""
-    return {
-        name.partition(".")[0]
-        for name, style in plan.items()
-        if style == SEQUENCE or (style == ROW and "." not in name)
-    }
+    marked_layers = {name.partition(".")[0] for name, style in plan.items() if style == SEQUENCE}
+    row_layers = {name for name, style in plan.items() if style == ROW and "." not in name}
+    return marked_layers | row_layers
 
 
 @cached_on_problem
@@ -146,11 +146,8 @@ def why_positions_stay_whole(problem: Layered) -> str:
     trace = trace_of(problem)
     causes = [(name, f"the buffer {name}") for name in trace.changed_buffers]
     experts = experts_in(shapes_of(problem)) if trace.branches else {}  # a loop over experts may differ between ranks
-    causes += [
-        (stack[-1], f"the control flow of {stack[-1]}")
-        for stack in trace.branches
-        if stack and stack[-1] not in experts
-    ]
+    branching = [stack[-1] for stack in trace.branches if stack]
+    causes += [(name, f"the control flow of {name}") for name in branching if name not in experts]
     return next((cause for name, cause in causes if is_within(name, sequence_layers(problem))), "")
 
 
@@ -163,9 +160,8 @@ def partial_parameters(
         inside: the sequence-parallel layers.
         every_name: whether to return a tied parameter under each of its names.
     """
-    names = [
-        name for name, parameter in model.named_parameters(remove_duplicate=not every_name) if parameter.requires_grad
-    ]
+    parameters = model.named_parameters(remove_duplicate=not every_name)
+    names = [name for name, parameter in parameters if parameter.requires_grad]
     names = [name for name in names if is_within(name, inside) or plan.get(name.rpartition(".")[0]) == PARTIAL]
     return [name for name in names if isinstance(find_placement(model, plan, name), Replicate)]
 
@@ -219,7 +215,7 @@ def larger_degree(problem: Problem, degree: int, needed: int, sequence_parallel:
         return 0
     common = gcd(*_divisors(problem, sequence_parallel).values())
     possible = [number for number in range(degree + 1, common + 1) if common % number == 0]
-    return next((number for number in possible if number >= needed), possible[-1] if possible else 0)
+    return next((number for number in possible if number >= needed), max(possible, default=0))
 
 
 @cached_on_problem
@@ -248,7 +244,7 @@ def check_degree(problem: Problem, degree: int, field: str, sequence_parallel: b
             )
     for name in _vocabularies(problem):
         rows = len(shapes_of(problem).get_submodule(name).weight)
-        if (degree - 1) * -(-rows // degree) >= rows:
+        if (degree - 1) * ceil(rows / degree) >= rows:
             raise UserError(
                 f"{field}={degree} leaves a rank none of the {rows} tokens of {name}: set a smaller one", field
             )
@@ -272,7 +268,6 @@ def _divisors(problem: Layered, sequence_parallel: bool) -> dict[str, int]:
         module = model.get_submodule(name)
         placement = module_placement(style, module, "weight")
         if isinstance(placement, Shard) and name not in _vocabularies(problem):
-            sizes[f"the features of {name}.weight"] = module.weight.shape[placement.dim] // sum(
-                fused_ratios(problem, style)
-            )
+            num_parts = sum(fused_ratios(problem, style))
+            sizes[f"the features of {name}.weight"] = module.weight.shape[placement.dim] // num_parts
     return sizes

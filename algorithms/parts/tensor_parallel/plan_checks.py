@@ -40,7 +40,8 @@ def check_tensor_parallel(
             f"{names.prefix}.sequence_parallel=true would make {cause} differ between ranks: set it to false"
         )
     is_known = problem.is_large and not problem.runs_user_code  # the built-in plans are tested on small models instead
-    if reason := "" if is_known else why_plan_is_wrong(problem, degree):
+    reason = "" if is_known else why_plan_is_wrong(problem, degree)
+    if reason:
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
     mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
     note = "draws random numbers for sharded and replicated activations, so all shards get one mask: use nn.Dropout"
@@ -49,6 +50,7 @@ def check_tensor_parallel(
 
 
 def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> None:
+    """Refuse tied parameters that are split differently, and split ones that are read outside of their module."""
     plan = plan_of(problem)
     summed = partial_parameters(model, plan_of(problem), inside, every_name=True)
     aliases: dict[nn.Parameter, dict[str, str]] = {}  # for each parameter, its names and the names of its modules
@@ -56,7 +58,10 @@ def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> N
         for name, parameter in module.named_parameters(owner, recurse=False):
             aliases.setdefault(parameter, {})[name] = owner
     for owners in aliases.values():
-        ways = {(find_placement(model, plan, n), FUSED.get(plan.get(owners[n], ""), 1), n in summed) for n in owners}
+        ways = set()
+        for name, owner in owners.items():
+            num_fused = FUSED.get(plan.get(owner, ""), 1)
+            ways.add((find_placement(model, plan, name), num_fused, name in summed))
         if len(ways) > 1:
             fix = "split them along the same dimension, or leave them out of the plan"
             raise UserError(f"{' and '.join(owners)} are tied, and the tensor_plan splits them differently: {fix}")

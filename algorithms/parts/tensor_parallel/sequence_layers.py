@@ -45,7 +45,9 @@ def _change_input_(module: nn.Module, change: Callable[[torch.Tensor], torch.Ten
 def _changed(change: Callable, _: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[tuple, dict[str, Any]]:
     if args:
         return (change(args[0]), *args[1:]), kwargs
-    return args, {key: change(argument) if key == "hidden_states" else argument for key, argument in kwargs.items()}
+    if "hidden_states" in kwargs:
+        return args, {**kwargs, "hidden_states": change(kwargs["hidden_states"])}
+    return args, kwargs
 
 
 def _make_stand_in(ranks: int, shard: torch.Tensor) -> torch.Tensor:
