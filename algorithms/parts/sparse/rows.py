@@ -45,9 +45,9 @@ class RowFormat:
         like: a tensor with the tables' dtype and device.
     """
 
-    def __init__(self, shapes: Sequence[torch.Size], like: torch.Tensor) -> None:
+    def __init__(self, shapes: Sequence[torch.Size], template: torch.Tensor) -> None:
         self._shapes = shapes
-        self._like = like
+        self._like = template
 
     def count_bytes(self, counts: Sequence[int]) -> int:
         """Return the size of a message with these numbers of rows."""
