@@ -42,7 +42,7 @@ class RowFormat:
 
     Args:
         shapes: the shape of each table.
-        like: a tensor with the tables' dtype and device.
+        template: a tensor with the tables' dtype and device.
     """
 
     def __init__(self, shapes: Sequence[torch.Size], template: torch.Tensor) -> None:
