@@ -101,9 +101,10 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     batch_norms = list[str]()
 
     def note_batch_norm(name: str, layer: nn.Module, inputs: tuple[torch.Tensor, ...]) -> None:
-        if layer.training and inputs[0].numel() == DRY_RUN_SAMPLES * inputs[0].shape[1]:
+        if layer.training and inputs[0].numel() == DRY_RUN_SAMPLES * inputs[0].shape[1]:  # one value per channel
             batch_norms.append(name)
 
+    # Set up the watchers, and then run the forward pass under them.
     for name, module in model.named_modules():
         if isinstance(module, _BatchNorm):
             module.register_forward_pre_hook(partial(note_batch_norm, name))
@@ -111,19 +112,18 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
     generators = GeneratorStates.now()
     buffers = ChangedBuffers(model, frozen_too=has_values)
     writes = ParameterWrites(parameters)
-    placeholders = {}
+    placeholders = {}  # gradients that show whether the forward pass clears them
     for name, parameter in parameters.items():
         parameter.grad = placeholders[name] = _make_placeholder_gradient(parameter)
-    frozen = {
-        name: parameter
-        for name, parameter in model.named_parameters()
-        if name not in parameters and parameter.layout == torch.strided
-    }
+    frozen = {name: parameter for name, parameter in model.named_parameters() if name not in parameters}
+    frozen = {name: parameter for name, parameter in frozen.items() if parameter.layout == torch.strided}
     frozen_writes = ParameterWrites(frozen)
     differentiation = Differentiation()
     with torch.enable_grad(), eager(), differentiation, writes, frozen_writes if frozen else nullcontext():
         loss_value = loss()
     cleared = tuple(name for name, parameter in parameters.items() if parameter.grad is not placeholders.pop(name))
+
+    # The backward pass shows which parameters get gradients, how many, and of which layout.
     sparse_tables = _find_sparse_tables(model)
     is_sparse = dict.fromkeys(sparse_tables, True)
     with eager(), _record_layouts(parameters, is_sparse) as visits:  # checkpointing runs the forward pass again
@@ -170,10 +170,8 @@ def _record_layouts(parameters: Mapping[str, nn.Parameter], is_sparse: dict[str,
 
 def _find_sparse_tables(model: nn.Module) -> tuple[str, ...]:
     """Return the names of the trainable weights of embeddings with `sparse=True`."""
-    layers = [
-        module for module in model.modules() if isinstance(module, nn.Embedding | nn.EmbeddingBag) and module.sparse
-    ]
-    weights = {layer._parameters.get("weight") for layer in layers}
+    tables = [module for module in model.modules() if isinstance(module, nn.Embedding | nn.EmbeddingBag)]
+    weights = {table._parameters.get("weight") for table in tables if table.sparse}
     return tuple(name for name, parameter in trainable(model).items() if parameter in weights)
 
 
@@ -190,7 +188,8 @@ def embeddings_of(model: nn.Module) -> tuple[str, ...]:
     """Return the names of the embeddings' parameters, and of the last linear layer's if it is a vocabulary head."""
     tables = [module for module in model.modules() if isinstance(module, nn.Embedding | nn.EmbeddingBag)]
     last_linear = [module for module in model.modules() if isinstance(module, nn.Linear)][-1:]
-    heads = [layer for layer in last_linear if layer.out_features in {table.num_embeddings for table in tables}]
+    vocabulary_sizes = {table.num_embeddings for table in tables}
+    heads = [layer for layer in last_linear if layer.out_features in vocabulary_sizes]
     weights = {parameter for layer in (*tables, *heads) for parameter in layer.parameters()}
     return tuple(name for name, parameter in trainable(model).items() if parameter in weights)
 

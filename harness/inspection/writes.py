@@ -38,7 +38,8 @@ class ParameterWrites(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         for position, argument in enumerate(func._schema.arguments if hasattr(func, "_schema") else ()):
             if argument.is_write:
-                for leaf in tree_leaves(args[position] if position < len(args) else (kwargs or {}).get(argument.name)):
+                target = args[position] if position < len(args) else (kwargs or {}).get(argument.name)
+                for leaf in tree_leaves(target):
                     is_dense = isinstance(leaf, torch.Tensor) and leaf.layout == torch.strided
                     if is_dense and (name := self._names.get(id(leaf.untyped_storage()))):
                         self.written.add(name)

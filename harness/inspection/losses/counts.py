@@ -72,30 +72,31 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
             rules += [Rule(row, "other", labelled.ignored, weights=weights)]
         if guess and has_classes:
             most_common = int(values.flatten().mode().values) if values.numel() else 0
-            paddings = [
-                value for value in dict.fromkeys((*_PADDING, most_common)) if value >= 0 or values.dtype.is_signed
-            ]
-            rules += [Rule(row, "other", value, weights=weights) for value in paddings]
+            paddings = [value for value in (*_PADDING, most_common) if value >= 0 or values.dtype.is_signed]
+            rules += [Rule(row, "other", value, weights=weights) for value in dict.fromkeys(paddings)]
             rules += [Rule(row, "at_least", weights=weights)]
         if guess:
             rules += [Rule(row, "sum"), Rule(row, "number"), Rule(row, "other"), Rule(row, "at_least")]
         for rule in dict.fromkeys(rules):
             # Try without the first label first: if it is always ignored, that is right whether or not the loss shifts.
             yield from [replace(rule, columns=(1, None)), rule] if values.dim() > 1 else [rule]
-        for column in range(values.shape[1]) if values.dim() == 2 and values.shape[1] <= TASKS else ():
-            yield from (replace(rule, columns=(column, column + 1)) for rule in rules[: 1 if labelled else None])
+        if values.dim() == 2 and values.shape[1] <= TASKS:  # each column may have the labels of one task
+            task_rules = rules[:1] if labelled else rules
+            for column in range(values.shape[1]):
+                yield from (replace(rule, columns=(column, column + 1)) for rule in task_rules)
 
 
 def fitting(rules: Sequence[Rule], seen: Sequence[tuple[Rows, float]]) -> list[Rule]:
     """Return the rules that reproduce the denominators of some batches, each with its scale; scale 1 comes first."""
     fitted = []
     for rule in (replace(candidate, scale=1.0) for candidate in rules):
-        pairs = [(rule.of(rows), count) for rows, count in seen]
-        counted, count = max(pairs)
-        scale = count / counted if counted > 0 and count > 0 else 1.0
+        pairs = [(rule.of(rows), denominator) for rows, denominator in seen]
+        count, denominator = max(pairs)  # the batch with the largest count decides the scale
+        scale = denominator / count if count > 0 and denominator > 0 else 1.0
         scale = round(scale) if agree(round(scale), scale) and round(scale) else scale
-        if all(agree(scale * counted, count) for counted, count in pairs):
+        if all(agree(scale * count, denominator) for count, denominator in pairs):
             fitted.append(replace(rule, scale=scale))
+    # Rules with the scale 1 keep their order. Among the others, those that count all columns come first.
     return sorted(fitted, key=lambda rule: (rule.scale != 1, rule.scale != 1 and rule.columns is not None))
 
 

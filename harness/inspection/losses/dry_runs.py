@@ -6,6 +6,7 @@ its parts.
 
 from collections.abc import Callable, Sequence, Sized
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import torch
@@ -23,7 +24,7 @@ from harness.state.buffers import kept_buffers
 from harness.state.parameters import trainable
 from harness.state.random_streams import GeneratorStates
 
-_STEADY_DRAWS = 256
+_STEADY_DRAWS = 256  # this many random tensors of a pass get the same value
 
 
 class Inspected(Protocol):
@@ -62,7 +63,8 @@ class _WithoutNoise(DispatchMode):
         if self._level is None or (kwargs or {}).get("generator") is not None:
             return result
         if name.startswith("native_dropout."):  # the dropout operator of GPUs
-            return args[0] / (1 - args[1] if args[2] and args[1] < 1 else 1), result[1].fill_(True)
+            inputs, probability, is_training = args[:3]
+            return inputs / (1 - probability if is_training and probability < 1 else 1), result[1].fill_(True)
         if name.startswith("bernoulli"):
             return result.fill_(1)
         if name.startswith(("rand.", "rand_like", "randn", "normal", "uniform", "exponential")):
@@ -98,7 +100,7 @@ class Pass:
 
 
 class DryRuns:
-    """Runs dry runs of a problem's model.
+    """Runs the forward and backward passes of a problem's model, without noise.
 
     Attributes:
         takes_rows: whether the problem's `loss` has taken rows in place of indices.
@@ -117,7 +119,7 @@ class DryRuns:
         self.device = parameter.device
         self.takes_rows = problem.has_rows
         self._noise: float | None = 0.1  # the constant that replaces random floats; None for true noise
-        # Allows for rounding in losses.
+        # The relative error of a gradient that counts as rounding.
         self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3
 
     def batches(self, samples: Sequence[int]) -> list[Read]:
@@ -126,7 +128,8 @@ class DryRuns:
         whole = self.batch(samples)
         middle = len(samples) // 2
         halves = slice(middle), slice(middle, None)
-        if whole.rows and generators.have_advanced() and all(row.shape[:1] == (len(samples),) for row in whole.rows):
+        is_augmented = generators.have_advanced()  # then reading the halves anew would give other rows
+        if whole.rows and is_augmented and all(row.shape[:1] == (len(samples),) for row in whole.rows):
             return [*(Read(whole.indices[half], tuple(row[half] for row in whole.rows)) for half in halves), whole]
         return [*(self.batch(samples[half]) for half in halves), whole]
 
@@ -150,7 +153,8 @@ class DryRuns:
         except (RuntimeError, ValueError, IndexError):  # constant noise may have selected nothing
             if self._noise is None:
                 raise
-            self._noise, self.takes_rows = None, self._problem.has_rows
+            self._noise = None
+            self.takes_rows = self._problem.has_rows
             return self.forward(batch, in_model)
 
     def communicates(self, batch: Read) -> bool:
@@ -171,42 +175,39 @@ class DryRuns:
         """Return a sample of the elements of each parameter's gradient, for the sum of these losses."""
         with _WithoutNoise(self._noise):  # activation checkpointing runs the forward pass again
             sampled = backward_without_memory(self._model, [loss for loss in losses if loss.requires_grad], COMPARED)
-        return [
-            sampled[name] if name in sampled else parameter.new_zeros(1) for name, parameter in self._parameters.items()
-        ]
+        return [sampled[name] if name in sampled else weight.new_zeros(1) for name, weight in self._parameters.items()]
 
     def in_halves(self, halves: Sequence[Read], terms: LossTerms) -> tuple[list[Pass], list[Tensor]]:
         """Return the passes of the halves of a batch, and the gradient that they give with the factors of `terms`."""
         passes = [self.forward(half, terms.in_model) for half in halves]
-        totals = {
-            site: sum(half_pass.found[site].count for half_pass in passes if site in half_pass.found)
-            for site in terms.counted
-        }
-        for half_pass in passes if terms.is_weighted else ():
-            terms.weigh_(half_pass.found, 0.5, totals, 0.5)
-        return passes, self.gradient(*(half_pass.loss * (1.0 if terms.is_sum else 0.5) for half_pass in passes))
+        if terms.is_weighted:
+            totals = {}
+            for site in terms.counted:
+                totals[site] = sum(half_pass.found[site].count for half_pass in passes if site in half_pass.found)
+            for half_pass in passes:
+                terms.weigh_(half_pass.found, share=0.5, totals=totals, multiplier=0.5)
+        multiplier = 1.0 if terms.is_sum else 0.5
+        return passes, self.gradient(*(half_pass.loss * multiplier for half_pass in passes))
 
     def injected(self, batch: Read) -> set[Site]:
         """Return the reductions that get a gradient even from a zeroed loss, as injected auxiliary losses do."""
         forward_pass = self.forward(batch, in_model=True)
         sites = set[Site]()
 
-        def note(site: Site) -> Any:
-            return lambda grads: sites.update(
-                [site] if any(bool(grad.any()) for grad in tree_leaves(grads) if grad) else []
-            )
+        def note(site: Site, grads: Any) -> None:
+            if any(bool(grad.any()) for grad in tree_leaves(grads) if grad):
+                sites.add(site)
 
         for site, reduction in forward_pass.found.items():
-            reduction.node.register_prehook(note(site))
+            reduction.node.register_prehook(partial(note, site))
         self.gradient(forward_pass.loss * 0)
         return sites
 
     def difference(self, found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
         """Return the relative error of a gradient against the expected one; 0 if they differ only by rounding."""
         norms = torch.stack([gradient.norm().double() for gradient in expected])
-        errors = torch.stack(
-            [(actual - wanted).norm().double() for actual, wanted in zip(found, expected, strict=True)]
-        )
+        errors = torch.stack([(actual - exact).norm().double() for actual, exact in zip(found, expected, strict=True)])
+        # Each parameter's error is compared with the norm of its own gradient, plus 3% of the largest norm.
         if not norms.isfinite().all() or (errors <= self.tolerance * (norms + 0.03 * norms.max())).all():
             return 0.0
         return float((errors.norm() / norms.norm()).nan_to_num(1.0, 1.0))

@@ -34,7 +34,9 @@ from harness.inspection.losses.samples import InspectedSamples
 from harness.inspection.losses.sites import Site
 from harness.inspection.losses.terms import LossTerms, Term
 
-_BATCHES, _ROUNDS = 8, 5  # the most batches tried to get a gradient; the most rounds to tell rules apart
+_BATCHES = 8  # the most batches that are tried to get a gradient
+_ROUNDS = 5  # the most rounds to tell rules apart
+_WHOLE = 2  # a list of batches, or of their passes, has the two halves first and the whole batch at this index
 
 
 def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) -> LossTerms:
@@ -47,53 +49,58 @@ def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) ->
 
 
 class _DryRun:
+    """Tests hypotheses about the terms of a loss, on one batch and on its halves."""
+
     def __init__(self, problem: Inspected, passes: DryRuns, has_values: bool) -> None:
         self._has_values = has_values
         self._problem = problem
         self._passes = passes
         self._inspected = InspectedSamples(problem, passes.device)
         self._labelled: tuple[int, ...] = ()
-        for samples in islice(self._inspected.choose_batches(), _BATCHES):
+        for samples in islice(self._inspected.choose_batches(), _BATCHES):  # until a batch has a usable gradient
             self._samples = samples
             self._batches = passes.batches(samples)
-            self._expected = passes.gradient((whole := passes.forward(self._batches[2])).loss)
+            whole = passes.forward(self._batches[_WHOLE])
+            self._expected = passes.gradient(whole.loss)
             if not has_values or _is_informative(self._expected):
                 break
             passes.change_noise()
-        halves, self._by_samples = passes.in_halves(self._batches[:2], LossTerms())
+        halves, self._by_samples = passes.in_halves(self._batches[:_WHOLE], LossTerms())  # a gradient without factors
         self._seen = [*halves, whole]
 
     def result(self) -> LossTerms:
         """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
         terms = self._collect_terms(self._seen)
-        least_difference = 1.0
         if not self._has_values:
             return replace(next(self._propose_terms(terms)), is_untested=True)
+        least_difference = 1.0
         for hypothesis in self._propose_terms(terms):
             if not (difference := self._measure_difference(hypothesis)):
                 return hypothesis
             least_difference = min(least_difference, difference)
-        repeated = self._passes.gradient(self._passes.forward(self._batches[2]).loss)
-        if self._passes.difference(repeated, self._expected):  # the loss has noise or state of its own
+
+        # None fits. If the batch's own gradient does not repeat, the loss has noise or state, and its values decide.
+        repeated = self._passes.gradient(self._passes.forward(self._batches[_WHOLE]).loss)
+        if self._passes.difference(repeated, self._expected):
             first, second, whole = (abs(float(forward_pass.loss.detach())) for forward_pass in self._seen)
-            is_sum = whole > 0.75 * (first + second)
-            has_sums = _has_free_sums(terms)
-            is_weighted = bool(terms.counted) or is_sum
-            is_sum &= not (terms.counted or has_sums)
-            return replace(terms, is_weighted=is_weighted, is_sum=is_sum, is_untested=True)
-        torch_loss_sites = {
-            site for forward_pass in self._seen for site, reduction in forward_pass.found.items() if reduction.is_loss
-        }
-        means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in torch_loss_sites}
+            adds_up = whole > 0.75 * (first + second)  # the factor is 1 for a sum, and 0.5 for a mean
+            is_sum = adds_up and not (terms.counted or _has_free_sums(terms))
+            return replace(terms, is_weighted=bool(terms.counted) or adds_up, is_sum=is_sum, is_untested=True)
+
+        # The loss cannot be split exactly. Only the means of torch's own losses remain as terms.
+        loss_sites = set[Site]()
+        for forward_pass in self._seen:
+            loss_sites |= {site for site, reduction in forward_pass.found.items() if reduction.is_loss}
+        means = {site: term for site, term in terms.terms.items() if term.kind == "mean" and site in loss_sites}
         nearest = replace(terms, terms=means, is_weighted=any(term.is_counted for term in means.values()))
-        nearest = replace(
-            nearest, difference=self._measure_difference(nearest) or least_difference, needs_pairs=self._needs_pairs()
-        )
-        return replace(nearest, communicates=self._passes.communicates(self._batches[2]))
+        difference = self._measure_difference(nearest) or least_difference
+        nearest = replace(nearest, difference=difference, needs_pairs=self._needs_pairs())
+        return replace(nearest, communicates=self._passes.communicates(self._batches[_WHOLE]))
 
     def find_unweighted(self, terms: LossTerms) -> frozenset[Size] | None:
-        """Return the sizes of the reductions without a factor; None if factors are not how the loss is put right."""
-        if terms.difference or terms.is_sum or (_has_free_sums(terms) and not terms.is_weighted):
+        """Return the sizes of the reductions that get no factor; None if factors on terms do not correct this loss."""
+        has_unweighted_sums = _has_free_sums(terms) and not terms.is_weighted
+        if terms.difference or terms.is_sum or has_unweighted_sums:
             return None
         return collect_sizes(
             (find_reductions(forward_pass.loss, terms.list_weighted_nodes(forward_pass.found)), forward_pass.samples)
@@ -103,12 +110,12 @@ class _DryRun:
     def mixes_means_and_sums(self, terms: LossTerms) -> bool:
         """Return whether the loss has a mean, and a sum that nothing divides by a count. Its weight may still be 0."""
         kinds = {term.kind for term in terms.terms.values()}
-        if "sum" not in kinds or len(kinds) == 1 or not (terms.is_weighted or terms.is_untested):
+        has_sum_and_other = "sum" in kinds and len(kinds) > 1
+        if not has_sum_and_other or not (terms.is_weighted or terms.is_untested):
             return False
-        whole = self._passes.forward(self._batches[2], in_model=True) if terms.in_model else self._seen[2]
-        kind_of_node = {
-            reduction.node: reduction.kind for site, reduction in whole.found.items() if site in terms.terms
-        }
+        whole = self._passes.forward(self._batches[_WHOLE], in_model=True) if terms.in_model else self._seen[_WHOLE]
+        kind_of_node = {reduced.node: reduced.kind for site, reduced in whole.found.items() if site in terms.terms}
+        # Walk down from the loss to the first term on each path. A sum below a divisor is not reached.
         outermost = set()
         visited = set()
         nodes = [whole.loss.grad_fn]
@@ -123,21 +130,16 @@ class _DryRun:
 
     def _propose_terms(self, terms: LossTerms) -> Iterator[LossTerms]:
         """Yield candidates for the loss's terms, likeliest first. A term may be too small to detect at first."""
-        branches = any(
-            reduction.code in forward_pass.watcher.branching
-            for forward_pass in self._seen
-            for reduction in forward_pass.found.values()
-        )
-        is_plain = not (terms.counted or branches or _has_free_sums(terms))
+        is_plain = not (terms.counted or any(map(_has_branch, self._seen)) or _has_free_sums(terms))
         if self._has_values and self._has_sum_in_model():
             yield self._find_terms_in_model()
         if is_plain:
-            yield terms
-        yield replace(terms, is_weighted=True)
+            yield terms  # no term gets a factor
+        yield replace(terms, is_weighted=True)  # each term gets its factor
         if not terms.counted:
             if not is_plain:
                 yield terms
-            yield replace(terms, terms={}, is_weighted=True, is_sum=True)
+            yield replace(terms, terms={}, is_weighted=True, is_sum=True)  # the whole loss is a sum
         yield self._find_terms_in_model()
 
     def _has_sum_in_model(self) -> bool:
@@ -149,16 +151,18 @@ class _DryRun:
         return any(list_factors(half) == list_factors(whole) for half, whole in sums)
 
     def _find_terms_in_model(self) -> LossTerms:
-        injected = self._passes.injected(self._batches[2])
+        injected = self._passes.injected(self._batches[_WHOLE])
         inside = self._collect_terms([self._passes.forward(batch, in_model=True) for batch in self._batches])
         marked = {site: replace(term, is_injected=site in injected) for site, term in inside.terms.items()}
         return replace(inside, terms=marked, is_weighted=True, in_model=True)
 
     def _measure_difference(self, terms: LossTerms) -> float:
-        gradient = self._passes.in_halves(self._batches[:2], terms)[1] if terms.is_weighted else self._by_samples
+        """Return the relative error of the gradient that the two halves give with these terms."""
+        gradient = self._passes.in_halves(self._batches[:_WHOLE], terms)[1] if terms.is_weighted else self._by_samples
         return self._passes.difference(gradient, self._expected)
 
     def _needs_pairs(self) -> bool:
+        """Return whether a batch of one sample fails, or has no usable gradient."""
         try:
             gradient = self._passes.gradient(self._passes.forward(self._passes.batch(self._samples[1:2])).loss)
         except Exception:  # the user's code may raise anything, as an `assert` or TorchScript does
@@ -169,47 +173,52 @@ class _DryRun:
         """Return the loss's terms: the reductions over samples that the passes of a batch and of its halves show."""
         terms = dict[Site, Term]()
         may_ignore = False
-        in_halves = passes[0].found | passes[1].found
-        loops = frozenset(site[:3] for site in passes[2].found if site not in in_halves and site.number + site.turn)
-        for site, reduction in passes[2].found.items():
-            counts = [forward_pass.found[site].count if site in forward_pass.found else 0.0 for forward_pass in passes]
+        first, second, whole = passes
+        in_halves = first.found | second.found
+        repeats = [site for site in whole.found if site.number + site.turn > 0]
+        loops = frozenset(site[:3] for site in repeats if site not in in_halves)
+        for site, reduction in whole.found.items():
+            counts = [_get_count(forward_pass, site) for forward_pass in passes]
             if site[:3] in loops:  # a loop over the samples, or over chunks of them
-                terms |= {site: Term("sum")} if reduction.kind == "sum" else {}
-            elif counts[2] == 0 or not all(agree(count, counts[2]) for count in counts):
+                if reduction.kind == "sum":
+                    terms[site] = Term("sum")
+            elif counts[_WHOLE] == 0 or not all(agree(count, counts[_WHOLE]) for count in counts):
                 terms[site] = term = self._build_term(site, reduction, passes)
                 if reduction.labelled is not None and reduction.kind == "mean" and not term.is_counted:
+                    # Ignored labels are ruled out only if all samples were inspected, and the labels are their rows.
                     labels = reduction.labelled.labels
-                    is_a_row = any(
-                        torch.equal(labels.flatten(), row.flatten())
-                        for row in passes[2].rows or ()
-                        if _like(row, labels)
-                    )
+                    comparable = (row for row in whole.rows or () if _like(row, labels))
+                    is_a_row = any(torch.equal(labels.flatten(), row.flatten()) for row in comparable)
                     may_ignore |= not (self._inspected.are_all and is_a_row)
         sites = frozenset(site for forward_pass in passes for site in forward_pass.watcher.found)
         return LossTerms(terms, sites=sites, loops=loops, may_ignore=may_ignore, labelled=self._labelled)
 
     def _build_term(self, site: Site, reduction: Reduction, passes: list[Pass]) -> Term:
+        """Return a reduction's term: whether its count differs between samples, and the rule that gives the count."""
         if reduction.kind == "sum":
             return Term("sum")
+
+        # Look for signs that the count differs between samples.
+        whole = passes[_WHOLE]
+        labelled = reduction.labelled
         selects = any(reduction.code in forward_pass.watcher.selecting for forward_pass in passes)
-        selects |= reduction.kind == "divisor" and any(
-            reduction.code in forward_pass.watcher.branching for forward_pass in passes
-        )
-        per_sample = [
-            (forward_pass.found[site].count if site in forward_pass.found else 0.0) / forward_pass.samples
-            for forward_pass in passes
-        ]
-        is_counted = selects or reduction.reads_values or not all(agree(count, per_sample[2]) for count in per_sample)
-        is_counted |= per_sample[2] == 0 or (self._problem.counting != "auto" and reduction.labelled is not None)
-        is_counted |= reduction.labelled is not None and reduction.count != reduction.labelled.labels.numel()
-        if passes[2].rows is None or not (is_counted or reduction.labelled):
+        if reduction.kind == "divisor":
+            selects |= any(reduction.code in forward_pass.watcher.branching for forward_pass in passes)
+        per_sample = [_get_count(forward_pass, site) / forward_pass.samples for forward_pass in passes]
+        is_even = all(agree(count, per_sample[_WHOLE]) for count in per_sample)
+        is_counted = selects or reduction.reads_values or not is_even or per_sample[_WHOLE] == 0
+        if labelled:
+            is_counted |= self._problem.counting != "auto" or reduction.count != labelled.labels.numel()
+        if whole.rows is None or not (is_counted or labelled):
             return Term(reduction.kind, is_counted)
-        guess = selects or not reduction.labelled
-        rules = list(candidates(passes[2].rows, passes[2].samples, reduction.labelled, guess))
-        suspect = (
-            None if is_counted or not reduction.labelled else self._inspected.most_with(reduction.labelled.ignored)
-        )
-        is_counted |= suspect is not None
+
+        # Find a rule that gives the count from the rows, and apply it to all inspected samples.
+        guess = selects or not labelled
+        rules = list(candidates(whole.rows, whole.samples, labelled, guess))
+        suspect: int | None = None  # a sample that has ignored labels, although the batch has none
+        if labelled and not is_counted:
+            suspect = self._inspected.most_with(labelled.ignored)
+            is_counted = suspect is not None
         if not (rules := self._narrow_rules(site, rules, passes, suspect)):
             return Term(reduction.kind, is_counted)
         counts = self._inspected.of_each(rules[0].of_samples)
@@ -225,28 +234,36 @@ class _DryRun:
         all_passes = list(passes)
         for _ in range(_ROUNDS):
             if sample is not None:
-                batch = self._passes.batch([sample, self._samples[2 if sample == self._samples[1] else 1]])
+                partner = self._samples[2 if sample == self._samples[1] else 1]
+                batch = self._passes.batch([sample, partner])
                 all_passes.append(self._passes.forward(batch, passes[0].watcher.in_model))
                 self._passes.gradient(all_passes[-1].loss)  # the backward pass frees the activations
-            observed = [
-                (forward_pass.rows or (), forward_pass.found[site].count if site in forward_pass.found else 0.0)
-                for forward_pass in all_passes
-            ]
+            observed = [(forward_pass.rows or (), _get_count(forward_pass, site)) for forward_pass in all_passes]
             if not (rules := fitting(rules, observed)):
                 break
-            counts = torch.stack([self._inspected.of_each(rule.of_samples) for rule in rules])
-            is_unscaled = not any(count for _, count in observed)
-            disagree = counts.amax(0) - (0 if is_unscaled else counts.amin(0)) > 2e-3 + 1e-5 * counts.amax(0)
+            counts = torch.stack([self._inspected.of_each(rule.of_samples) for rule in rules])  # (rules, samples)
+            is_unscaled = not any(count for _, count in observed)  # then any sample with labels shows the scale
+            spread = counts.amax(0) - (0 if is_unscaled else counts.amin(0))
+            disagree = spread > 2e-3 + 1e-5 * counts.amax(0)  # the tolerances of `agree`
             if not disagree.any():
                 break
             sample = self._inspected.indices[int(disagree.nonzero()[0])]
         return list(rules)
 
 
+def _get_count(forward_pass: Pass, site: Site) -> float:
+    return forward_pass.found[site].count if site in forward_pass.found else 0.0
+
+
+def _has_branch(forward_pass: Pass) -> bool:
+    """Return whether a function that computes a reduction also reads a tensor's value in Python."""
+    return any(reduction.code in forward_pass.watcher.branching for reduction in forward_pass.found.values())
+
+
 def _find_unwatched(forward_pass: Pass) -> list[Reduced]:
-    return find_reductions(
-        forward_pass.loss, {reduction.node for reduction in forward_pass.found.values() if reduction.kind != "divisor"}
-    )
+    """Return the sums and means in the autograd graph that the watcher has not seen, as those inside the model."""
+    watched = {reduction.node for reduction in forward_pass.found.values() if reduction.kind != "divisor"}
+    return find_reductions(forward_pass.loss, watched)
 
 
 def _is_informative(gradient: Sequence[torch.Tensor]) -> bool:

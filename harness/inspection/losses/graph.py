@@ -45,7 +45,7 @@ def find_reductions(loss: torch.Tensor, weighted: Collection[Any] = ()) -> list[
     """Return the sums and means that a loss is made of, except those at or below the `weighted` nodes."""
     reductions = []
     pending: list[tuple[Any, tuple[Any, ...]]] = [(loss.grad_fn, ())] if loss.grad_fn else []
-    for node, path in pending:
+    for node, path in pending:  # a breadth-first search through the scalar nodes, during which `pending` grows
         if node in weighted:
             continue
         inputs = [(source, source._input_metadata[number]) for source, number in node.next_functions if source]
@@ -123,7 +123,8 @@ def _needs_no_weight(reduced: Reduced, samples: int) -> bool:
     shape = reduced.shape
     if not math.prod(shape):
         return True
-    if reduced.kind == "mean" and (not shape or shape[0] % samples == 0 or shape[1:2] == (samples,)):
+    is_over_samples = not shape or shape[0] % samples == 0 or shape[1:2] == (samples,)
+    if reduced.kind == "mean" and is_over_samples:
         return True
     for node in (*reduced.path, *_list_operations_before(reduced.node)):
         name = node.name()

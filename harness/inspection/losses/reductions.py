@@ -50,17 +50,15 @@ class Labelled(NamedTuple):
     def denominator(self) -> float:
         """Return the denominator of the loss's mean."""
         counted = self.labels != self.ignored
-        return float(
-            counted.sum() if self.weights is None else self.weights.double()[self.labels[counted].long()].sum()
-        )
+        contributions = counted if self.weights is None else self.weights.double()[self.labels[counted].long()]
+        return float(contributions.sum())
 
     def denominator_on_device(self) -> Tensor:
         """Return the denominator as a float64 scalar on the device, without synchronizing."""
         counted = self.labels != self.ignored
-        contributions = (
-            counted if self.weights is None else self.weights.double()[self.labels.long() * counted] * counted
-        )
-        return contributions.sum(dtype=torch.float64)
+        if self.weights is None:
+            return counted.sum(dtype=torch.float64)
+        return (self.weights.double()[self.labels.long() * counted] * counted).sum(dtype=torch.float64)
 
 
 @dataclass
@@ -119,7 +117,8 @@ class Reductions(TorchFunctionMode):
         self.labelled: list[Labelled] = []
         self.selecting: set[Any] = set()
         self.branching: set[Any] = set()
-        self._entered, self._clamped = ExitStack(), list[Tensor]()  # the results of clamping a scalar 0
+        self._entered = ExitStack()
+        self._clamped = list[Tensor]()  # the results of clamping a scalar 0, and their casts
         self._counted_none = False  # whether a sum of integers has been 0 since the last division
 
     @contextmanager
@@ -136,7 +135,7 @@ class Reductions(TorchFunctionMode):
         self._entered.enter_context(eager())
         _thread.reductions = self._entered.enter_context(self)
 
-    def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+    def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:  # noqa: C901 - one case for each kind of call
         name = getattr(func, "__name__", "")
         kwargs = kwargs or {}
         if name not in _WATCHED or not (args and isinstance(args[0], Tensor)) or args[0].is_meta:
@@ -162,6 +161,7 @@ class Reductions(TorchFunctionMode):
         return func(*args, **kwargs)
 
     def _loss(self, func: Callable, bound: inspect.BoundArguments) -> Tensor:
+        """Compute one of torch's losses, and record it if it reduces to a scalar."""
         bound.apply_defaults()
         name = func.__name__
         arguments = bound.arguments
@@ -173,34 +173,37 @@ class Reductions(TorchFunctionMode):
         if arguments.get("reduce") is False or arguments["reduction"] == "none":
             return func(*bound.args, **bound.kwargs)
         kind: Kind = "sum" if arguments["reduction"] == "sum" or arguments.get("size_average") is False else "mean"
-        is_weighted = name in ("mse_loss", "l1_loss") and arguments["weight"] is not None and kind == "mean"
-        if labelled and kind == "mean" and self._leaves_on_gpu and labelled.labels.is_cuda:
-            return self._run_mean_on_gpu(func, bound, labelled)
+        takes_weights = labelled is not None or name in ("mse_loss", "l1_loss")
+        weighted = takes_weights and kind == "mean" and arguments["weight"] is not None
         if labelled and kind == "mean":
+            if self._leaves_on_gpu and labelled.labels.is_cuda:
+                return self._run_mean_on_gpu(func, bound, labelled)
             count = labelled.denominator()
+        elif weighted:
+            count = float(arguments["weight"].detach().double().sum())
         else:
-            count = (
-                float(arguments["weight"].detach().double().sum())
-                if is_weighted
-                else _count_loss_elements(name, arguments)
-            )
+            count = _count_loss_elements(name, arguments)
         if count == 0:  # the mean of an empty tensor is nan
             arguments["reduction"] = "sum"
-        reads_values = is_weighted or bool(labelled and labelled.weights is not None and kind == "mean")
         value = func(*bound.args, **bound.kwargs)
-        return self._note(self._sites.of_call(name), kind, count, count or 1, value, True, reads_values, labelled)
+        site = self._sites.of_call(name)
+        used = count or 1
+        return self._note(site, kind, count, used, value, is_loss=True, reads_values=weighted, labelled=labelled)
 
     def _run_mean_on_gpu(self, func: Callable, bound: inspect.BoundArguments, labelled: Labelled) -> Tensor:
+        """Compute a mean over labels as their sum divided by their count, which stays on the GPU."""
         count = labelled.denominator_on_device()
         bound.arguments.update({key: None for key in ("size_average", "reduce") if key in bound.arguments})
         bound.arguments["reduction"] = "sum"
         total = func(*bound.args, **bound.kwargs)
         used = count + (count == 0)
         value = (total / used).to(total.dtype)
-        has_weights = labelled.weights is not None
-        return self._note(self._sites.of_call(func.__name__), "mean", count, used, value, True, has_weights, labelled)
+        weighted = labelled.weights is not None
+        site = self._sites.of_call(func.__name__)
+        return self._note(site, "mean", count, used, value, is_loss=True, reads_values=weighted, labelled=labelled)
 
     def _run_mean_or_sum(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
+        """Compute a tensor's mean or sum, and record it if it is a scalar float."""
         name = func.__name__
         elements = args[0]
         value = func(*args, **kwargs)
@@ -211,8 +214,8 @@ class Reductions(TorchFunctionMode):
             return value
         count = float((~elements.isnan()).sum()) if name == "nanmean" else elements.numel()
         kind: Kind = "sum" if name.endswith("sum") else "mean"
-        value = value if count else elements.nansum()
-        return self._note(self._sites.of_call(name), kind, count, count or 1, value, False, name == "nanmean")
+        value = value if count else elements.nansum()  # 0 in place of the nan of an empty mean
+        return self._note(self._sites.of_call(name), kind, count, count or 1, value, reads_values=name == "nanmean")
 
     def _run_division(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
         numerator = args[0]
@@ -220,23 +223,25 @@ class Reductions(TorchFunctionMode):
         is_scalar = isinstance(divisor, Tensor) and divisor.dim() == 0 and not divisor.requires_grad
         if numerator.dim() or not (is_scalar or isinstance(divisor, int | float)):
             return func(*args, **kwargs)
-        site, count = self._sites.of_call("div"), float(divisor)  # type: ignore[arg-type]
+        site = self._sites.of_call("div")
+        count = float(divisor)  # type: ignore[arg-type]
         used = count or 1.0
-        is_read = not is_scalar and caller().f_code in self.branching | self.selecting
-        if self._is_clamped(divisor) or (count == 1 and is_read and (self._counted_none or numerator == 0)):
+        may_be_python_count = not is_scalar and caller().f_code in self.branching | self.selecting
+        may_be_from_max = may_be_python_count and count == 1
+        if self._is_clamped(divisor) or (may_be_from_max and (self._counted_none or numerator == 0)):
             count = 0.0  # the divisor was count.clamp(min=1), or max(count, 1)
-        self._counted_none, pooled = False, self._pooled(site)
-        value = func(numerator, pooled or (divisor if count else used))
-        return self._note(site, "divisor", count, used, value, False, is_scalar)
+        self._counted_none = False
+        value = func(numerator, self._pooled(site) or (divisor if count else used))
+        return self._note(site, "divisor", count, used, value, reads_values=is_scalar)
 
     def _is_clamped(self, value: Any) -> bool:
         return any(clamped is value for clamped in self._clamped)
 
-    def _note(self, site: Site, kind: Kind, count: Any, used: Any, value: Tensor, *more: Any) -> Tensor:
+    def _note(self, site: Site, kind: Kind, count: Any, used: Any, value: Tensor, **details: Any) -> Tensor:
+        """Record a reduction, and return its value, or else the pooled value with the same autograd graph."""
         code = caller().f_code
-        self.found[site] = Reduction(kind, count, used, value.detach().clone(), value.grad_fn, code, *more)
+        self.found[site] = Reduction(kind, count, used, value.detach().clone(), value.grad_fn, code, **details)
         pooled = None if kind == "divisor" else self._pooled(site)
-        # Keeps the autograd graph, which the loss may need.
         return value if pooled is None else value - value.detach() + pooled
 
 

@@ -31,12 +31,15 @@ class InspectedSamples:
             order = torch.cat([order, order[:1]])
         size_bytes = 0
         generators = GeneratorStates.now()
-        self._read: list[tuple[int, Rows]] = []
+        self._read: list[tuple[int, Rows]] = []  # the number of samples of each read, and their rows
         for indices in order.split(_AT_ONCE) if problem.has_rows else ():
-            self._read.append((len(indices), rows := [row.cpu() for row in problem.gather(indices.to(device))]))
-            if (size_bytes := size_bytes + sum(map(_count_bytes, rows))) > INSPECTED_BYTES:
+            rows = [row.cpu() for row in problem.gather(indices.to(device))]
+            self._read.append((len(indices), rows))
+            size_bytes += sum(map(_count_bytes, rows))
+            if size_bytes > INSPECTED_BYTES:
                 break
-        self.indices: list[int] = order[: sum(count for count, _ in self._read) or None].tolist()
+        num_read = sum(count for count, _ in self._read)
+        self.indices: list[int] = order[: num_read or None].tolist()  # all of them, if the problem has no rows
         is_fixed = bool(self._read) and problem.training_stream is None and not generators.have_advanced()
         self.are_all = is_fixed and len(set(self.indices)) == problem.num_samples
 
@@ -60,32 +63,37 @@ class InspectedSamples:
             ranked = missing_scores.argsort(stable=True).tolist()
             ranked.remove(worst)
             better = [position for position in ranked if missing_scores[position] < missing_scores[worst]] or ranked
-            # The largest label may be `ignore_index`.
             largest = int(self._sum_over_targets(lambda targets: targets.double().nan_to_num()).argmax())
-            others = [*self._cover_other_tasks(better[:1]), *([largest] if largest in better else []), *ranked]
-            samples = list(dict.fromkeys(self.indices[position] for position in (worst, *better[:1], *others)))
-            yield (samples * 4)[:4]
+            positions = [worst, *better[:1], *self._cover_other_tasks(better[:1])]
+            if largest in better:  # the largest label may be `ignore_index`
+                positions.append(largest)
+            samples = list(dict.fromkeys(self.indices[position] for position in positions + ranked))
+            yield (samples * 4)[:4]  # samples repeat if there are fewer than four
         for first in range(0, len(self.indices), 4):
             yield (self.indices[first : first + 4] + self.indices[:4] * 4)[:4]
 
     def _cover_other_tasks(self, covered: list[int]) -> Iterator[int]:
-        """Yield samples that have labels for tasks (target columns) that the chosen samples lack."""
-        narrow = [
-            [_score_missing(targets) < 1 for targets in _list_targets(*read) if targets.shape[1] <= TASKS]
-            for read in self._read
-        ]
-        if not narrow[0] or len({tuple(targets.shape[1] for targets in parts) for parts in narrow}) > 1:
+        """Yield the positions of samples that have labels for tasks (target columns) that those of `covered` lack."""
+        masks = []  # for each read and each of its targets with few columns: which labels are present
+        widths = set()
+        for read in self._read:
+            narrow = [targets for targets in _list_targets(*read) if targets.shape[1] <= TASKS]
+            masks.append([_score_missing(targets) < 1 for targets in narrow])
+            widths.add(tuple(targets.shape[1] for targets in narrow))
+        if not masks[0] or len(widths) > 1:
             return
-        has_label = torch.cat([torch.cat(parts, 1) for parts in narrow])  # (samples, columns)
+        has_label = torch.cat([torch.cat(parts, 1) for parts in masks])  # (samples, columns)
         while (num_new_tasks := (has_label & ~has_label[covered].any(0)).sum(1)).any():
             covered = [*covered, int(num_new_tasks.argmax())]
             yield covered[-1]
 
     def _sum_over_targets(self, count: Callable[[Tensor], Tensor]) -> Tensor:
-        sums = [
-            [torch.zeros(read[0]), *(count(targets).sum(1) for targets in _list_targets(*read))] for read in self._read
-        ]
-        return torch.cat([torch.stack([part.double() for part in parts]).sum(0) for parts in sums])
+        """Apply an elementwise function to all targets, and return its sum for each sample, shape (samples,)."""
+        totals = []
+        for samples, rows in self._read:
+            sums = [count(targets).sum(1).double() for targets in _list_targets(samples, rows)]
+            totals.append(torch.stack([torch.zeros(samples).double(), *sums]).sum(0))
+        return torch.cat(totals)
 
 
 def _count_bytes(row: Any) -> int:
@@ -95,7 +103,8 @@ def _count_bytes(row: Any) -> int:
 
 def _list_targets(samples: int, rows: Rows) -> list[Tensor]:
     """Return a batch's targets, each of shape (samples, elements): all its tensors but the first of several."""
-    plain = [row for row in rows[len(rows) > 1 :] if row.layout == torch.strided and not row.is_complex()]
+    targets = rows[1:] if len(rows) > 1 else rows
+    plain = [row for row in targets if row.layout == torch.strided and not row.is_complex()]
     return [row[..., None].flatten(1) for row in plain if row.shape[:1] == (samples,)]
 
 

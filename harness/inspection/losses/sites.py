@@ -14,7 +14,7 @@ _NOT_THE_LOSS = (f"{Path(torch.__file__).parent}/", f"{Path(__file__).parent}/")
 
 
 class Site(NamedTuple):
-    """The call site of a reduction: the line that calls it, and the function called.
+    """The call site of a reduction. `site[:3]` is its line and the function called, and the rest numbers repetitions.
 
     Args:
         turn: the loop iteration, counted by the last `if` on a tensor, so that a loop may skip a task.
@@ -32,8 +32,8 @@ class Sites:
     """Numbers the calls of one computation of a loss."""
 
     def __init__(self) -> None:
-        self._calls = Counter[tuple]()
-        self._last_if = dict[CodeType, int]()
+        self._calls = Counter[tuple]()  # how often each branch has run, and each call in its turn
+        self._last_if = dict[CodeType, int]()  # the bytecode offset of each function's last branch on a tensor
 
     def note_branch(self) -> None:
         """Record that the caller has branched on a tensor's truth value."""
@@ -44,7 +44,7 @@ class Sites:
     def of_call(self, function: str) -> Site:
         """Return the site at which the user's code is now calling `function`."""
         frame = caller()
-        turn = 0
+        turn = 0  # inside a loop with an `if` on a tensor, the turn is how often that `if` has run before
         if (branch := self._last_if.get(code := frame.f_code)) is not None:
             has_left_loop = any(branch in loop and frame.f_lasti not in loop for loop in _find_loops(code))
             turn = 0 if has_left_loop else self._calls[code, branch] - 1
@@ -64,8 +64,8 @@ def caller() -> Any:
 @cache
 def _find_loops(code: CodeType) -> list[range]:
     """Return the range of bytecode offsets of each loop in a function. A loop ends with a backward jump."""
-    jumps = [instruction for instruction in dis.get_instructions(code) if "JUMP_BACKWARD" in instruction.opname]
-    return [
-        range(start, max(jump.offset for jump in jumps if jump.argval == start) + 1)
-        for start in {jump.argval for jump in jumps}
-    ]
+    ends: dict[int, int] = {}  # maps the start of each loop to its last backward jump
+    for instruction in dis.get_instructions(code):
+        if "JUMP_BACKWARD" in instruction.opname:
+            ends[instruction.argval] = instruction.offset
+    return [range(start, end + 1) for start, end in ends.items()]

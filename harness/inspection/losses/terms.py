@@ -101,14 +101,10 @@ class LossTerms:
             return site
         if site in self.sites:
             return None
-        return next(
-            (
-                term_site
-                for term_site, term in reversed(list(self.terms.items()))
-                if term.kind == "sum" and term_site[:3] == site[:3]
-            ),
-            None,
-        )
+        for term_site, term in reversed(list(self.terms.items())):
+            if term.kind == "sum" and term_site[:3] == site[:3]:
+                return term_site
+        return None
 
     def list_weighted_nodes(self, reductions: Mapping[Site, Reduction]) -> set[Any]:
         """Return the autograd nodes of the sums and the counted means among the reductions of a part."""

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Sized
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from typing import TypeVar
 
 import torch
@@ -43,43 +44,48 @@ def whole_loss(
         with watcher.watching() if terms.sites or seen else nullcontext():
             losses.append(float(loss_of(batch)))
         batches.append(batch)
-        by_batch.append(
-            {
-                site: replace(reduction, labelled=None, node=None)
-                for site, reduction in watcher.found.items()
-                if _is_term(terms, site, reduction, watcher)
-            }
-        )
+        by_batch.append(_select_terms(terms, watcher))
         if seen:
             seen(watcher)
     if terms.is_sum:
         return math.fsum(losses)
+
+    # The first pass suffices if the batches' losses can be averaged, or if the loss is a single term.
     sizes = list(map(len, batches))
-    by_term = defaultdict[Site, list[Reduction]](list)
-    for site, reduction in (item for reductions in by_batch for item in reductions.items()):
-        by_term[terms.site_of(site) or site].append(reduction)
+    by_term = _group_by_term(terms, by_batch)
     means = {site: reductions for site, reductions in by_term.items() if reductions[0].kind != "sum"}
-    if means and not any(reduction.count for reductions in means.values() for reduction in reductions):
+    nonempty = {site for site, reductions in by_term.items() if any(reduction.count for reduction in reductions)}
+    if means and nonempty.isdisjoint(means):
         return None
     is_even = all(_is_proportional(reductions, sizes) for reductions in means.values())
-    if len(batches) == 1 or terms.is_mixed or (is_even and not (terms.is_weighted or terms.difference)):
+    is_plain_mean = is_even and not (terms.is_weighted or terms.difference)
+    if len(batches) == 1 or terms.is_mixed or is_plain_mean:
         return _mean(losses, sizes)
     pooled = {site: _pool_reductions(reductions) for site, reductions in by_term.items()}
     for site, reductions in by_term.items():
         if reductions[0].kind != "divisor" and [float(reduction.value) for reduction in reductions] == losses:
             return pooled[site]
 
-    def get_pooled(site: Site) -> float | None:  # a sum's term already includes its further chunks
-        return pooled.get(site, 0.0 if terms.site_of(site) else None)
-
-    needed = {site for site, reductions in by_term.items() if any(reduction.count for reduction in reductions)}
-    complete = [number for number, reductions in enumerate(by_batch) if needed <= reductions.keys()]
+    # The second pass repeats the batches that have all terms, with the pooled values in place of their own.
+    complete = [number for number, reductions in enumerate(by_batch) if nonempty <= reductions.keys()]
     if not complete:  # every batch has skipped some term for lack of labels
         return _add_term_by_term(batches, loss_of, terms, by_batch, pooled)
     for number in complete:
-        with Reductions(terms.in_model, get_pooled).watching():
+        with Reductions(terms.in_model, partial(_get_pooled, terms, pooled)).watching():
             losses[number] = float(loss_of(batches[number]))
     return _mean([losses[number] for number in complete], [sizes[number] for number in complete])
+
+
+def _group_by_term(terms: LossTerms, by_batch: Sequence[Mapping[Site, Reduction]]) -> dict[Site, list[Reduction]]:
+    by_term = defaultdict[Site, list[Reduction]](list)
+    for reductions in by_batch:
+        for site, reduction in reductions.items():
+            by_term[terms.site_of(site) or site].append(reduction)
+    return by_term
+
+
+def _get_pooled(terms: LossTerms, pooled: Mapping[Site, float], site: Site) -> float | None:
+    return pooled.get(site, 0.0 if terms.site_of(site) else None)  # a sum's term already includes its further chunks
 
 
 def _add_term_by_term(
@@ -93,24 +99,31 @@ def _add_term_by_term(
 
     def compute_loss(number: int, active_site: Site | None) -> float:
         def get_replacement(site: Site) -> float | None:
-            is_divisor = site in by_batch[number] and by_batch[number][site].kind == "divisor"
-            return pooled.get(site) if is_divisor or site == active_site else 0.0 if site in by_batch[number] else None
+            reduction = by_batch[number].get(site)
+            if site == active_site or (reduction and reduction.kind == "divisor"):
+                return pooled.get(site)
+            return 0.0 if reduction else None  # the other terms are switched off
 
         with Reductions(terms.in_model, get_replacement).watching():
             return float(loss_of(batches[number]))
 
     bare_losses = [compute_loss(number, None) for number in range(len(batches))]
-    first_batches = {
-        site: next(number for number, reductions in enumerate(by_batch) if site in reductions) for site in pooled
-    }
-    contributions = [compute_loss(number, site) - bare_losses[number] for site, number in first_batches.items()]
+    contributions = []
+    for site in pooled:
+        first = next(number for number, reductions in enumerate(by_batch) if site in reductions)
+        contributions.append(compute_loss(first, site) - bare_losses[first])
     return _mean(bare_losses, list(map(len, batches))) + math.fsum(contributions)
 
 
-def _is_term(terms: LossTerms, site: Site, reduction: Reduction, watcher: Reductions) -> bool:
-    """Return whether a reduction is a term: known from the dry run, or a mean that only some batches or modes have."""
-    is_new = site not in terms.sites and site[:3] not in terms.loops and reduction.kind == "mean"
-    return bool(terms.site_of(site)) or (is_new and (reduction.is_loss or reduction.code in watcher.selecting))
+def _select_terms(terms: LossTerms, watcher: Reductions) -> dict[Site, Reduction]:
+    """Return the terms of a batch: those that the dry run knows, and means that only some batches or modes have."""
+    selected = {}
+    for site, reduction in watcher.found.items():
+        is_new = site not in terms.sites and site[:3] not in terms.loops and reduction.kind == "mean"
+        may_be_counted = reduction.is_loss or reduction.code in watcher.selecting
+        if terms.site_of(site) or (is_new and may_be_counted):
+            selected[site] = replace(reduction, labelled=None, node=None)
+    return selected
 
 
 def _is_proportional(reductions: Sequence[Reduction], sizes: Sequence[int]) -> bool:
@@ -125,10 +138,11 @@ def _pool_reductions(reductions: Sequence[Reduction]) -> float:
     total = math.fsum(reduction.count for reduction in reductions)
     if kind == "divisor":
         return total
-    return math.fsum(
-        float(reduction.value) * (reduction.used / (total or 1) if kind == "mean" else 1) for reduction in reductions
-    )
+    if kind == "sum":
+        return math.fsum(float(reduction.value) for reduction in reductions)
+    return math.fsum(float(reduction.value) * (reduction.used / (total or 1)) for reduction in reductions)
 
 
 def _mean(values: Sequence[float], weights: Sequence[float]) -> float:
-    return sum(value * weight for value, weight in zip(values, weights, strict=True) if weight) / (sum(weights) or 1)
+    total = sum(value * weight for value, weight in zip(values, weights, strict=True) if weight)
+    return total / (sum(weights) or 1)
