@@ -15,9 +15,8 @@ def switched(tf32: bool | None, cudnn_benchmark: bool = False) -> Iterator[None]
     that reads the older one.
     """
     backends: Any = torch.backends
-    old_precisions = {
-        backend: backend.fp32_precision for backend in (backends.cuda.matmul, backends.cudnn.conv, backends.cudnn.rnn)
-    }
+    switches = (backends.cuda.matmul, backends.cudnn.conv, backends.cudnn.rnn)
+    old_precisions = {backend: backend.fp32_precision for backend in switches}
     old_benchmark = backends.cudnn.benchmark
     if tf32 is not None:
         backends.cuda.matmul.allow_tf32 = backends.cudnn.allow_tf32 = tf32

@@ -29,7 +29,8 @@ def fix_hash_seed(script: FrameType | None = None) -> None:
     """
     is_watched = sys.gettrace() is not None or sys.getprofile() is not None
     is_embedded = script is not None and (script.f_back is not None or script.f_code.co_filename.startswith("<"))
-    if os.environ.get(VARIABLE) or is_watched or is_embedded or sys.flags.ignore_environment or os.name != "posix":
+    cannot_restart = is_watched or is_embedded or os.name != "posix"
+    if os.environ.get(VARIABLE) or cannot_restart or sys.flags.ignore_environment:
         return
     command = [sys.executable, *sys.orig_argv[1:]]
     if _read_process_name() == os.path.basename(command[1]):  # `ps` is to show the script's name, as it did

@@ -21,15 +21,14 @@ def scrubbed(text: str) -> str:
     """Return a text with `${oc.env:NAME}` in place of each hidden value. A short value must be a whole word."""
     if not _variables:
         return text
-    values = sorted(_variables, key=len, reverse=True)
-    patterns = (
-        re.escape(value) if len(value) >= 2 * SHORTEST else rf"(?<!\w){re.escape(value)}(?!\w)" for value in values
-    )
+    patterns = [_REFERENCE.pattern]  # a reference that the text has already is matched, and stays as it is
+    for value in sorted(_variables, key=len, reverse=True):
+        patterns.append(re.escape(value) if len(value) >= 2 * SHORTEST else rf"(?<!\w){re.escape(value)}(?!\w)")
 
     def replaced(match: re.Match[str]) -> str:
         return f"${{oc.env:{_variables[match[0]]}}}" if match[0] in _variables else match[0]
 
-    return re.sub("|".join([_REFERENCE.pattern, *patterns]), replaced, text)
+    return re.sub("|".join(patterns), replaced, text)
 
 
 def unscrubbed(text: str) -> str:

@@ -76,7 +76,7 @@ def find_driver(library: str = "libcuda.so.1") -> Driver | None:
 def _read_gpu(cuda: ctypes.CDLL, number: int) -> Gpu | None:
     device = ctypes.c_int()
     name = ctypes.create_string_buffer(256)
-    parts = (ctypes.c_int(), ctypes.c_int())
+    parts = (ctypes.c_int(), ctypes.c_int())  # the major and the minor compute capability
     if cuda.cuDeviceGet(ctypes.byref(device), number) or cuda.cuDeviceGetName(name, len(name), device):
         return None
     for part, attribute in zip(parts, _CAPABILITY_ATTRIBUTES, strict=True):
@@ -94,7 +94,9 @@ def fitting_build(driver: Driver, machine: str) -> str | None:
     builds = [build for build in KERNELS if machine in KERNELS[build] and _parse_cuda_major(build) <= driver.cuda[0]]
     supported = {build: sum(_supports(build, machine, gpu) for gpu in driver.gpus) for build in builds}
     best = max(builds, key=supported.__getitem__, default=None)
-    return best if best and (supported[best] or not driver.gpus) else None
+    if best and driver.gpus and not supported[best]:
+        return None
+    return best
 
 
 def why_none_fits(driver: Driver, machine: str) -> str:
@@ -103,9 +105,7 @@ def why_none_fits(driver: Driver, machine: str) -> str:
     if fitting_build(newest, machine) is None:
         gpu_names = _format_gpus(driver.gpus) or "GPUs"
         return f"no CUDA build of torch {RELEASE} supports {gpu_names} on {machine}: build torch from source for it"
-    major = min(
-        cuda_major for cuda_major in FIRST_DRIVER if fitting_build(Driver((cuda_major, 0), driver.gpus), machine)
-    )
+    major = min(cuda for cuda in FIRST_DRIVER if fitting_build(Driver((cuda, 0), driver.gpus), machine))
     return f"no CUDA build of torch {RELEASE} fits {driver}: update the driver to {FIRST_DRIVER[major]} or newer"
 
 
@@ -152,9 +152,8 @@ def main(arguments: Sequence[str]) -> None:
         sys.exit(f"error: TORCH must be one of {', '.join(names)}, got {options.build!r}")
     (pin,) = (line for line in options.constraints.read_text().split() if line.startswith("torch=="))
     if sys.platform == "linux":
-        _ensure_installed(
-            pin.removeprefix("torch=="), ON_PYPI if options.build == "cuda" else options.build, options.index
-        )
+        requested = ON_PYPI if options.build == "cuda" else options.build
+        _ensure_installed(pin.removeprefix("torch=="), requested, options.index)
     elif options.build not in ("auto", "cpu"):  # pip installs PyPI's only build with the other dependencies
         sys.exit(f"error: TORCH={options.build} needs Linux, since torch has no CUDA build for macOS: leave out TORCH")
 
@@ -166,9 +165,9 @@ def _ensure_installed(version: str, requested: str, index: str) -> None:
             sys.exit(f"error: the {installed} build of torch is installed: delete .venv to change to {requested}")
         return
     os.environ.pop("CUDA_VISIBLE_DEVICES", None)  # the environment must also work when other GPUs are visible
-    build, reason = (
-        choose(find_driver(), platform.machine()) if requested == "auto" else (requested, "TORCH asks for it")
-    )
+    build, reason = requested, "TORCH asks for it"
+    if requested == "auto":
+        build, reason = choose(find_driver(), platform.machine())
     print(f"installing the {build} build of torch {version}, since {reason}", flush=True)
     if any(_install(*source) for source in _list_sources(version, build, index)):
         return
@@ -181,8 +180,8 @@ def _ensure_installed(version: str, requested: str, index: str) -> None:
 
 
 def _find_installed_build(version: str) -> str | None:
-    installed = dict(package.version.partition("+")[::2] for package in distributions(name="torch"))
-    return (installed[version] or ON_PYPI) if version in installed else None
+    builds = dict(package.version.partition("+")[::2] for package in distributions(name="torch"))  # VERSION+BUILD
+    return (builds[version] or ON_PYPI) if version in builds else None
 
 
 def _list_sources(version: str, build: str, index: str) -> list[list[str]]:

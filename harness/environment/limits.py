@@ -26,16 +26,11 @@ _reclaimable: list[Callable[[], int]] = []  # see `count_as_free`
 
 def cpu_quota() -> float | None:
     """Return the CPU quota of this process's control group, in cores; None for no limit."""
-    quotas = [
-        most[0] / most[1]
-        for folder in _list_group_folders("cpu")
-        for most in (
-            _read_numbers(folder / "cpu.max"),  # cgroup v2: "200000 100000", or "max 100000"
-            _read_numbers(folder / "cpu.cfs_quota_us")
-            + _read_numbers(folder / "cpu.cfs_period_us"),  # "-1" for no limit
-        )
-        if len(most) == 2
-    ]
+    quotas = []
+    for folder in _list_group_folders("cpu"):
+        v2 = _read_numbers(folder / "cpu.max")  # a quota and its period: "200000 100000", or "max 100000"
+        v1 = _read_numbers(folder / "cpu.cfs_quota_us") + _read_numbers(folder / "cpu.cfs_period_us")  # "-1": no limit
+        quotas += [numbers[0] / numbers[1] for numbers in (v2, v1) if len(numbers) == 2]
     return min(quotas, default=None)
 
 
@@ -46,12 +41,10 @@ def count_usable_cores(rounding: Callable[[float], int] = math.floor) -> int:
 
 def memory_limit() -> int | None:
     """Return the bytes of memory that this process and its group may use; None for no limit."""
-    limits = [
-        size_bytes
-        for folder in _list_group_folders("memory")
-        for limit_file, _ in MEMORY
-        for size_bytes in _read_numbers(folder / limit_file)
-    ]
+    limits: list[int] = []
+    for folder in _list_group_folders("memory"):
+        for limit_file, _ in MEMORY:
+            limits += _read_numbers(folder / limit_file)
     return min((size_bytes for size_bytes in limits if size_bytes < UNLIMITED), default=None)
 
 

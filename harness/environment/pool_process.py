@@ -53,10 +53,8 @@ class PoolProcess:
         self.job: int | None = None
         self.began_s = 0.0
         self.pipe, child_pipe = context.Pipe()
-        with (
-            child_pipe,
-            Connection(os.dup(claims)) as claims_file,
-        ):  # `multiprocessing` can pass a connection's descriptor
+        # The file of claims is wrapped in a connection, since `multiprocessing` can pass on a connection's descriptor.
+        with child_pipe, Connection(os.dup(claims)) as claims_file:
             assigned_core = None if find_share_of_cpus() else core  # under a quota, other containers would take it too
             arguments = (function, child_pipe, assigned_core, claims_file, dict(os.environ) | environment)
             self._process = context.Process(target=_serve_jobs, args=arguments)

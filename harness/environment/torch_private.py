@@ -121,12 +121,12 @@ _GONE = object()
 @cache
 def missing(feature: str) -> list[str]:
     """Return the names that a feature of `NEEDS` needs and the installed torch lacks."""
-    return [
-        f"{module}.{name.rpartition('|')[2]}"
-        for module, names in NEEDS[feature].items()
-        for name in names.split()
-        if all(_find(module, variant) is _GONE for variant in name.split("|"))
-    ]
+    paths = []
+    for module, names in NEEDS[feature].items():
+        for name in names.split():
+            if all(_find(module, variant) is _GONE for variant in name.split("|")):
+                paths.append(f"{module}.{name.rpartition('|')[2]}")
+    return paths
 
 
 def require(feature: str) -> None:
