@@ -135,7 +135,8 @@ class Kernel(ABC):
         access = access or Access()
         scratch = np.empty(self.scratch_bytes, np.uint8) if self.scratch_bytes else None
         try:
-            return (run if self.is_cached else run_uncached)(
+            loop = run if self.is_cached else run_uncached
+            return loop(
                 self.native(),
                 native_model(model),
                 samples.numpy(),
@@ -157,9 +158,9 @@ class Kernel(ABC):
 
     def agrees(self, other: "Kernel") -> bool:
         """Return whether both are the same update of the same data in the same memory."""
-        return self is other or (
-            type(self) is type(other) and _list_addresses(self.native()) == _list_addresses(other.native())
-        )
+        if self is other:
+            return True
+        return type(self) is type(other) and _list_addresses(self.native()) == _list_addresses(other.native())
 
     def warm_up(self, model: Model, access: Access | None = None) -> None:
         """Compile for models like `model`, which is not changed, so that the clock does not include it."""

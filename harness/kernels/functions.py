@@ -64,6 +64,7 @@ def define(native: type, ask: Any, slope: Any, update: Any, ask_hot: Any = None)
         ask_hot: the implementation of `prefetch_sample` for a `Hot` model, if `ask` does not work for its addresses.
     """
 
+    # Numba skips an overload that returns None, and so finds the function of the kernel's own class.
     def chosen(kernel: Any, function: Any) -> Any:
         return function if isinstance(kernel, types.NamedTuple) and kernel.instance_class is native else None
 

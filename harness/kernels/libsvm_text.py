@@ -46,20 +46,15 @@ def parse(
             at += 1
             continue
         label, end = _number(text, at)
-        if end == at or not _is_separator(text[end]):
+        if end == at or not _ends_token(text[end]):
             return rows, before + nonzeros, at
         begin = nonzeros
         at = _skip_query(text, _skip_blanks(text, end))
         while text[at] != _LINE_FEED:
             feature, colon = _parse_digits(text, at, _NONE)
             value, end = _number(text, colon + 1) if text[colon] == _COLON else (0.0, colon + 1)
-            if (
-                colon == at
-                or colon - at > 10
-                or feature >= 2**31 - 1
-                or end == colon + 1
-                or not _is_separator(text[end])
-            ):
+            # An error is an index that is missing or too large for int32, or a value that is missing or malformed.
+            if colon == at or colon - at > 10 or feature >= 2**31 - 1 or end == colon + 1 or not _ends_token(text[end]):
                 return rows, before + nonzeros, at
             place = nonzeros
             while place > begin and indices[place - 1] >= feature:  # some programs write unsorted features
@@ -79,7 +74,7 @@ def parse(
 
 
 @inlined
-def _is_separator(byte):
+def _ends_token(byte):
     """Return whether a byte ends a number."""
     return byte <= _SPACE or byte == _HASH
 
@@ -99,7 +94,7 @@ def _skip_blanks(text, at):
 def _skip_query(text, at):
     """Skip `qid:3`, which files for ranking use to group lines."""
     if text[at] == _Q:
-        while not _is_separator(text[at]):
+        while not _ends_token(text[at]):
             at += 1
     return _skip_blanks(text, at)
 
@@ -140,7 +135,7 @@ def _number(text, at):
         size = np.int64(min(power, np.uint64(_MANY)))
         exponent += -size if text[end + 1] == _MINUS else size
         end = power_end
-    if num_digits <= 19 and digits <= _EXACT and -23 < exponent < 23:
+    if num_digits <= 19 and digits <= _EXACT and -23 < exponent < 23:  # more digits could overflow a uint64
         value = np.float64(digits)
         value = value / _TENS[-exponent] if exponent < 0 else value * _TENS[exponent]
         return -value if is_negative else value, end

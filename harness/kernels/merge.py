@@ -40,9 +40,8 @@ def check_mergeable(*tensors: torch.Tensor) -> None:
     are_flat = first.dim() == 1 and all(tensor.is_contiguous() for tensor in tensors)
     rule = "must be given three contiguous tensors of one shape (parameters,), all float32 or all float64"
     forms = [(tuple(tensor.shape), tensor.dtype) for tensor in tensors]
-    require(
-        are_alike and are_flat and first.dtype in (torch.float32, torch.float64), "worker.memory.merge", rule, forms
-    )
+    are_floats = first.dtype in (torch.float32, torch.float64)
+    require(are_alike and are_flat and are_floats, "worker.memory.merge", rule, forms)
 
 
 @njit(nogil=True, cache=True)

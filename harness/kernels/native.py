@@ -44,11 +44,9 @@ def borrowed(typing_context: Any, data: Any) -> Any:
     Numba counts references atomically, at branches and at calls: often 100 ns for one nonzero.
     """
 
-    def drop_counting(context: Any, builder: Any, kind: Any, value: Any) -> Any:
+    def borrow(context: Any, builder: Any, kind: Any, value: Any) -> Any:
         if isinstance(kind, types.BaseTuple):
-            parts = [
-                drop_counting(context, builder, part, builder.extract_value(value, i)) for i, part in enumerate(kind)
-            ]
+            parts = [borrow(context, builder, part, builder.extract_value(value, i)) for i, part in enumerate(kind)]
             return context.make_tuple(builder, kind, parts)
         if not isinstance(kind, types.Array):
             return value
@@ -58,7 +56,7 @@ def borrowed(typing_context: Any, data: Any) -> Any:
         return array._getvalue()
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return drop_counting(context, builder, data, arguments[0])
+        return borrow(context, builder, data, arguments[0])
 
     return data(data), generate
 

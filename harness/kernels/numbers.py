@@ -211,11 +211,9 @@ def _select(typing_context, condition, yes, no):
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         values = [context.cast(builder, arguments[i], signature.args[i], types.int64) for i in (1, 2)]
-        selection = builder.select(arguments[0], *values)
-        selection.set_metadata(
-            "unpredictable", builder.module.add_metadata([])
-        )  # otherwise LLVM turns it into a branch
-        return selection
+        picked = builder.select(arguments[0], *values)
+        picked.set_metadata("unpredictable", builder.module.add_metadata([]))  # otherwise LLVM turns it into a branch
+        return picked
 
     return types.int64(condition, yes, no), generate
 

@@ -20,7 +20,7 @@ def use_huge_pages(*tensors: torch.Tensor) -> None:
     for tensor in tensors:
         if tensor.device.type != "cpu" or not is_linux():
             continue
-        start = -(-tensor.data_ptr() // HUGE_BYTES) * HUGE_BYTES
+        start = (tensor.data_ptr() + HUGE_BYTES - 1) // HUGE_BYTES * HUGE_BYTES  # the first whole page in the tensor
         length = (tensor.data_ptr() + tensor.nbytes - start) // HUGE_BYTES * HUGE_BYTES
         if length > 0:
             for advice in (MADV_HUGEPAGE, MADV_COLLAPSE):

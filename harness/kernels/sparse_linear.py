@@ -100,8 +100,8 @@ class _Linear(NamedTuple):
 def slope_of(loss_code: int, margin: float, label: float) -> float:
     """Return the derivative of the loss with respect to the margin m = x . w.
 
-    logistic log(1 + exp(-ym)) · hinge max(0, 1 - ym), whose subgradient at the kink is -y · its square · squares (m -
-    y)^2 / 2.
+    The losses are log(1 + exp(-ym)), the hinge max(0, 1 - ym), its square, and (m - y)^2 / 2. At the kink of the hinge
+    the subgradient is -y.
     """
     if loss_code == LOGISTIC:
         return -label / (1.0 + math.exp(label * margin))
