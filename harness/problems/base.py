@@ -319,10 +319,8 @@ class Problem(Component, ABC):
         if self.is_fake or not self.runs_user_code:
             return LossTerms()
         _ = self.traits  # this refuses a model that cannot be trained
-        with (
-            suppress(*([torch.OutOfMemoryError] if self.is_large else [])),
-            dry_run_model(self, needs_values=True) as model,
-        ):
+        tolerated = [torch.OutOfMemoryError] if self.is_large else []
+        with suppress(*tolerated), dry_run_model(self, needs_values=True) as model:
             return find_terms(cast(Inspected, self), model)
         with dry_run_model(self) as model:  # the terms are still found, though not tested
             return find_terms(cast(Inspected, self), model, has_values=False)
@@ -485,7 +483,6 @@ def _move_tensors(value: Any, device: torch.device) -> Any:
     if isinstance(value, tuple):
         return tuple(_move_tensors(part, device) for part in value)
     if is_dataclass(value) and not isinstance(value, type):
-        return replace(
-            value, **{field.name: _move_tensors(getattr(value, field.name), device) for field in fields(value)}
-        )
+        moved = {field.name: _move_tensors(getattr(value, field.name), device) for field in fields(value)}
+        return replace(value, **moved)
     return value.to(device) if isinstance(value, torch.Tensor) else value

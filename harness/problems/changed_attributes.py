@@ -71,7 +71,7 @@ def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None
     model_attributes = _Attributes(modules, tensors_too=False)
     loss_attributes = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
     with model_attributes.keep() as initial_model, loss_attributes.keep() as initial_loss:
-        for number in range(_PASSES + 1):
+        for number in range(_PASSES + 1):  # a reading before the first pass, and one after each
             if number > 0:
                 problem.loss(model, first_samples(problem))
             model_attributes.take_reading()
@@ -82,9 +82,8 @@ def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None
         if isinstance(loss, nn.Module):
             loss.eval()
         evaluate = partial(_evaluate, problem, model, model_attributes, loss_attributes)
-        missed = _find_missed(model_attributes, initial_model, evaluate) + _find_missed(
-            loss_attributes, initial_loss, evaluate
-        )
+        missed = _find_missed(model_attributes, initial_model, evaluate)
+        missed = missed + _find_missed(loss_attributes, initial_loss, evaluate)
     changed = model_attributes.list_changed() + loss_attributes.list_changed()
     # A stored activation matters only if a later pass reads it, as that of a stateful LSTM does.
     unsaved = [".".join(attribute) for attribute in lost if attribute in missed or attribute not in activations]

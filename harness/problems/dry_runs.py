@@ -87,8 +87,8 @@ def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0)
     Args:
         needs_values: whether the dry run compares values. Otherwise a large model's values may be absent or wrong.
     """
-    way = DryRunMode(problem._run_device) if needs_values and problem.is_large else choose_dry_run_mode(problem)
-    with _provide_model(problem, way, seed) as model, refusing_failures(problem) if problem.is_fake else nullcontext():
+    mode = DryRunMode(problem._run_device) if needs_values and problem.is_large else choose_dry_run_mode(problem)
+    with _provide_model(problem, mode, seed) as model, refusing_failures(problem) if problem.is_fake else nullcontext():
         yield model
 
 

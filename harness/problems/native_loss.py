@@ -120,8 +120,10 @@ class NativeLoss(Problem):
             return []
         weights: list[Any] = list(model._parameters.values())
         dtype = getattr(torch, self.dtype)
-        is_plain = all(_is_plain_parameter(weight, dtype) for weight in weights)
-        return weights if is_plain and [weight.shape for weight in weights] == native.shapes else []
+        if not all(_is_plain_parameter(weight, dtype) for weight in weights):
+            return []
+        shapes = [weight.shape for weight in weights]
+        return weights if shapes == native.shapes else []
 
 
 class _Pass(torch.autograd.Function):

@@ -106,15 +106,14 @@ def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFact
     parameters = list(model.parameters()) if isinstance(model, nn.Module) else []
     sizes = list(map(bytes_of, parameters))
     trained_bytes = sum(bytes_of(parameter) for parameter in parameters if parameter.requires_grad)
-    unrecorded_sizes = [
-        bytes_of(parameter) for parameter in parameters if not (recording and recording.view_of(parameter))
-    ]
+    unrecorded_sizes = [bytes_of(weight) for weight in parameters if not (recording and recording.view_of(weight))]
     facts = ModelFacts(sum(sizes), trained_bytes, max(sizes, default=0))
     is_large = facts.total_bytes >= problem._large_bytes
-    is_unrecorded = (
-        is_large and 4 * sum(size for size in unrecorded_sizes if size >= hollow_from(problem)) > facts.total_bytes
-    )
+    unrecorded_bytes = sum(size for size in unrecorded_sizes if size >= hollow_from(problem))
+    is_unrecorded = is_large and 4 * unrecorded_bytes > facts.total_bytes
     shared = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
+
+    # Find out whether any parameter outlives its model.
     references = list(map(weakref.ref, parameters))
     del model, parameters
     for generation in (1, 2):  # the model is young, and a search of all objects takes a second

@@ -58,8 +58,8 @@ def tied_names(problem: Problem) -> list[str]:
     """Return the alias names of trainable parameters that several modules share."""
     model = model_to_look_at(problem)
     with_aliases = model.named_parameters(remove_duplicate=False)
-    first = dict(model.named_parameters())
-    return [name for name, parameter in with_aliases if parameter.requires_grad and name not in first]
+    without_aliases = dict(model.named_parameters())
+    return [name for name, parameter in with_aliases if parameter.requires_grad and name not in without_aliases]
 
 
 def model_to_look_at(problem: Problem) -> nn.Module:
@@ -99,14 +99,14 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
         if problem.is_fake and not autocast:
             by_batch_size[samples] = _on_meta(problem, samples, opened)
         else:
-            by_batch_size[samples] = [
-                _extrapolate_outline(*pair, samples) for pair in _of_two_and_three(problem, autocast, opened)
-            ]
+            pairs = _of_two_and_three(problem, autocast, opened)
+            by_batch_size[samples] = [_extrapolate_outline(two, three, samples) for two, three in pairs]
     return by_batch_size[samples]
 
 
 @cached_on_problem
 def _on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> list[Outline]:
+    """Return each layer's outline for a batch of this many samples, from a pass over tensors without values."""
     shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]
     with _disable_current_modes():
         return _trace_layers(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), True, opened)
@@ -122,9 +122,8 @@ def _of_two_and_three(
         inputs = problem.gather(first_samples(problem, 4))[0][:3]  # a collate_fn may need pairs
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.set_grad_enabled(problem.traits.differentiates):
-            two, three = (
-                _trace_layers(model, batch, problem.is_large, opened) for batch in (inputs[:2].clone(), inputs)
-            )
+            two = _trace_layers(model, inputs[:2].clone(), problem.is_large, opened)
+            three = _trace_layers(model, inputs, problem.is_large, opened)
             return list(zip(two, three, strict=True))
 
 
@@ -135,14 +134,12 @@ def _extrapolate_outline(two: Outline, three: Outline, samples: int) -> Outline:
 
 def kind_of(layer: nn.Module) -> list[Any]:
     """Return the classes, settings and weights' shapes of a layer's modules, without their position in a model."""
-    return [
-        (
-            type(module),
-            [parameter.shape for parameter in module.parameters(recurse=False)],
-            {key: value for key, value in vars(module).items() if _is_setting(value) and key != "layer_idx"},
-        )
-        for module in layer.modules()
-    ]
+    kinds = []
+    for module in layer.modules():
+        shapes = [parameter.shape for parameter in module.parameters(recurse=False)]
+        settings = {key: value for key, value in vars(module).items() if _is_setting(value) and key != "layer_idx"}
+        kinds.append((type(module), shapes, settings))
+    return kinds
 
 
 def _is_setting(value: object) -> bool:
@@ -154,19 +151,21 @@ def _keeps_shape(inputs: Outline, outputs: Outline) -> bool:
 
 
 def _trace_layers(model: nn.Module, inputs: Any, skips_equal: bool, opened: frozenset[str]) -> list[Outline]:
+    """Run the layers of a chain in turn, and return their outlines. `skips_equal` runs no repeated layer."""
     layer_outlines: list[Outline] = []
-    before = None
+    kind = None
     for layer in chain_of(model, inputs.shape[1:], opened):
-        kind, before = before, kind_of(layer) if skips_equal and isinstance(inputs, torch.Tensor) else None
-        if before is not None and kind == before and len(layer_outlines) > 1 and _keeps_shape(*layer_outlines[-2:]):
+        previous_kind = kind
+        kind = kind_of(layer) if skips_equal and isinstance(inputs, torch.Tensor) else None
+        is_repeated = kind is not None and previous_kind == kind
+        if is_repeated and len(layer_outlines) > 1 and _keeps_shape(*layer_outlines[-2:]):
             layer_outlines.append(layer_outlines[-1])  # an equal layer with an equal input has the same outline
             continue
         version = getattr(inputs, "_version", 0)
         with FlopCounterMode(display=False) as counter:
             outputs = layer(inputs)
         shape, dtype = (outputs.shape, outputs.dtype) if isinstance(outputs, torch.Tensor) else (torch.Size(), None)
-        layer_outlines.append(
-            Outline(shape, dtype, float(counter.get_total_flops()), getattr(inputs, "_version", 0) != version)
-        )
+        in_place = getattr(inputs, "_version", 0) != version
+        layer_outlines.append(Outline(shape, dtype, float(counter.get_total_flops()), in_place))
         inputs = outputs
     return layer_outlines

@@ -41,10 +41,10 @@ def _do_copies_differ(problem: "Problem") -> bool:
         original_gradients = _compute_gradients(problem)
     if not original_gradients or _are_equal(copy_gradients, original_gradients):
         return False
+    if copy_gradients.keys() != original_gradients.keys():
+        return True
     with lend_originals():
-        return copy_gradients.keys() != original_gradients.keys() or _are_equal(
-            _compute_gradients(problem), original_gradients
-        )
+        return _are_equal(_compute_gradients(problem), original_gradients)
 
 
 def _compute_gradients(problem: "Problem") -> Gradients:

@@ -24,9 +24,8 @@ from harness.state.batch_objects import refuse_objects
 
 def without_values(problem: Problem) -> Problem:
     """Return the problem with a model of fake tensors. Its batches have the shapes of its first sample."""
-    return _derive_class_without_values(type(problem))(
-        **{field.name: getattr(problem, field.name) for field in fields(problem)}
-    )
+    settings = {field.name: getattr(problem, field.name) for field in fields(problem)}
+    return _build_without_values(type(problem), settings)
 
 
 def make_rebuilder(problem: Problem) -> Callable[[], Problem]:
@@ -42,7 +41,7 @@ def _build_without_values(kind: Any, settings: dict[str, Any]) -> Problem:
 
 
 @cache
-def _derive_class_without_values(kind: Any) -> Any:
+def _derive_class_without_values(kind: Any) -> Any:  # noqa: C901 - it counts the methods of the class
     class WithoutValues(kind):
         """The same problem with fake tensors in place of its weights and its rows."""
 

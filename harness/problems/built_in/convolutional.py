@@ -1,5 +1,6 @@
 """Convolutional networks on images: a small one, and ResNet-20."""
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -101,7 +102,7 @@ class ResNet(ImageClassification):
 
     @override
     def deepened(self, layers: int) -> str:
-        return f"problem.blocks={-(-(layers - 2) // 3)}"
+        return f"problem.blocks={math.ceil((layers - 2) / 3)}"  # the first layer, three stages of blocks, and the head
 
     def layers(self) -> nn.Sequential:
         """Return the layers; convolutions are initialised as in He et al., ICCV 2015, section 2.2."""

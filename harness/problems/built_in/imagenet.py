@@ -118,7 +118,8 @@ class Bottleneck(nn.Module):
             nn.ReLU(inplace=True),
             *_build_convolution(width, outputs, 1, 1),
         )
-        self.shortcut = nn.Sequential(*(_build_convolution(inputs, outputs, 1, stride) if inputs != outputs else []))
+        projection = _build_convolution(inputs, outputs, 1, stride) if inputs != outputs else []
+        self.shortcut = nn.Sequential(*projection)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Map shape (batch, inputs, rows, columns) to (batch, 4 width, rows / stride, columns / stride)."""

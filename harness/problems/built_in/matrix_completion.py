@@ -183,7 +183,8 @@ class MatrixCompletion(NativeLoss):
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return rows of [L; R], ratings and, with a regulariser, the rarities of these rows."""
         rows = self.rows[samples]  # (batch, 2)
-        return rows, self.values[samples], *([self.rarity[rows]] if self.l2 else [])
+        values = self.values[samples]
+        return (rows, values, self.rarity[rows]) if self.l2 else (rows, values)
 
     @override
     def describe_pass(self) -> NativePass:
@@ -192,7 +193,7 @@ class MatrixCompletion(NativeLoss):
 
     @override
     def data_of_pass(self, rows: tuple[torch.Tensor, ...] | None) -> Sequence[torch.Tensor]:
-        return self.rarity, *(rows[:2] if rows else (self.rows, self.values))
+        return (self.rarity, *rows[:2]) if rows else (self.rarity, self.rows, self.values)
 
     def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         """Return half the mean squared error over the batch, plus its part of the regulariser."""
@@ -237,10 +238,8 @@ class MatrixCompletion(NativeLoss):
         """The warnings about the file, which `_sets` adds as it reads it."""
         return []
 
-    def _compute_mean_square(
-        self, flat_models: Sequence[torch.Tensor], rows: torch.Tensor, values: torch.Tensor
-    ) -> float:
-        predicted = torch.stack([predictions(rows, weights, self.rank).double() for weights in flat_models])
+    def _compute_mean_square(self, models: Sequence[torch.Tensor], rows: torch.Tensor, values: torch.Tensor) -> float:
+        predicted = torch.stack([predictions(rows, weights, self.rank).double() for weights in models])
         errors = predicted.mean(0) - values.double()
         return float(errors.square().mean())
 

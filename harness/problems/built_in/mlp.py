@@ -72,7 +72,8 @@ class MLP(Layered):
 
     def deepened(self, layers: int) -> str:
         """Return the setting that repeats the last hidden layer until there are enough layers."""
-        sizes = [*self.hidden_sizes, *[*self.hidden_sizes[-1:], _WIDTH][:1] * (layers - 1 - len(self.hidden_sizes))]
+        last_size = self.hidden_sizes[-1] if self.hidden_sizes else _WIDTH
+        sizes = list(self.hidden_sizes) + [last_size] * (layers - 1 - len(self.hidden_sizes))
         return f"problem.hidden_sizes=[{','.join(map(str, sizes))}]"
 
     def tensor_plan(self) -> Mapping[str, str]:
@@ -121,9 +122,8 @@ class DigitsMLP(MLP):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the cross entropy on both sets, and the fraction of test images classified correctly."""
-        train, test = (
-            zip(*(part.split(AT_ONCE) for part in dataset), strict=True) for dataset in (self.train, self.test)
-        )
+        train = zip(*(tensor.split(AT_ONCE) for tensor in self.train), strict=True)
+        test = zip(*(tensor.split(AT_ONCE) for tensor in self.test), strict=True)
         train_loss, _ = measure(model, train)
         test_loss, test_accuracy = measure(model, test)
         return {"train/loss": train_loss, "eval/loss": test_loss, "eval/accuracy": test_accuracy}

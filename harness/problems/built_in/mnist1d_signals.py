@@ -49,9 +49,7 @@ def generate_signals(num_samples: int, seed: int) -> tuple[np.ndarray, np.ndarra
 def _stretch_templates() -> np.ndarray:
     """Return each template with each padding, shape (classes, paddings, length)."""
     templates = (_TEMPLATES - _TEMPLATES[:, :1]) / _TEMPLATES.std(axis=1, keepdims=True) / 6 + _MARK
-    return np.array(
-        [[_resample(np.pad(template, (0, zeros)), _LENGTH) for zeros in _PADDINGS] for template in templates]
-    )
+    return np.array([[_resample(np.pad(digit, (0, zeros)), _LENGTH) for zeros in _PADDINGS] for digit in templates])
 
 
 def _transform_shapes(shapes: np.ndarray, classes: np.ndarray, random: np.random.RandomState) -> np.ndarray:

@@ -185,9 +185,8 @@ class SparseLinear(NativeLoss):
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         flat_models = [next(model.parameters()).detach().cpu().view(-1) for model in models]
-        return self._compute_metrics(
-            flat_models, [self._compute_joint_margins(rows, flat_models) for rows, _ in self._sets]
-        )
+        set_margins = [self._compute_joint_margins(rows, flat_models) for rows, _ in self._sets]
+        return self._compute_metrics(flat_models, set_margins)
 
     @property
     @override
@@ -202,11 +201,9 @@ class SparseLinear(NativeLoss):
         by_model = zip(models, *set_margins, strict=True)
         return [partial(self._compute_metrics, [weights], margins) for weights, *margins in by_model]
 
-    def _compute_metrics(
-        self, flat_models: Sequence[torch.Tensor], set_margins: Sequence[torch.Tensor]
-    ) -> dict[str, float]:
+    def _compute_metrics(self, models: Sequence[torch.Tensor], set_margins: Sequence[torch.Tensor]) -> dict[str, float]:
         """Return the metrics of a model or an ensemble, given its weights and its margins on each set."""
-        penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in flat_models)
+        penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in models)
         metrics = {"train/loss": self._compute_mean_loss(set_margins[0], self._sets[0][1]) + penalty}
         for margins, (_, test_labels) in zip(set_margins[1:], self._sets[1:], strict=True):
             metrics["eval/loss"] = self._compute_mean_loss(margins, test_labels)

@@ -177,7 +177,7 @@ def _draw_labels(random: np.random.Generator, rows: SparseRows, presence: np.nda
 def sentences_on_topics(num_words: int, vocabulary_size: int, num_topics: int, seed: int) -> Words:
     """Return sentences of 20 words, each on one topic. A word's name gives its topic, as in "topic3_word7"."""
     random = np.random.default_rng(seed)
-    shape = (-(-num_words // _SENTENCE), _SENTENCE)
+    shape = ((num_words + _SENTENCE - 1) // _SENTENCE, _SENTENCE)  # (sentences, words)
     per_topic = vocabulary_size // num_topics
     ranks = np.exp(random.random(shape) * np.log(per_topic + 1)).astype(np.int32) - 1  # Zipf's law, from 0
     own_topics = random.integers(num_topics, size=(shape[0], 1))

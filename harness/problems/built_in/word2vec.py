@@ -223,7 +223,7 @@ class Word2Vec(Problem):
         tokens = self.synthetic_tokens
         language = (self.synthetic_words, self.synthetic_topics, self.seed)
         if tokens > _TRIAL_TOKENS:
-            min_count = -(-self.min_count * _TRIAL_TOKENS // tokens)
+            min_count = (self.min_count * _TRIAL_TOKENS + tokens - 1) // tokens  # in proportion, and rounded up
             trial = drop_rare_words(sentences_on_topics(_TRIAL_TOKENS, *language), min_count)
             num_samples = count_pairs(trial, self.window, self.subsample, self.seed) * tokens // _TRIAL_TOKENS
             subject = f"problem.synthetic_tokens={tokens} gives about"
