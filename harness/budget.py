@@ -129,9 +129,9 @@ def space_geometrically(unit: int, fraction: float, most: int) -> list[int]:
     >>> space_geometrically(10, 0.5, 150)
     [10, 20, 30, 40, 60, 90, 130]
     """
-    found = []
+    multiples = []
     count = 1
     while count * unit <= most:
-        found.append(count * unit)
+        multiples.append(count * unit)
         count += max(1, int(count * fraction))
-    return found
+    return multiples

@@ -91,18 +91,18 @@ def _cross_fit(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | No
         end = middle + 1
     before = fmean(samples[start:middle])
     after = fmean(samples[middle:end])
-    at = before + (after - before) * fitted[start] / (fitted[start] - fitted[middle])
+    crossing_samples = before + (after - before) * fitted[start] / (fitted[start] - fitted[middle])
 
     # The centre of a long plateau lies far from its end, but no crossing lies where all evaluations agree.
     first_met = next(number for number, gap in enumerate(gaps) if gap <= 0)
     last_missed = max(number for number, gap in enumerate(gaps) if gap > 0)
     latest = min(last_missed + 1, len(gaps) - 1)
-    at = min(max(at, samples[first_met - 1]), samples[latest])
-    following = bisect_left(samples, at, first_met, latest)
+    crossing_samples = min(max(crossing_samples, samples[first_met - 1]), samples[latest])
+    following = bisect_left(samples, crossing_samples, first_met, latest)
     spacing = samples[following] - samples[following - 1]
-    position = following - (samples[following] - at) / spacing if spacing else following
+    position = following - (samples[following] - crossing_samples) / spacing if spacing else following
     noise_samples, deviation = _measure_noise(samples, gaps, fitted, middle)
-    return Crossing(position, at, noise_samples, deviation=deviation)
+    return Crossing(position, crossing_samples, noise_samples, deviation=deviation)
 
 
 def _measure_noise(

@@ -113,9 +113,9 @@ class Unexpected(WorkerFailed):
         """Wrap any exception, with its traceback."""
         if isinstance(error, MemoryError) or "can't allocate memory" in str(error):
             size = re.search(r"allocate ([\d.]+ \w+)", str(error))
-            asked = f" when {size[1]} were asked for" if size else ""
+            request = f" when {size[1]} were asked for" if size else ""
             fix = "take a smaller model, less data or fewer workers"
-            return RanOutOfMemory(f"memory has run out{asked}: {fix}", shortened(error))
+            return RanOutOfMemory(f"memory has run out{request}: {fix}", shortened(error))
         kind = RanOutOfMemory if is_failed_allocation(error) else cls
         return kind(f"unexpected {describe_error(error)}", shortened(error))
 

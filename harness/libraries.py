@@ -43,6 +43,6 @@ def shorten_path(path: str) -> str:
 _SEARCHED = (*site.getsitepackages(), site.getusersitepackages(), *sys.path)
 _FOUND = {folder: tuple(find_installed(folder)) for folder in dict.fromkeys(map(os.path.abspath, _SEARCHED))}
 FOLDERS = tuple(folder for folder, installed in _FOUND.items() if installed)  # the folders with installed packages
-INSTALLED = tuple(each for installed in _FOUND.values() for each in installed)  # how their files' paths begin
+INSTALLED = tuple(prefix for installed in _FOUND.values() for prefix in installed)  # how their files' paths begin
 STANDARD = os.path.join(sysconfig.get_path("stdlib"), "")
 LIBRARIES = (*INSTALLED, STANDARD, "<")  # how the paths of all libraries' files begin; "<" is code without a file

@@ -114,18 +114,18 @@ def reading_option(earlier: Any) -> Any:
 def given_settings(component: Any) -> dict[str, Any]:
     """Return `dataclasses.asdict` of a component, without `advisory` settings and `optional` ones at defaults."""
     settings = dataclasses.asdict(component)
-    for each in fields(component):
-        value = getattr(component, each.name)
-        if each.metadata.get("is_advisory") or each.metadata.get("default", dataclasses.MISSING) == value:
-            del settings[each.name]
+    for field in fields(component):
+        value = getattr(component, field.name)
+        if field.metadata.get("is_advisory") or field.metadata.get("default", dataclasses.MISSING) == value:
+            del settings[field.name]
         elif dataclasses.is_dataclass(value):
-            settings[each.name] = given_settings(value)
+            settings[field.name] = given_settings(value)
     return settings
 
 
 def shared_settings(component: Any, declared: type[_Declared]) -> _Declared:
     """Build the dataclass `declared` from a component's settings of the same names, with defaults for the rest."""
-    names = [each.name for each in fields(cast(Any, declared))]
+    names = [field.name for field in fields(cast(Any, declared))]
     return declared(**{name: getattr(component, name) for name in names if hasattr(component, name)})
 
 
@@ -147,7 +147,7 @@ def hints_of(cls: type) -> dict[str, Any]:
 @cache
 def ruled(cls: type) -> list[tuple[str, Any]]:
     """Return the names and types of a dataclass's fields whose types have rules."""
-    return [(each.name, hint) for each in fields(cls) if _has_rule(hint := hints_of(cls)[each.name])]
+    return [(field.name, hint) for field in fields(cls) if _has_rule(hint := hints_of(cls)[field.name])]
 
 
 def _has_rule(hint: Any) -> bool:

@@ -227,8 +227,8 @@ def has_blown_up(summary: _Row, rows: Sequence[_Row]) -> bool:
 
 def drop_crossing(summary: _Row) -> dict[str, Any]:
     """Return the summary of a run that has reached its target, as that of a run that did not hold it."""
-    kept = {key: value for key, value in summary.items() if key not in CROSSING_KEYS}
-    return kept | {"target/reached": False, "target/lost": True}
+    uncrossed = {key: value for key, value in summary.items() if key not in CROSSING_KEYS}
+    return uncrossed | {"target/reached": False, "target/lost": True}
 
 
 def has_ended_too_soon(summary: _Row) -> bool:

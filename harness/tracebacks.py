@@ -27,18 +27,18 @@ class CodePlace(NamedTuple):
 
 def own_place(error: BaseException) -> CodePlace:
     """Return the innermost line of the user's own code in an error's traceback."""
-    own = [frame for frame in traceback.extract_tb(error.__traceback__) if _is_own(frame.filename)]
-    return CodePlace(own[-1].filename, own[-1].lineno or 0) if own else CodePlace()
+    user_frames = [frame for frame in traceback.extract_tb(error.__traceback__) if _is_own(frame.filename)]
+    return CodePlace(user_frames[-1].filename, user_frames[-1].lineno or 0) if user_frames else CodePlace()
 
 
 def shortened(error: BaseException) -> str:
     """Return an error's traceback from the first line of the user's own code on; the whole one if it has none."""
     report = traceback.TracebackException.from_exception(error)
-    own = list(dropwhile(lambda frame: not _is_own(frame.filename), report.stack))
+    user_frames = list(dropwhile(lambda frame: not _is_own(frame.filename), report.stack))
     # a SyntaxError names its line itself
-    if own or (isinstance(error, SyntaxError) and _is_own(error.filename or "<")):
-        kept = [frame for frame in own if not frame.filename.endswith(_PASSING_ON)]
-        report.stack = traceback.StackSummary.from_list(kept)
+    if user_frames or (isinstance(error, SyntaxError) and _is_own(error.filename or "<")):
+        shown_frames = [frame for frame in user_frames if not frame.filename.endswith(_PASSING_ON)]
+        report.stack = traceback.StackSummary.from_list(shown_frames)
     return "".join(report.format())
 
 

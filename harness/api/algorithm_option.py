@@ -85,9 +85,9 @@ def write_option(algorithm: Any, objects_dir: Path, config_dir: str | Path | Non
         (folder / "algorithm").mkdir(parents=True, exist_ok=True)
         for name, text in files.items():
             if not (folder / name).exists():  # a new time stamp would make the baseline run again
-                aside = folder / f".{os.getpid()}.{id(text)}"
-                aside.write_text(text, "utf-8")
-                aside.replace(folder / name)
+                unfinished = folder / f".{os.getpid()}.{id(text)}"
+                unfinished.write_text(text, "utf-8")
+                unfinished.replace(folder / name)
         if users_folder:
             _link_entries(users_folder, folder)
             _link_entries(users_folder / "algorithm", folder / "algorithm")
@@ -141,7 +141,7 @@ def _is_importable(cls: type) -> bool:
 def _describe_option(algorithm: Any, classes: _Classes) -> dict[str, Any]:
     """Return the YAML of an option. A setting has the instance's value, the class's default, or else the usual one."""
     cls = find_class(algorithm)
-    usual = _read_usual_option(cls)
+    usual_option = _read_usual_option(cls)
     by_name = {field.name: field for field in fields(cls)}
     groups = []
     settings = {"_target_": classes.add(cls)}
@@ -149,11 +149,11 @@ def _describe_option(algorithm: Any, classes: _Classes) -> dict[str, Any]:
         default = _get_default(by_name[name])
         value = default if algorithm is cls else getattr(algorithm, name)
         described = _describe_value(value, classes, f"algorithm.{key}") if value is not MISSING else MISSING
-        group, option = _find_group(cls, name, usual)
+        group, option = _find_group(cls, name, usual_option)
         if group and (value is MISSING or value == default):  # "algorithm/optimizer=adam" can then replace the part
             groups.append({group: option if value is MISSING or _is_option(value, group, option) else None})
         else:
-            settings[key] = usual.get(key, "???") if value is MISSING else described
+            settings[key] = usual_option.get(key, "???") if value is MISSING else described
     return {"defaults": [*groups, "_self_"], **settings}
 
 

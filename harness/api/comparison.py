@@ -52,15 +52,15 @@ def compare(
     Raises:
         UserError: if there is no run to compare, no run has a metric, or the target or a role cannot be used.
     """
-    given: list = []
+    folders: list = []
     for run in runs:
         if isinstance(run, Iterable) and not isinstance(run, str):
-            given += run
+            folders += run
         else:
-            given.append(run)
-    for folder in given:
+            folders.append(run)
+    for folder in folders:
         require(isinstance(folder, Folder), "twinclock.compare", "takes results and folders", folder)
-    compared, skipped = read_runs([Path(folder).expanduser() for folder in given] if runs else ["runs"])
+    compared, skipped = read_runs([Path(folder).expanduser() for folder in folders] if runs else ["runs"])
     compared, broken = with_readable_rows(compared)
     skipped += broken
     if not compared:
@@ -74,7 +74,7 @@ def compare(
         skipped += lacking
     metrics = [metrics] if isinstance(metrics, str) else metrics
     require_known(metrics, compared, "metrics=")
-    return Comparison(compared, skipped, metrics, given)
+    return Comparison(compared, skipped, metrics, folders)
 
 
 class Comparison:

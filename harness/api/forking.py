@@ -81,13 +81,13 @@ class _Server:
     """The caller's handle of a process that runs `server.serve`."""
 
     def __init__(self, request: str, environment: dict[str, str]) -> None:
-        self.connection, theirs = Pipe()
-        code = f"{BEGIN}; from harness.api.server import serve; serve({theirs.fileno()})"
+        self.connection, server_end = Pipe()
+        code = f"{BEGIN}; from harness.api.server import serve; serve({server_end.fileno()})"
         silent: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-        with theirs:
+        with server_end:
             command = [sys.executable, "-u", "-c", code, request]
-            kept = [theirs.fileno()]
-            self._process = subprocess.Popen(command, env=environment, pass_fds=kept, start_new_session=True, **silent)
+            fds = [server_end.fileno()]
+            self._process = subprocess.Popen(command, env=environment, pass_fds=fds, start_new_session=True, **silent)
 
     def end(self) -> None:
         self.connection.close()
@@ -107,8 +107,8 @@ class Forked:
         self.stdout: IO[bytes] = os.fdopen(our_output, "rb")
         try:
             connection.send(request)
-            with as_socket(connection) as line:
-                socket.send_fds(line, [b"!"], [their_input, their_output])
+            with as_socket(connection) as unix_socket:
+                socket.send_fds(unix_socket, [b"!"], [their_input, their_output])
             self.pid: int = connection.recv()
         except BaseException:
             self.close()

@@ -39,14 +39,14 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
     require(is_map or is_iterable, "dataset=", rule, type(objects.get("dataset")).__name__)
     assert isinstance(model, nn.Module)
     settings = ["problem=custom", f"problem.loss={__name__}.usual_loss"]
-    dtypes = {str(each.dtype).removeprefix("torch.") for each in model.parameters()}
+    dtypes = {str(parameter.dtype).removeprefix("torch.") for parameter in model.parameters()}
     settings += [f"problem.dtype={dtype}" for dtype in ("bfloat16", "float64") if dtypes == {dtype}]
-    for name, each in objects.items():
-        if name == "loss" and isinstance(each, str):  # "model", or a dotted name
-            settings.append(f"problem.loss={each}")
+    for name, argument in objects.items():
+        if name == "loss" and isinstance(argument, str):  # "model", or a dotted name
+            settings.append(f"problem.loss={argument}")
             continue
-        reader = "iterated" if isgeneratorfunction(each) else "loaded"
-        path = QuotedString(str(write_object(name, each, folder)).replace("${", r"\${"), Quote.single).with_quotes()
+        reader = "iterated" if isgeneratorfunction(argument) else "loaded"
+        path = QuotedString(str(write_object(name, argument, folder)).replace("${", r"\${"), Quote.single).with_quotes()
         settings.append(f"++problem.{name}={{_target_:{__name__}.{reader},path:{path}}}")
     return settings
 
@@ -72,15 +72,15 @@ def usual_loss(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
 
 def write_object(name: str, value: Any, folder: Path) -> Path:
     """Pickle the value of an argument into a file that is named by its content, and return that file."""
-    aside = folder / f".{os.getpid()}.{id(value)}"
+    unfinished = folder / f".{os.getpid()}.{id(value)}"
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with aside.open("w+b") as file:  # given a path, torch would write its name into the file
+        with unfinished.open("w+b") as file:  # given a path, torch would write its name into the file
             torch.save(value, file, pickle_module=pickling)
             file.seek(0)
             path = folder / f"{name}-{hashlib.file_digest(file, 'sha256').hexdigest()[:16]}.pt"
         if not path.exists():  # a new time stamp would make the baseline run again
-            aside.replace(path)
+            unfinished.replace(path)
         return path
     except OSError as error:
         raise UserError(unwritable(folder, error)) from error
@@ -88,5 +88,5 @@ def write_object(name: str, value: Any, folder: Path) -> Path:
         fix = "open files and make locks or generators in __getitem__, __iter__ or forward, not in __init__"
         raise UserError(f"{name}= cannot be pickled for the workers ({error}): {fix}") from error
     finally:
-        if aside.exists():
-            aside.unlink()
+        if unfinished.exists():
+            unfinished.unlink()

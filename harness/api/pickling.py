@@ -46,10 +46,10 @@ def protect_classes() -> Iterator[None]:
     """
     by_id = internals._DYNAMIC_CLASS_TRACKER_BY_ID
     existing = dict(by_id)
-    usual = internals._class_setstate
+    original = internals._class_setstate
 
     def set_state(kind: type, state: Any) -> type:
-        return kind if any(kind is each for each in existing.values()) else usual(kind, state)
+        return kind if any(kind is known for known in existing.values()) else original(kind, state)
 
     try:
         with patch(internals, "_class_setstate", set_state):

@@ -77,5 +77,5 @@ def _described(error: Exception) -> dict[str, str]:
     if not isinstance(error, MISTAKES):
         error = Unexpected.of(error)
     kind = type(error).__name__ if isinstance(error, TwinclockError) else UserError.__name__
-    said = sentence(error).replace(": add -m", ": call twinclock.sweep")
-    return {"kind": kind, "error": scrubbed(said), "details": scrubbed(getattr(error, "details", ""))}
+    message = sentence(error).replace(": add -m", ": call twinclock.sweep")
+    return {"kind": kind, "error": scrubbed(message), "details": scrubbed(getattr(error, "details", ""))}

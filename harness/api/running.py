@@ -80,8 +80,8 @@ def run(
         UserError: for a setting or an object that cannot work.
         Diverged, WorkerFailed: if training fails. The run's folder has the rows up to then.
     """
-    given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
-    arguments, temporary = make_arguments("twinclock.run", settings, given, config_dir, algorithm)
+    objects = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
+    arguments, temporary = make_arguments("twinclock.run", settings, objects, config_dir, algorithm)
     result = Result(Path(in_own_process("run", arguments, quiet)["folder"]), config_dir, temporary)
     if not quiet:
         note_printed(result)
@@ -114,13 +114,13 @@ def make_arguments(
 
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
     """Return the settings, preceded by those of `problem=custom` if a model or a dataset is given as an object."""
-    if not (objects := {name: each for name, each in given.items() if each is not None}):
+    if not (passed := {name: value for name, value in given.items() if value is not None}):
         return list(settings)
     from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
 
     rule = "must be left out with model= and dataset=, which are the problem"
     require(_value(settings, "problem") in (None, "custom"), "problem", rule, _value(settings, "problem"))
-    return [*as_settings(objects, _find_objects_dir(settings, runs_dir)), *settings]
+    return [*as_settings(passed, _find_objects_dir(settings, runs_dir)), *settings]
 
 
 def with_algorithm(
@@ -146,7 +146,7 @@ def _find_objects_dir(settings: Sequence[str], runs_dir: str | None) -> Path:
 
 def _value(settings: Sequence[str], key: str) -> str | None:
     """Return the last value that the settings give to a key."""
-    values = [each.partition("=")[2].strip("'\"") for each in settings if each.startswith(f"{key}=")]
+    values = [setting.partition("=")[2].strip("'\"") for setting in settings if setting.startswith(f"{key}=")]
     return values[-1] if values else None
 
 
@@ -154,7 +154,7 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
     """Let a new process do a "run", a "sweep" or a "tuning". Return its result, or raise its error."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
         file = Path(folder, "answer.json")
-        path = [os.path.abspath(each) for each in sys.path]
+        path = [os.path.abspath(directory) for directory in sys.path]
         stamp = forking.surroundings(path) if task == "run" else ""
         request = {"task": task, "arguments": arguments, "path": path, "answer": str(file)}
         with _started(json.dumps(request), stamp) as process:

@@ -25,14 +25,14 @@ def serve(descriptor: int) -> NoReturn:
         while connection.poll(IDLE_S):
             sys.argv[1] = connection.recv()
             # Ignore Python's warning about forking with threads, which are only numpy's idle ones.
-            with as_socket(connection) as line, warnings.catch_warnings(action="ignore"):
-                streams = socket.recv_fds(line, 1, 2)[1]
+            with as_socket(connection) as unix_socket, warnings.catch_warnings(action="ignore"):
+                streams = socket.recv_fds(unix_socket, 1, 2)[1]
                 pid = os.fork()
             if pid == 0:
                 connection.close()
                 _run(*streams)
-            for each in streams:
-                os.close(each)
+            for stream in streams:
+                os.close(stream)
             connection.send(pid)
             connection.send(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
     os._exit(0)

@@ -51,8 +51,8 @@ def sweep(
         UserError: for a setting or an object that cannot work.
         Diverged, WorkerFailed: if no job has finished, and the first one has failed in its training.
     """
-    given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
-    arguments, temporary = make_arguments("twinclock.sweep", settings, given, config_dir, algorithm)
+    objects = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
+    arguments, temporary = make_arguments("twinclock.sweep", settings, objects, config_dir, algorithm)
     folder = Path(in_own_process("sweep", ["-m", *arguments], quiet)["folder"])
     jobs = sorted(journal.read(folder).values(), key=lambda job: job.number)
     failed = [job for job in jobs if job.status != "finished"]

@@ -31,8 +31,8 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
     """
     checkpoint = checkpoint_at(folder)
     if checkpoint is None and not file_in(folder).exists():
-        leaves = "a run writes that file if it trains one model to the end, with weights.save=true"
-        raise UserError(f"{folder} has no {FILE} and no checkpoint: {leaves}")
+        reason = "a run writes that file if it trains one model to the end, with weights.save=true"
+        raise UserError(f"{folder} has no {FILE} and no checkpoint: {reason}")
     with forked_generators(), protect_classes():
         problem = build(OmegaConf.create(read_again(config, "problem")), "problem")
         warning = warn_about_callers_samples(problem, manifest or {})
@@ -45,9 +45,9 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
     if checkpoint is None:
         load_weights_(model, file_in(folder), "the run's file")
     elif not is_of_format_1(checkpoint):
-        with TemporaryDirectory() as aside:
-            export(checkpoint, Path(aside, FILE))
-            load_weights_(model, Path(aside, FILE), f"the model of {checkpoint}, as a file")
+        with TemporaryDirectory() as temporary:
+            export(checkpoint, Path(temporary, FILE))
+            load_weights_(model, Path(temporary, FILE), f"the model of {checkpoint}, as a file")
     problem.prepare_for_use_(model)
     model.eval()
     return model

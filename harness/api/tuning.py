@@ -41,8 +41,13 @@ def tune(
     Raises:
         UserError: for a setting or an object that cannot work.
     """
-    for each in settings:
-        require(isinstance(each, str) and each[:1] != "-", "twinclock.tune", 'takes settings such as "seed=1"', each)
+    for setting in settings:
+        require(
+            isinstance(setting, str) and setting[:1] != "-",
+            "twinclock.tune",
+            'takes settings such as "seed=1"',
+            setting,
+        )
     for name, count in (("seeds=", seeds), ("jobs=", 1 if jobs is None else jobs)):
         require(isinstance(count, int), name, "must be an integer", count)
     flags = [f"--tune={key}" for key in ([tune] if isinstance(tune, str) else tune)]
@@ -56,9 +61,9 @@ def tune(
         rule = "must be files or wandb for a recipe of model= and dataset=, whose option names their saved copies"
         require(model is None or "tracking=none" not in settings, "tracking", rule, "none")
         flags.append("--recipe")
-    given = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
+    objects = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
     with TemporaryDirectory(prefix="twinclock-") as temporary:
         runs_dir = temporary if "tracking=none" in settings else None
-        arguments = with_algorithm(with_objects(settings, given, runs_dir), algorithm, config_dir, runs_dir)
+        arguments = with_algorithm(with_objects(settings, objects, runs_dir), algorithm, config_dir, runs_dir)
         entries: list[dict[str, Any]] = in_own_process("tuning", [*arguments, *flags], quiet)["entries"]
     return entries

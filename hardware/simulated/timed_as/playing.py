@@ -76,13 +76,13 @@ class Player(Follower):
     def _from_checkpoint(self, rank: RankProfile) -> Mapping[Site, Sequence[Size]]:
         """Return the recorded sizes, starting at the step of the period at which a resumed run continues."""
         period = int(self._profile.metrics.get("predicted/period", 1))
-        if not (done := (self.steps_before or 0) % period):
+        if not (steps_done := (self.steps_before or 0) % period):
             return rank.sizes
         calls = {site: list(zip(rank.steps[site], sizes, strict=True)) for site, sizes in rank.sizes.items()}
         return {
-            site: [size for step, size in own if done < step <= period or not step]
-            + [size for step, size in own if step]
-            for site, own in calls.items()
+            site: [size for step, size in site_calls if steps_done < step <= period or not step]
+            + [size for step, size in site_calls if step]
+            for site, site_calls in calls.items()
         }
 
     def _check_calls(self, rank: int) -> None:
@@ -91,12 +91,12 @@ class Player(Follower):
         steps = self._profile.ranks[rank].steps
         for site in calls.keys() & steps.keys() - self._checked[rank] if self.steps_before is not None else ():
             self._checked[rank].add(site)
-            if calls[site] not in (large := Counter(steps[site]).values()):
+            if calls[site] not in (large_counts := Counter(steps[site]).values()):
                 name = getattr(site[0], "co_qualname", "")
-                differ = (
-                    f"{name} communicates {calls[site]} times in a step, and {max(large)} times with the large model"
+                difference = f"{name} communicates {calls[site]} times in a step, and {max(large_counts)} times with the large model"
+                raise UserError(
+                    f"timed_as cannot match the sizes of messages, since {difference}: send one flat vector"
                 )
-                raise UserError(f"timed_as cannot match the sizes of messages, since {differ}: send one flat vector")
         calls.clear()
 
     @contextmanager

@@ -145,15 +145,17 @@ class Recorder(Follower):
         is_marked = any(name in PASSES for rank in self._ranks.values() for name in rank.calls)
         if failure := execution.failure or self._refusal(execution, is_marked):
             return Profile(failure=failure)
-        found = {}
+        profiles = {}
         for number, rank in self._ranks.items():
             costs = {name: rank.cost(name) for name in rank.calls}
             if not is_marked:
                 costs = {WHOLE_STEP: rank.whole_step(execution.metrics["predicted/step_s"])}
             peak_bytes = rank.place.timelines.memory.peak_bytes
-            found[number] = RankProfile(costs, dict(rank.sizes), peak_bytes, dict(rank.steps))
+            profiles[number] = RankProfile(costs, dict(rank.sizes), peak_bytes, dict(rank.steps))
         groups = self._groups[True] | (set() if is_marked else self._groups[False])
-        return Profile([found[first] for first in self._classes], frozenset(groups), execution.metrics)
+        return Profile(
+            [profiles[representative] for representative in self._classes], frozenset(groups), execution.metrics
+        )
 
     def _refusal(self, execution: Execution, is_marked: bool) -> UserError | None:
         name = type(self._algorithm).__name__

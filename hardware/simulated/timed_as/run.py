@@ -32,27 +32,29 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
         return Execution(failure=profile.failure)
     algorithm = program.algorithm
     attempt = program.attempt
-    large, small = (list(trainable(shapes_of(each.problem)).values()) for each in (program.timed_as, program))
-    ratio = sum(each.nbytes for each in large) / sum(each.nbytes for each in small)
+    large, small = (list(trainable(shapes_of(source.problem)).values()) for source in (program.timed_as, program))
+    ratio = sum(parameter.nbytes for parameter in large) / sum(parameter.nbytes for parameter in small)
 
     def device(compute: Compute) -> Compute:
         return Unwatched(compute.jitter, compute.streams) if profile.has_whole_steps else scaled(compute, ratio)
 
-    others = {rank: device(each) for rank, each in hardware.compute_from_rank.items()}
-    saving = replace(attempt.settings, bytes_per_s=attempt.settings.bytes_per_s / ratio)
+    compute_from_rank = {rank: device(compute) for rank, compute in hardware.compute_from_rank.items()}
+    checkpoint_settings = replace(attempt.settings, bytes_per_s=attempt.settings.bytes_per_s / ratio)
     batch_size = algorithm.count_batch_samples(program.problem)
     player = Player(profile, batch_size, _MATMULS * len(large) * algorithm.known_settings.accumulate)
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
-    rescaled = replace(hardware, compute=device(hardware.compute), compute_from_rank=others)
-    execution = rescaled.followed(replace(program, attempt=replace(attempt, settings=saving)), progress, player)
+    rescaled = replace(hardware, compute=device(hardware.compute), compute_from_rank=compute_from_rank)
+    execution = rescaled.followed(
+        replace(program, attempt=replace(attempt, settings=checkpoint_settings)), progress, player
+    )
     peaks = [rank.peak_bytes for rank in profile.ranks]
-    execution.workers = [replace(each, device_peak_bytes=peaks[each.rank]) for each in execution.workers]
+    execution.workers = [replace(worker, device_peak_bytes=peaks[worker.rank]) for worker in execution.workers]
     execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
-    kept = [*_ERRORS, "sim/unpriced_operators"]
+    copied_keys = [*_ERRORS, "sim/unpriced_operators"]
     if "sim/busiest_link" not in execution.metrics:
-        kept += ["sim/busiest_link", "sim/busiest_link_frac"]
-    execution.metrics |= {key: profile.metrics[key] for key in kept if key in profile.metrics}
+        copied_keys += ["sim/busiest_link", "sim/busiest_link_frac"]
+    execution.metrics |= {key: profile.metrics[key] for key in copied_keys if key in profile.metrics}
     if missing := {*execution.metrics.get(MISSING_TESTS, ()), *profile.metrics.get(MISSING_TESTS, ())}:
         execution.metrics[MISSING_TESTS] = sorted(missing)
     execution.metrics["timed_as/predicted_step_s"] = profile.metrics["predicted/step_s"]
@@ -91,7 +93,7 @@ def _predicted(hardware: Description, program: Program) -> Profile:
 def _links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, ...]]) -> set[str]:
     """Return the links that these groups may use, and the links of symmetric groups that were not simulated."""
     scopes = np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)
-    scope = next(each for each in scopes if not any(np.ptp(each[[*group]]) for group in groups))
+    scope = next(labels for labels in scopes if not any(np.ptp(labels[[*group]]) for group in groups))
     pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))
     wires = network.wires(num_ranks)
     return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0} if len(pairs) else set()

@@ -21,7 +21,7 @@ def scaled(compute: Compute, ratio: float) -> Compute:
         memory_bytes_per_s=compute.memory_bytes_per_s / ratio,
         host_bytes_per_s=compute.host_bytes_per_s and compute.host_bytes_per_s / ratio,
         cached_bytes_per_s={size / ratio: rate / ratio for size, rate in compute.cached_bytes_per_s.items()},
-        operator_byte_s={name: ratio * each_s for name, each_s in compute.operator_byte_s.items()},
+        operator_byte_s={name: ratio * byte_s for name, byte_s in compute.operator_byte_s.items()},
         peak_flops_per_s={},
         kernels=None,
     )

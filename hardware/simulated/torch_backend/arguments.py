@@ -140,8 +140,8 @@ def check_fit(operation: str, given: Tensor, place: Tensor, times: int = 1) -> N
         RuntimeError: if the dtypes or the numbers of elements differ.
     """
     if given.dtype != place.dtype or times * given.numel() != place.numel():
-        many = "" if times == 1 else f"{times} times "
-        raise RuntimeError(f"{operation} of {many}{described(given)} does not fit {described(place)}")
+        multiple = "" if times == 1 else f"{times} times "
+        raise RuntimeError(f"{operation} of {multiple}{described(given)} does not fit {described(place)}")
 
 
 def check_shapes(operation: str, tensors: Sequence[Tensor], pattern: Tensor) -> None:

@@ -76,8 +76,8 @@ class Messages:
         is_overlapped = route == "host" and is_copied_in_background(tensor)
         if route == "host" and not (is_overlapped or expects_whole(tensor)):
             self._copy(size_bytes)  # a receiver's too, since the message may fill only a part of it
-        kept = device.handed(tensor) if sends else tensor
-        post = self._channel.post(sends, self._rank, peer, tag, kept, route, joins, **resized)
+        posted = device.handed(tensor) if sends else tensor
+        post = self._channel.post(sends, self._rank, peer, tag, posted, route, joins, **resized)
 
         def source() -> int:
             return self._rank if sends or post.peer is None else post.peer
@@ -92,15 +92,23 @@ class Messages:
 
     def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
         """Begin the messages of `batch_isend_irecv`. Those over NCCL begin together and have one handle."""
-        direct = [each for each in operations if self._over_nccl(each.tensor, each.group_peer, each.tag)]
-        works = {each: routes.begin(each) for each in operations if each not in direct}
+        direct = [
+            operation
+            for operation in operations
+            if self._over_nccl(operation.tensor, operation.group_peer, operation.tag)
+        ]
+        other_works = {operation: routes.begin(operation) for operation in operations if operation not in direct}
         self.begin_batch()
         try:
-            for each in direct:
-                routes.begin(each)
+            for operation in direct:
+                routes.begin(operation)
         finally:
-            whole = self.end_batch()
-        return [whole] if self.rules is not None and not works else [works.get(each, whole) for each in operations]
+            batch_work = self.end_batch()
+        return (
+            [batch_work]
+            if self.rules is not None and not other_works
+            else [other_works.get(operation, batch_work) for operation in operations]
+        )
 
     def begin_batch(self) -> None:
         """Let the following messages over NCCL begin together."""

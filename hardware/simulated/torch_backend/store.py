@@ -108,8 +108,8 @@ class SimulatedStore(dist.Store):
                 self._engine.wait(self._written[missing[0]], f"key {missing[0]!r} of the store", timeout_s=left_s)
                 left_s = timeout_s if timeout_s == TIMEOUT.total_seconds() else give_up_s - self._engine.current.local_s
         except TimedOut:
-            words = f"wait timeout after {timeout_s * 1e3:.0f}ms of virtual time, keys: {', '.join(keys)}"
-            raise dist.DistStoreError(words) from None
+            message = f"wait timeout after {timeout_s * 1e3:.0f}ms of virtual time, keys: {', '.join(keys)}"
+            raise dist.DistStoreError(message) from None
 
     def _has(self, key: str) -> bool:
         return key in self._values or key in self._queues

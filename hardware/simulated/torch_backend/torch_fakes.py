@@ -81,9 +81,9 @@ def _unfaked(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
     def call(*arguments: Any, **options: Any) -> Any:
         with unset_fake_temporarily():
-            numbers = options.get("_rank_map")
-            if numbers is not None and is_fake(numbers):  # made by init_device_mesh: all ranks in their order
-                options["_rank_map"] = torch.arange(numbers.numel(), dtype=torch.int)
+            rank_map = options.get("_rank_map")
+            if rank_map is not None and is_fake(rank_map):  # made by init_device_mesh: all ranks in their order
+                options["_rank_map"] = torch.arange(rank_map.numel(), dtype=torch.int)
             return method(*arguments, **options)
 
     return call

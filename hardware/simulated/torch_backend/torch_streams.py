@@ -43,7 +43,7 @@ def simulated(device_of_thread: Callable[[], Any]) -> Iterator[None]:
         return getattr(device_of_thread(), "streams", False)
 
     def bound(meanings: dict[str, Callable[..., Any]]) -> dict[str, Callable[..., Any]]:
-        return {name: partial(on_device, meaning) for name, meaning in meanings.items()}
+        return {name: partial(on_device, function) for name, function in meanings.items()}
 
     def on_device(meaning: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
         return meaning(device_of_thread(), *arguments, **options)

@@ -68,10 +68,10 @@ def _compile(sources: Sequence[Path], file: Path) -> None:
         *("-o", str(unfinished)),
         *(f"-L{libraries}", "-ltorch_cpu", "-lc10", f"-Wl,-rpath,{libraries}"),
     ]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    if process.returncode:
         unfinished.unlink(missing_ok=True)
-        reason = next((line for line in done.stderr.splitlines() if "error" in line), f"status {done.returncode}")
+        reason = next((line for line in process.stderr.splitlines() if "error" in line), f"status {process.returncode}")
         raise CompilerFailed(compiler, reason)
     unfinished.rename(file)
     seal_file(file)

@@ -25,10 +25,10 @@ def replaced(
     with ExitStack() as patches:
         for name, inside in meanings.items():
             outside: Any = getattr(module, name, None)  # `patch` refuses a missing name
-            called = _chosen(outside, inside, applies)
+            replacement = _chosen(outside, inside, applies)
             if isinstance(outside, type):
-                called = _chosen_class(outside, called, (classes or {}).get(name, outside))
-            patches.enter_context(patch(module, name, called))
+                replacement = _chosen_class(outside, replacement, (classes or {}).get(name, outside))
+            patches.enter_context(patch(module, name, replacement))
         yield
 
 
@@ -49,10 +49,10 @@ def _chosen_class(outside: type, make: Callable, made: type) -> type:
         """The metaclass that replaces the call."""
 
         def __call__(cls, *arguments: Any, **options: Any) -> Any:
-            return make(*arguments, **options) if cls is chosen else super().__call__(*arguments, **options)
+            return make(*arguments, **options) if cls is replacement else super().__call__(*arguments, **options)
 
         def __instancecheck__(cls, thing: object) -> bool:
-            return isinstance(thing, (outside, made)) if cls is chosen else super().__instancecheck__(thing)
+            return isinstance(thing, (outside, made)) if cls is replacement else super().__instancecheck__(thing)
 
-    chosen: type = Chosen(outside.__name__, (outside,), {"__doc__": outside.__doc__})
-    return chosen
+    replacement: type = Chosen(outside.__name__, (outside,), {"__doc__": outside.__doc__})
+    return replacement

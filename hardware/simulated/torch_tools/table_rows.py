@@ -27,9 +27,9 @@ def find_table_rows(operator: Any, inputs: tuple) -> tuple[torch.Tensor, torch.T
 
 def narrow_table(operator: Any, inputs: tuple, output: Any) -> tuple[tuple, Any]:
     """Return a call's arguments and result, with its table cut down to as many rows as the call touches."""
-    found = find_table_rows(operator, inputs)
-    if found is None:
+    touched = find_table_rows(operator, inputs)
+    if touched is None:
         return inputs, output
-    table, indices = found
+    table, indices = touched
     rows = table.detach()[: indices.numel()]
-    return tuple(rows if each is table else each for each in inputs), rows if output is table else output
+    return tuple(rows if argument is table else argument for argument in inputs), rows if output is table else output

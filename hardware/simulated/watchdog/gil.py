@@ -27,17 +27,17 @@ def guard_gil(running: "array[int]", beats: "array[int]") -> Iterator[int]:
     if watch is None:
         yield 0
         return
-    over, ending = os.pipe()
-    arguments = running.buffer_info()[0], beats.buffer_info()[0], over
+    read_end, write_end = os.pipe()
+    arguments = running.buffer_info()[0], beats.buffer_info()[0], read_end
     thread = threading.Thread(target=watch, args=arguments, name="guard of the GIL", daemon=True)
     thread.start()
     try:
         yield thread.native_id or 0
     finally:
-        os.write(ending, b".")  # closing would not be seen while a forked process has the pipe too
+        os.write(write_end, b".")  # closing would not be seen while a forked process has the pipe too
         thread.join()
-        os.close(ending)
-        os.close(over)
+        os.close(write_end)
+        os.close(read_end)
 
 
 @cache

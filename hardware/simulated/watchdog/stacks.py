@@ -21,7 +21,7 @@ def read_stacks() -> dict[int, FrameType]:
     """Return the innermost frame of each of Python's other threads, by the system's id of the thread."""
     frames = sys._current_frames()
     del frames[threading.get_ident()]  # this frame refers to the mapping, and the cycle would keep all frames alive
-    return {each.native_id or 0: frames[each.ident] for each in threading.enumerate() if each.ident in frames}
+    return {thread.native_id or 0: frames[thread.ident] for thread in threading.enumerate() if thread.ident in frames}
 
 
 def is_taking_lock(frame: FrameType | None) -> bool:
@@ -76,4 +76,4 @@ def find_suspect(waiting: FrameType | None, suspended: Mapping[Activity, FrameTy
 
 def _list_modules(frame: FrameType | None) -> list[str]:
     """Return the modules of a stack from the innermost frame on, each with a final dot."""
-    return [] if frame is None else [f"{each.f_globals.get('__name__')}." for each, _ in walk_stack(frame)]
+    return [] if frame is None else [f"{outer.f_globals.get('__name__')}." for outer, _ in walk_stack(frame)]

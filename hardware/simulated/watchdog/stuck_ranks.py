@@ -151,15 +151,15 @@ class Watchdog:
         if not (state.is_blocked or (state.has_no_timeout and is_held_by_this_process(frame))):
             wait.hopeless_ticks = 0
             return
-        rank_ids = {each.thread_id for each in self._engine.activities if each.thread_id and not each.finished}
+        rank_ids = {rank.thread_id for rank in self._engine.activities if rank.thread_id and not rank.finished}
         other_ids = set() if state.find_holder() in rank_ids else list_threads() - rank_ids - own_ids
-        bystander_ids = {each for each in other_ids if self._is_bystander(each, stacks.get(each), frame)}
-        helpers = {each: read_state(each) for each in other_ids - bystander_ids}
+        bystander_ids = {other for other in other_ids if self._is_bystander(other, stacks.get(other), frame)}
+        helpers = {other: read_state(other) for other in other_ids - bystander_ids}
         states = helpers | {wait.activity.thread_id: state}
-        if states != wait.states or not all(each.is_blocked for each in helpers.values()):
+        if states != wait.states or not all(helper.is_blocked for helper in helpers.values()):
             wait.hopeless_ticks = 0
         # A bystander that computes, or writes to a full pipe, may hold the lock of an import or of standard output.
-        elif not any(read_state(each).call in ("running", "write") for each in bystander_ids):
+        elif not any(read_state(bystander).call in ("running", "write") for bystander in bystander_ids):
             wait.hopeless_ticks += 1
         wait.states = states
 
@@ -176,9 +176,9 @@ class Watchdog:
         frame = stacks.get(wait.activity.thread_id)
         if not is_taking_lock(frame):  # it may wait for a thread that needs the lock, such as one that evaluates
             frame = next(filter(is_taking_lock, map(stacks.get, wait.states)), frame)
-        suspended = frames(each for each in self._engine.activities if each is not wait.activity)
+        suspended = frames(rank for rank in self._engine.activities if rank is not wait.activity)
         holder_id = wait.state.find_holder()
-        holders = ((each.name, code_place(at)) for each, at in suspended.items() if each.thread_id == holder_id)
+        holders = ((rank.name, code_place(stack)) for rank, stack in suspended.items() if rank.thread_id == holder_id)
         suspect = next(holders, None) or find_suspect(frame, suspended)
         meanwhile = "all other ranks are suspended" if suspect is None else f"{suspect[0]} is suspended{suspect[1]}"
         return f"{describe_place(frame)}, where it waits for a real lock or a thread while {meanwhile}"

@@ -80,4 +80,4 @@ def read_state(thread_id: int) -> ThreadState:
     switches = sum(int(line.split()[1]) for line in status.splitlines() if "ctxt_switches:" in line)
     busy_ticks = sum(map(int, stat.rpartition(")")[2].split()[11:13]))  # utime and stime
     call = _CALLS.get(int(number), "other")
-    return ThreadState(call, tuple(int(each, 16) for each in arguments), switches, busy_ticks)
+    return ThreadState(call, tuple(int(argument, 16) for argument in arguments), switches, busy_ticks)
