@@ -67,13 +67,13 @@ def find_crossing(samples: Sequence[float], gaps: Sequence[float]) -> Crossing |
             is_due = counts[last] >= DECIDING_GROWTH * crossing.samples or last == len(gaps) - 1
         if not is_due:
             continue
-        crossing = _cross_fit(counts[: last + 1], gaps[: last + 1])
+        crossing = _find_crossing_of_fit(counts[: last + 1], gaps[: last + 1])
         if crossing and counts[last] >= DECIDING_GROWTH * crossing.samples and last >= crossing.position + 1:
             return replace(crossing, is_decided=True)
     return crossing
 
 
-def _cross_fit(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | None:
+def _find_crossing_of_fit(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | None:
     """Return the crossing of the fit of all these evaluations, of which the first misses the target."""
     from scipy.optimize import isotonic_regression  # noqa: PLC0415 - workers and most commands need not wait for SciPy
 

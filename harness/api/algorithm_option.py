@@ -170,12 +170,12 @@ def _read_usual_option(cls: type) -> dict[str, Any]:
     return plain(CONF / "algorithm" / f"{USUAL_OPTION}.yaml")
 
 
-def _find_group(cls: type, name: str, usual: dict[str, Any]) -> tuple[str, str]:
+def _find_group(cls: type, name: str, usual_option: dict[str, Any]) -> tuple[str, str]:
     """Return a field's entry in a defaults list, such as ("optimizer@outer", "sgd"); ("", "") if it has no group."""
     hint = hints_of(cls)[name]
     if not is_dataclass(hint):
         return "", ""
-    for entry in usual.get("defaults", []):
+    for entry in usual_option.get("defaults", []):
         if isinstance(entry, dict):
             ((key, option),) = entry.items()
             if key.rpartition("@")[2] == name:

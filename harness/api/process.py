@@ -53,7 +53,7 @@ def main() -> None:
         print(f"interrupted {str(interrupt) or ('' if is_tuning else 'before the run began: nothing is kept')}")
         leave(130)
     except Exception as error:
-        answer = _described(error)
+        answer = _describe_error(error)
     Path(request["answer"]).write_text(json.dumps(answer), "utf-8")
 
 
@@ -68,10 +68,10 @@ def _run(config: DictConfig, answer: dict[str, Any]) -> None:
             start(config)
             answer["folder"] = str(Invocation.current().directory)
         except Exception as error:
-            answer |= _described(error)
+            answer |= _describe_error(error)
 
 
-def _described(error: Exception) -> dict[str, str]:
+def _describe_error(error: Exception) -> dict[str, str]:
     if isinstance(error, OSError) and (error.filename or error.errno in REMEDIES):
         error = UserError(unwritable(error.filename or "the folder of the run", error))
     if not isinstance(error, MISTAKES):

@@ -89,13 +89,13 @@ def run(
 
 
 def make_arguments(
-    function: str, settings: Sequence[str], given: Mapping[str, Any], config_dir: str | Path | None, algorithm: Any
+    function: str, settings: Sequence[str], objects: Mapping[str, Any], config_dir: str | Path | None, algorithm: Any
 ) -> tuple[list[str], _Temporary | None]:
     """Return the command line of a call, and with `tracking=none` the folder that has to live as long as its result.
 
     Args:
         function: the name of the called function, for errors.
-        given: the model, the datasets and the like, by the names of their parameters.
+        objects: the model, the datasets and the like, by the names of their parameters.
 
     Raises:
         UserError: for a setting or an object that cannot work.
@@ -104,12 +104,12 @@ def make_arguments(
         require(isinstance(setting, str) and setting[:1] != "-", function, 'takes settings such as "seed=1"', setting)
     arguments = list(settings)
     temporary = None
-    if _value(settings, "tracking") == "none":
-        if _value(settings, "resume") == "last":
+    if _find_value(settings, "tracking") == "none":
+        if _find_value(settings, "resume") == "last":
             raise UserError("resume=last needs the files of a sweep, and tracking=none keeps none: use tracking=files")
         temporary = _Temporary()
         arguments += ["tracking=files", f"runs_dir={temporary.name}"]
-    return with_algorithm(with_objects(arguments, given), algorithm, config_dir), temporary
+    return with_algorithm(with_objects(arguments, objects), algorithm, config_dir), temporary
 
 
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
@@ -119,7 +119,7 @@ def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: st
     from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
 
     rule = "must be left out with model= and dataset=, which are the problem"
-    require(_value(settings, "problem") in (None, "custom"), "problem", rule, _value(settings, "problem"))
+    require(_find_value(settings, "problem") in (None, "custom"), "problem", rule, _find_value(settings, "problem"))
     return [*as_settings(passed, _find_objects_dir(settings, runs_dir)), *settings]
 
 
@@ -132,7 +132,7 @@ def with_algorithm(
     from harness.api.algorithm_option import find_class, write_option  # noqa: PLC0415 - imports torch
 
     name = find_class(algorithm).__name__
-    options = _value(settings, "algorithm")
+    options = _find_value(settings, "algorithm")
     if options and name not in re.findall(r"\w+", options):
         warnings.warn(f'algorithm={name} has no effect, since "algorithm={options}" chooses another one', stacklevel=2)
     folder = write_option(algorithm, _find_objects_dir(settings, runs_dir), config_dir)
@@ -141,10 +141,10 @@ def with_algorithm(
 
 
 def _find_objects_dir(settings: Sequence[str], runs_dir: str | None) -> Path:
-    return Path(runs_dir or _value(settings, "runs_dir") or "runs").expanduser().absolute() / "objects"
+    return Path(runs_dir or _find_value(settings, "runs_dir") or "runs").expanduser().absolute() / "objects"
 
 
-def _value(settings: Sequence[str], key: str) -> str | None:
+def _find_value(settings: Sequence[str], key: str) -> str | None:
     """Return the last value that the settings give to a key."""
     values = [setting.partition("=")[2].strip("'\"") for setting in settings if setting.startswith(f"{key}=")]
     return values[-1] if values else None
@@ -157,8 +157,8 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
         path = [os.path.abspath(directory) for directory in sys.path]
         stamp = forking.surroundings(path) if task == "run" else ""
         request = {"task": task, "arguments": arguments, "path": path, "answer": str(file)}
-        with _started(json.dumps(request), stamp) as process:
-            status, output = _waited_for(process, quiet)
+        with _start_process(json.dumps(request), stamp) as process:
+            status, output = _wait_for_process(process, quiet)
         if not file.exists():
             raise WorkerFailed(f"the {task}'s process ended with status {status}: {output.strip()[-2000:]}")
         answer: dict[str, Any] = json.loads(file.read_text("utf-8"))
@@ -172,7 +172,7 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
 
 
 @contextmanager
-def _started(request: str, stamp: str) -> Iterator[Process]:
+def _start_process(request: str, stamp: str) -> Iterator[Process]:
     """Yield a run's process. It has its own session, so that it gets exactly one interrupt, even from a notebook."""
     environment = os.environ | {"PYTHONIOENCODING": "utf-8"}
     environment[hash_seed.VARIABLE] = environment.get(hash_seed.VARIABLE) or hash_seed.FIXED_SEED
@@ -186,22 +186,22 @@ def _started(request: str, stamp: str) -> Iterator[Process]:
         yield process
 
 
-def _waited_for(process: Process, quiet: bool) -> tuple[int, str]:
+def _wait_for_process(process: Process, quiet: bool) -> tuple[int, str]:
     """Relay a process's output to `sys.stdout` until it ends. Return its exit status and the end of the output."""
     try:
-        output = _relayed(process, quiet)
+        output = _relay_output(process, quiet)
     except BaseException:
         process.send_signal(signal.SIGINT)
         try:
             process.wait(STOP_S)
-            _relayed(process, quiet)
+            _relay_output(process, quiet)
         except (KeyboardInterrupt, subprocess.TimeoutExpired):
             os.killpg(process.pid, signal.SIGKILL)
         raise
     return process.wait(), output
 
 
-def _relayed(process: Process, quiet: bool) -> str:
+def _relay_output(process: Process, quiet: bool) -> str:
     """Print a process's output until the process has ended, and return the end of that output."""
     assert process.stdout is not None
     decoder = codecs.getincrementaldecoder("utf-8")("replace")

@@ -44,19 +44,19 @@ class Player(Follower):
     def begin(self, simulation: Simulation) -> None:
         self._machine = simulation.machine
         self._paces = simulation.paces
-        self._sizes = [LargeSizes(self._from_checkpoint(rank)) for rank in self._profile.ranks]
+        self._sizes = [LargeSizes(self._list_sizes_from_checkpoint(rank)) for rank in self._profile.ranks]
         self._calls = [Counter[Site]() for _ in self._sizes]  # the calls in each rank's current step
         self._checked = [set[Site]() for _ in self._sizes]
         self._sites = [CallSites() for _ in self._sizes]
         self._samples = [self._batch_size] * len(self._sizes)  # the size of each rank's last batch
-        self._machine.fabric.sizing = self._size
+        self._machine.fabric.sizing = self._find_large_size
 
     @override
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
         place.on_batch = partial(self._begin_step, place)
-        return watched_by(None if self._profile.has_whole_steps else partial(self._working, place))
+        return watched_by(None if self._profile.has_whole_steps else partial(self._replay_work, place))
 
-    def _size(self, kind: str, ranks: Sequence[int], size: Size) -> Size:
+    def _find_large_size(self, kind: str, ranks: Sequence[int], size: Size) -> Size:
         activity = self._machine.engine.current
         if activity.uncharged or self._profile.has_whole_steps:
             return FREE
@@ -73,7 +73,7 @@ class Player(Follower):
         if self._profile.has_whole_steps:
             self._spend(place, self._profile.ranks[place.rank].costs[WHOLE_STEP])
 
-    def _from_checkpoint(self, rank: RankProfile) -> Mapping[Site, Sequence[Size]]:
+    def _list_sizes_from_checkpoint(self, rank: RankProfile) -> Mapping[Site, Sequence[Size]]:
         """Return the recorded sizes, starting at the step of the period at which a resumed run continues."""
         period = int(self._profile.metrics.get("predicted/period", 1))
         if not (steps_done := (self.steps_before or 0) % period):
@@ -100,7 +100,7 @@ class Player(Follower):
         calls.clear()
 
     @contextmanager
-    def _working(self, place: SimulatedPlace, name: str) -> Iterator[object]:
+    def _replay_work(self, place: SimulatedPlace, name: str) -> Iterator[object]:
         costs = self._profile.ranks[place.rank].costs
         if name not in costs:
             yield None
@@ -118,7 +118,7 @@ class Player(Follower):
         """Charge a piece of the work `name` for the rank's last batch, which may be smaller than the recorded one."""
         if not self._machine.engine.current.uncharged:
             fraction = self._samples[place.rank] / self._batch_size
-            self._spend(place, _of_smaller_batch(cost, fraction) if name in PASSES and fraction < 1 else cost)
+            self._spend(place, _scale_to_smaller_batch(cost, fraction) if name in PASSES and fraction < 1 else cost)
 
     def _spend(self, place: SimulatedPlace, cost: Cost) -> None:
         """Charge one piece of work. A slower device computes longer, except where collectives hide the extra time."""
@@ -146,7 +146,7 @@ class Player(Follower):
         self._machine.fabric.sent_bytes[place.rank] += cost.sent_bytes
 
 
-def _of_smaller_batch(cost: Cost, fraction: float) -> Cost:
+def _scale_to_smaller_batch(cost: Cost, fraction: float) -> Cost:
     """Return the cost of passes over a fraction of a batch: they compute less, but send the same bytes."""
     alone_s = fraction * cost.alone_s
     overlapped_s = fraction * cost.overlapped_s

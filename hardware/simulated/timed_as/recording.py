@@ -75,9 +75,9 @@ class _Rank:
         """Return the cost of the shortest call, which was disturbed least. The first call also allocates memory."""
         calls = self.calls[name][1:] or self.calls[name]
         begin, end, sent_bytes = min(calls, key=lambda call: call.end.at_s - call.begin.at_s)
-        split = self._between(begin.at_s, end.at_s)
+        split = self._split_time_between(begin.at_s, end.at_s)
         waited_s = 0.0 if name.partition(AFTER)[0] in _WITH_BUBBLES else split.idle_s
-        return _cost(split, end.at_s - begin.at_s - waited_s, 1.0, sent_bytes)
+        return _make_cost(split, end.at_s - begin.at_s - waited_s, 1.0, sent_bytes)
 
     def whole_step(self, step_s: float) -> Cost:
         """Return the cost of the mean step."""
@@ -85,14 +85,14 @@ class _Rank:
         begin_s = begins[min(1, len(begins) - 1)].at_s
         end_s = self.place.finish_s
         sent_bytes = self._sent_bytes[self.place.rank] // len(begins)
-        return _cost(self._between(begin_s, end_s), step_s, step_s / (end_s - begin_s), sent_bytes)
+        return _make_cost(self._split_time_between(begin_s, end_s), step_s, step_s / (end_s - begin_s), sent_bytes)
 
-    def _between(self, begin_s: float, end_s: float) -> Split:
+    def _split_time_between(self, begin_s: float, end_s: float) -> Split:
         account = self.place.timelines.account
         return account.split(end_s).since(account.split(begin_s))
 
 
-def _cost(split: Split, total_s: float, factor: float, sent_bytes: int) -> Cost:
+def _make_cost(split: Split, total_s: float, factor: float, sent_bytes: int) -> Cost:
     alone_s = max(0.0, split.compute_s - split.hidden_s)
     return Cost(total_s, factor * alone_s, factor * split.hidden_s, factor * split.exposed_s, sent_bytes)
 
@@ -143,7 +143,7 @@ class Recorder(Follower):
     def profile(self, execution: Execution) -> Profile:
         """Return the profile that was recorded. Call this after the run."""
         is_marked = any(name in PASSES for rank in self._ranks.values() for name in rank.calls)
-        if failure := execution.failure or self._refusal(execution, is_marked):
+        if failure := execution.failure or self._find_refusal(execution, is_marked):
             return Profile(failure=failure)
         profiles = {}
         for number, rank in self._ranks.items():
@@ -157,7 +157,7 @@ class Recorder(Follower):
             [profiles[representative] for representative in self._classes], frozenset(groups), execution.metrics
         )
 
-    def _refusal(self, execution: Execution, is_marked: bool) -> UserError | None:
+    def _find_refusal(self, execution: Execution, is_marked: bool) -> UserError | None:
         name = type(self._algorithm).__name__
         if not is_marked and (self._algorithm.servers() or not self._algorithm.synchronous):
             fix = "derive it from OuterAlgorithm, and call replica.train or replica.backward"

@@ -35,16 +35,16 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
     large, small = (list(trainable(shapes_of(source.problem)).values()) for source in (program.timed_as, program))
     ratio = sum(parameter.nbytes for parameter in large) / sum(parameter.nbytes for parameter in small)
 
-    def device(compute: Compute) -> Compute:
+    def scale_device(compute: Compute) -> Compute:
         return Unwatched(compute.jitter, compute.streams) if profile.has_whole_steps else scaled(compute, ratio)
 
-    compute_from_rank = {rank: device(compute) for rank, compute in hardware.compute_from_rank.items()}
+    compute_from_rank = {rank: scale_device(compute) for rank, compute in hardware.compute_from_rank.items()}
     checkpoint_settings = replace(attempt.settings, bytes_per_s=attempt.settings.bytes_per_s / ratio)
     batch_size = algorithm.count_batch_samples(program.problem)
     player = Player(profile, batch_size, _MATMULS * len(large) * algorithm.known_settings.accumulate)
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
-    rescaled = replace(hardware, compute=device(hardware.compute), compute_from_rank=compute_from_rank)
+    rescaled = replace(hardware, compute=scale_device(hardware.compute), compute_from_rank=compute_from_rank)
     execution = rescaled.followed(
         replace(program, attempt=replace(attempt, settings=checkpoint_settings)), progress, player
     )
@@ -65,8 +65,12 @@ def profile_of(hardware: Description, large: Program) -> Profile:
     """Return the costs of a program with fake tensors, on devices without slowdowns."""
     network = hardware.network
     even = hardware.even()
-    profile = _predicted(even, large)
-    links = _links_inside(network, hardware.workers_offered, list(profile.groups)) if network != even.network else set()
+    profile = _predict_profile(even, large)
+    links = (
+        _find_links_inside(network, hardware.workers_offered, list(profile.groups))
+        if network != even.network
+        else set()
+    )
     for link in links & network.changes.keys():
         if any(network.changes[link]):
             rule = f"must change {link} only at time 0, since it carries collectives that are timed as a whole"
@@ -76,10 +80,10 @@ def profile_of(hardware: Description, large: Program) -> Profile:
     if not (background or changes):
         return profile
     slower = replace(network, background=background, changes=changes)
-    return _predicted(replace(even, network=slower, collapse="none"), large)
+    return _predict_profile(replace(even, network=slower, collapse="none"), large)
 
 
-def _predicted(hardware: Description, program: Program) -> Profile:
+def _predict_profile(hardware: Description, program: Program) -> Profile:
     key = repr((hardware, replace(program.algorithm, learning_rate=1.0), program.problem))
     if key not in _profiles:
         recorder = Recorder(program)
@@ -90,7 +94,7 @@ def _predicted(hardware: Description, program: Program) -> Profile:
     return _profiles[key]
 
 
-def _links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, ...]]) -> set[str]:
+def _find_links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, ...]]) -> set[str]:
     """Return the links that these groups may use, and the links of symmetric groups that were not simulated."""
     scopes = np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)
     scope = next(labels for labels in scopes if not any(np.ptp(labels[[*group]]) for group in groups))

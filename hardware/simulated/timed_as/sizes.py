@@ -30,8 +30,8 @@ class CallSites:
 
     def now(self, kind: str) -> tuple[Site, bool]:
         """Return the site of the current call, and whether the call is a further bucket of that site's last call."""
-        inner = _caller(sys._getframe(1), _SIMULATOR)[1]
-        outermost, frame = _caller(inner, (*_SIMULATOR, _COMPRESSION))
+        inner = _find_caller(sys._getframe(1), _SIMULATOR)[1]
+        outermost, frame = _find_caller(inner, (*_SIMULATOR, _COMPRESSION))
         if outermost is None or kind.startswith("sends"):
             return (inner.f_code, kind), False
         if outermost is not self._average:
@@ -43,7 +43,7 @@ class CallSites:
         return (frame.f_code, kind, self._lines.index(line)), is_further
 
 
-def _caller(frame: FrameType, modules: tuple[str, ...]) -> tuple[FrameType | None, FrameType]:
+def _find_caller(frame: FrameType, modules: tuple[str, ...]) -> tuple[FrameType | None, FrameType]:
     """Walk up the stack while frames are in `modules`; return the last such frame, and the frame that called it."""
     outermost = None
     while frame.f_globals.get("__name__", "").startswith(modules) and frame.f_back is not None:

@@ -62,7 +62,7 @@ class Messages:
     def post(self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int) -> dist.Work:
         """Begin to send or to receive."""
         end_kernel(tensor)
-        return self.post_on(sends, tensor, peer, tag, self._route(tensor, peer, tag), bool(self._batch))
+        return self.post_on(sends, tensor, peer, tag, self._choose_route(tensor, peer, tag), bool(self._batch))
 
     def post_on(
         self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int, route: Route, joins: bool
@@ -95,7 +95,7 @@ class Messages:
         direct = [
             operation
             for operation in operations
-            if self._over_nccl(operation.tensor, operation.group_peer, operation.tag)
+            if self._goes_over_nccl(operation.tensor, operation.group_peer, operation.tag)
         ]
         other_works = {operation: routes.begin(operation) for operation in operations if operation not in direct}
         self.begin_batch()
@@ -125,13 +125,13 @@ class Messages:
         works, self._batch = self._batch, None
         return Works(works or [])
 
-    def _over_nccl(self, tensor: torch.Tensor, peer: int | None, tag: int) -> bool:
+    def _goes_over_nccl(self, tensor: torch.Tensor, peer: int | None, tag: int) -> bool:
         if self.routes is not None:
             return self.routes.is_direct(peer, tag)
         return self.rules is not None and self._device.streams and self.rules.carries(tensor)
 
-    def _route(self, tensor: torch.Tensor, peer: int | None, tag: int) -> Route:
-        if not self._over_nccl(tensor, peer, tag):
+    def _choose_route(self, tensor: torch.Tensor, peer: int | None, tag: int) -> Route:
+        if not self._goes_over_nccl(tensor, peer, tag):
             return "plain" if self.routes is None else "host"
         return "group" if self._batch is not None or (self.rules is not None and self.rules.is_eager) else "pair"
 

@@ -41,12 +41,12 @@ class SimulatedStore(dist.Store):
         self._engine = engine
         self.set_timeout(timeout)
         self._spaces: dict[str, _Keys] = defaultdict(_Keys) if shares is None else shares._spaces
-        self._use("")
+        self._use_space("")
         self._views: list[SimulatedStore] = []
         self._answered = set[int]()  # calls with their answers, since the rank last did anything else
         self._began_s = self._left_s = -inf  # when the first and the last of these ended
 
-    def _use(self, space: str) -> None:
+    def _use_space(self, space: str) -> None:
         keys = self._spaces[space]
         self._values = keys.values
         self._queues = keys.queues
@@ -66,7 +66,7 @@ class SimulatedStore(dist.Store):
         if activity.now() != self._left_s:
             self._answered.clear()
             self._began_s = activity.local_s
-        self._use(space)
+        self._use_space(space)
         answer = getattr(self, method)(*arguments)
         if (answered := hash(repr((space, method, arguments, answer)))) in self._answered:
             if (polled_s := activity.local_s - self._began_s) > ENDLESS_S:

@@ -44,7 +44,7 @@ def adapted() -> Iterator[None]:
             for name in vars(owner).keys() & names:
                 method = vars(owner)[name]
                 static = isinstance(method, staticmethod)
-                wrapped = _unfaked(method.__func__ if static else method)
+                wrapped = _wrap_with_real_tensors(method.__func__ if static else method)
                 stack.enter_context(patch(owner, name, staticmethod(wrapped) if static else wrapped))
         yield
 
@@ -77,7 +77,7 @@ class _Chunks:
         return self._tensor.narrow(self._dim, begin, length) if length > 0 else self._tensor.new_empty(0)
 
 
-def _unfaked(method: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_with_real_tensors(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
     def call(*arguments: Any, **options: Any) -> Any:
         with unset_fake_temporarily():

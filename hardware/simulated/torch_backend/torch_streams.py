@@ -31,7 +31,7 @@ _CLASSES = {"Stream": StreamCalls, "Event": Event}
 _READS = ("tolist", "numpy")  # methods of a tensor that call no operator
 
 
-def _no_stream(*arguments: Any, **options: Any) -> NoReturn:
+def _refuse_stream(*arguments: Any, **options: Any) -> NoReturn:
     raise UserError("torch.Stream cannot be simulated: use torch.cpu.Stream() and `with torch.cpu.stream(it):`")
 
 
@@ -42,13 +42,13 @@ def simulated(device_of_thread: Callable[[], Any]) -> Iterator[None]:
     def has_streams() -> bool:
         return getattr(device_of_thread(), "streams", False)
 
-    def bound(meanings: dict[str, Callable[..., Any]]) -> dict[str, Callable[..., Any]]:
-        return {name: partial(on_device, function) for name, function in meanings.items()}
+    def bind_to_device(functions: dict[str, Callable[..., Any]]) -> dict[str, Callable[..., Any]]:
+        return {name: partial(call_on_device, function) for name, function in functions.items()}
 
-    def on_device(meaning: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-        return meaning(device_of_thread(), *arguments, **options)
+    def call_on_device(function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+        return function(device_of_thread(), *arguments, **options)
 
-    def reading(read: Callable[..., Any]) -> Callable[..., Any]:
+    def wrap_read(read: Callable[..., Any]) -> Callable[..., Any]:
         def method(tensor: torch.Tensor, *arguments: Any, **options: Any) -> Any:
             if has_streams():
                 device_of_thread().read()
@@ -56,14 +56,14 @@ def simulated(device_of_thread: Callable[[], Any]) -> Iterator[None]:
 
         return method
 
-    general = bound({"Event": _CPU["Event"], "Stream": _no_stream})
+    general = bind_to_device({"Event": _CPU["Event"], "Stream": _refuse_stream})
     with (
-        replaced(torch.cpu, bound(_CPU), has_streams, _CLASSES),
-        replaced(torch.accelerator, bound(_ACCELERATOR), has_streams),
+        replaced(torch.cpu, bind_to_device(_CPU), has_streams, _CLASSES),
+        replaced(torch.accelerator, bind_to_device(_ACCELERATOR), has_streams),
         replaced(torch, general, has_streams, {"Event": Event}),
         optimizers.for_each(has_streams),
         ExitStack() as patches,
     ):
         for name in _READS:
-            patches.enter_context(patch(torch.Tensor, name, reading(getattr(torch.Tensor, name))))
+            patches.enter_context(patch(torch.Tensor, name, wrap_read(getattr(torch.Tensor, name))))
         yield

@@ -127,11 +127,11 @@ def isolated(seed: int, fake: bool = False) -> Iterator[None]:
             patch(c10d, "_default_pg_init_method", c10d._default_pg_init_method),
             patch(sys, "excepthook", sys.excepthook),
             forked_generators(),
-            torch_streams.simulated(_device),
-            phases.of_pipelines(lambda: _device() is not None),
-            futures.simulated(_outstanding),
-            _without_monitors(),
-            _fakes() if fake else nullcontext(),
+            torch_streams.simulated(_get_device),
+            phases.of_pipelines(lambda: _get_device() is not None),
+            futures.simulated(_get_futures),
+            _disable_monitors(),
+            _adapt_to_fakes() if fake else nullcontext(),
             device_memory.resizes_seen(_memory) if fake else nullcontext(),
         ):
             torch.manual_seed(seed)
@@ -142,7 +142,7 @@ def isolated(seed: int, fake: bool = False) -> Iterator[None]:
 
 
 @contextmanager
-def _without_monitors() -> Iterator[None]:
+def _disable_monitors() -> Iterator[None]:
     """Keep torch 2.15 from attaching its health check and flight recorder, which need a backend in C++, to groups."""
     monitors = (getattr(c10d, "HealthCheckHook", None), "attach"), (c10d, "_maybe_attach_flight_recorder")
     with ExitStack() as stack:
@@ -152,14 +152,14 @@ def _without_monitors() -> Iterator[None]:
         yield
 
 
-def _fakes() -> AbstractContextManager[None]:
+def _adapt_to_fakes() -> AbstractContextManager[None]:
     require("a model of fake tensors")
     from hardware.simulated.torch_backend import torch_fakes  # noqa: PLC0415 - torch's pipelining takes a second to import
 
     return torch_fakes.adapted()
 
 
-def _device() -> Any:
+def _get_device() -> Any:
     """Return the device on which the calling thread's rank computes; None outside the simulation."""
     return _thread.world.device if hasattr(_thread, "world") else None
 
@@ -169,7 +169,7 @@ def _memory() -> Any:
     return _thread.world.device.memory if hasattr(_thread, "world") else None
 
 
-def _outstanding() -> Any:
+def _get_futures() -> Any:
     """Return the futures of the calling thread's rank; None outside the simulation."""
     return _thread.world.device.futures if hasattr(_thread, "world") else None
 
@@ -186,7 +186,7 @@ def entered(world: RankWorld) -> Iterator[None]:
     try:
         yield
     finally:
-        if _simulating():
+        if _is_simulating():
             native._unregister_all_process_groups()
         torch.autograd.set_multithreading_enabled(threaded)
         del _thread.world
@@ -210,11 +210,11 @@ def default_group(backend: str, rank: int, num_ranks: int, store: dist.Store) ->
     try:
         yield
     finally:
-        if _simulating():
+        if _is_simulating():
             dist.destroy_process_group()
 
 
-def _simulating() -> bool:
+def _is_simulating() -> bool:
     """Return whether the simulation still runs: it does not for a rank that was given up and ends late.
 
     The groups that such a rank would find are the caller's.

@@ -25,21 +25,21 @@ def replaced(
     with ExitStack() as patches:
         for name, inside in meanings.items():
             outside: Any = getattr(module, name, None)  # `patch` refuses a missing name
-            replacement = _chosen(outside, inside, applies)
+            replacement = _make_switch(outside, inside, applies)
             if isinstance(outside, type):
-                replacement = _chosen_class(outside, replacement, (classes or {}).get(name, outside))
+                replacement = _make_switching_class(outside, replacement, (classes or {}).get(name, outside))
             patches.enter_context(patch(module, name, replacement))
         yield
 
 
-def _chosen(outside: Callable, inside: Callable, applies: Callable[[], bool]) -> Callable:
+def _make_switch(outside: Callable, inside: Callable, applies: Callable[[], bool]) -> Callable:
     def call(*arguments: Any, **options: Any) -> Any:
         return (inside if applies() else outside)(*arguments, **options)
 
     return call
 
 
-def _chosen_class(outside: type, make: Callable, made: type) -> type:
+def _make_switching_class(outside: type, make: Callable, inside_class: type) -> type:
     """Return a class that is called as `make` is.
 
     Its subclasses, some of which torch defines late, keep their own calls.
@@ -52,7 +52,9 @@ def _chosen_class(outside: type, make: Callable, made: type) -> type:
             return make(*arguments, **options) if cls is replacement else super().__call__(*arguments, **options)
 
         def __instancecheck__(cls, thing: object) -> bool:
-            return isinstance(thing, (outside, made)) if cls is replacement else super().__instancecheck__(thing)
+            return (
+                isinstance(thing, (outside, inside_class)) if cls is replacement else super().__instancecheck__(thing)
+            )
 
     replacement: type = Chosen(outside.__name__, (outside,), {"__doc__": outside.__doc__})
     return replacement
