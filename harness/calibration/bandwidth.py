@@ -42,9 +42,9 @@ def _negative_s(length: int) -> float:
     """Return the seconds to negate a tensor with this many elements."""
     torch.set_num_threads(1)
     numbers = torch.ones(length)
-    times = min(1000, -(-AT_LEAST // length))
-    result = torch.empty_like(numbers)
-    return warm_s(lambda: [torch.neg(numbers, out=result) for _ in range(times)]) / times
+    num_calls = min(1000, -(-AT_LEAST // length))
+    negated = torch.empty_like(numbers)
+    return warm_s(lambda: [torch.neg(numbers, out=negated) for _ in range(num_calls)]) / num_calls
 
 
 def _together(cpus: Sequence[int]) -> Iterator[Constant]:

@@ -61,13 +61,15 @@ def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress)
     components = _make_components()
     metrics = twins.measured(hardware, components["algorithm"], components["problem"], loops.ENDLESS)
     with closing(Deadlines(progress.say)) as deadlines:
-        of_link, error = deadlines.call("fitting the link", partial(link.fit_link, link.read_timings(metrics)), FIT_S)
-    with TemporaryDirectory(prefix="twinclock-") as aside, stored_calibration.at(Path(aside, "host.yaml")):
-        of_host = calibrate(progress, chosen=HOST_PARTS)
+        link_constants, error = deadlines.call(
+            "fitting the link", partial(link.fit_link, link.read_timings(metrics)), FIT_S
+        )
+    with TemporaryDirectory(prefix="twinclock-") as temporary, stored_calibration.at(Path(temporary, "host.yaml")):
+        host_constants = calibrate(progress, chosen=HOST_PARTS)
     origin = f"{processor()}, measured on {hosts} on {datetime.date.today()}"
     origin += f"; an all-reduce that was not fitted had an error of {signed(error)}"
-    paths = cluster_files.write_cluster(folder, name, origin, of_link, of_host)
-    return Cluster({constant.name: constant for constant in of_link}, error, paths)
+    paths = cluster_files.write_cluster(folder, name, origin, link_constants, host_constants)
+    return Cluster({constant.name: constant for constant in link_constants}, error, paths)
 
 
 def _check_hosts(world: World, timeout_s: float) -> str:

@@ -77,12 +77,12 @@ def _format_cluster(name: str, origin: str, of_link: Sequence[Constant], of_host
 
 def _format_core(origin: str, of_host: Sequence[Constant]) -> list[str]:
     # `host_bytes_per_s` would be shared by the workers of all hosts.
-    of_core = [constant for constant in of_host if constant.name != "host_bytes_per_s"]
+    core_constants = [constant for constant in of_host if constant.name != "host_bytes_per_s"]
     rate = next(constant.value for constant in of_host if constant.name == "flops_per_s.float32")
     for dtype in ("float16", "bfloat16"):
-        of_core.append(Constant(f"flops_per_s.{dtype}", rate, "assumed: as float32"))
+        core_constants.append(Constant(f"flops_per_s.{dtype}", rate, "assumed: as float32"))
     head = [f"# One core of {origin}", "defaults:", "  - shared/roofline@_here_", "  - _self_"]
-    return head + [line.removeprefix("  ") for line in files.format_group("compute", of_core)]
+    return head + [line.removeprefix("  ") for line in files.format_group("compute", core_constants)]
 
 
 def _list_paths(folder: Path, name: str) -> list[Path]:

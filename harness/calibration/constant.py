@@ -37,8 +37,8 @@ class Constant:
 
 def warning(found: Sequence[Constant]) -> str:
     """Return a warning about constants that are not to be trusted; "" if there are none."""
-    noisy = [each.name for each in found if each.spread is not None and each.spread > NOISY]
-    unfit = [each.name for each in found if each.misfit is not None and each.misfit > UNFIT]
+    noisy = [constant.name for constant in found if constant.spread is not None and constant.spread > NOISY]
+    unfit = [constant.name for constant in found if constant.misfit is not None and constant.misfit > UNFIT]
     reasons = [f"repetitions of {_listed(noisy)} often differ by more than {100 * NOISY:.0f} %"] if noisy else []
     if unfit:
         reasons.append(f"predictions of {_listed(unfit)} are off by more than {100 * UNFIT:.0f} %")
@@ -95,9 +95,9 @@ def medians(rounds: Iterable[Iterable[Constant]]) -> Iterator[Constant]:
     Disturbances make some constants larger and others, which are differences and ratios of times, smaller, so neither
     the minimum nor the maximum is right.
     """
-    for same in zip(*rounds, strict=True):
-        values = [constant.value for constant in same]
-        middle = same[values.index(statistics.median_low(values))]
+    for repetitions in zip(*rounds, strict=True):
+        values = [constant.value for constant in repetitions]
+        middle = repetitions[values.index(statistics.median_low(values))]
         value = statistics.median(values) if isinstance(middle.value, float) else middle.value
         yield replace(middle, value=value, spread=middle_half(values) / value if value else None)
 

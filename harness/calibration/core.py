@@ -49,9 +49,9 @@ def kernels(cpu: int) -> Callable[[], list[Constant]]:
 
 
 def _on(cpu: int, measure: Callable[[], Iterator[Constant]]) -> list[Constant]:
-    found: list[Constant] = []
-    probes.on_cores([cpu], [lambda: found.extend(measure())])
-    return found
+    measured: list[Constant] = []
+    probes.on_cores([cpu], [lambda: measured.extend(measure())])
+    return measured
 
 
 def _operators() -> Iterator[Constant]:
@@ -65,11 +65,11 @@ def _operators() -> Iterator[Constant]:
             flops = 2 * SIDE**3 / warm_s(partial(torch.mm, matrix, matrix))
             yield Constant(f"flops_per_s.{name}", flops, f"a matmul of size {SIDE} x {SIDE}")
         large = torch.ones(LARGE)
-        moved = 2 * LARGE * 4 / warm_s(lambda: torch.neg(large, out=large))
-        yield Constant("memory_bytes_per_s", moved, f"torch.neg of {LARGE >> 20} M elements, in place")
+        bytes_per_s = 2 * LARGE * 4 / warm_s(lambda: torch.neg(large, out=large))
+        yield Constant("memory_bytes_per_s", bytes_per_s, f"torch.neg of {LARGE >> 20} M elements, in place")
         little = torch.ones(LITTLE)
-        each_s = warm_s(lambda: [torch.neg(little) for _ in range(LITTLES)]) / LITTLES
-        yield Constant("operator_overhead_s", each_s, f"torch.neg of {LITTLE} elements")
+        call_s = warm_s(lambda: [torch.neg(little) for _ in range(LITTLES)]) / LITTLES
+        yield Constant("operator_overhead_s", call_s, f"torch.neg of {LITTLE} elements")
     finally:
         torch.set_num_threads(threads)
 
@@ -87,13 +87,13 @@ def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]
 
 def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]) -> Iterator[Constant]:
     """Time the kernel in all cases in turn."""
-    each_s = {case: pass_s(kernel, order, access) for case, (order, access) in cases.items()}
+    times_s = {case: pass_s(kernel, order, access) for case, (order, access) in cases.items()}
     nonzeros = len(kernel.rows.values)
     how = f"sparse logistic, float32, {NONZEROS:g} nonzeros a row"
-    yield Constant("nonzero_s", each_s["random"] / nonzeros, f"{how}, random rows prefetched")
-    ratio = min(1.0, each_s["stored"] / each_s["random"])
+    yield Constant("nonzero_s", times_s["random"] / nonzeros, f"{how}, random rows prefetched")
+    ratio = min(1.0, times_s["stored"] / times_s["random"])
     yield Constant("sequential_rows", ratio, "rows visited as stored, against random ones")
-    lock_s = max(0.0, (each_s["locked"] - each_s["random"]) / SAMPLES)
+    lock_s = max(0.0, (times_s["locked"] - times_s["random"]) / SAMPLES)
     yield Constant("lock_s", lock_s, "an update under an uncontended spin lock, minus one without a lock")
 
 
@@ -103,7 +103,7 @@ def throughput_together(cpus: Sequence[int]) -> float:
     order = cases["random"][0]
     times = np.zeros((3, TRIALS + 1))
     probes.on_cores(cpus[:1], [partial(_time_passes, kernel, order, times[0])])
-    probes.on_cores(cpus, [partial(_time_passes, kernel, order, each) for each in times[1:]])
+    probes.on_cores(cpus, [partial(_time_passes, kernel, order, row) for row in times[1:]])
     alone_s, *together_s = np.quantile(times[:, 1:], LOW, axis=1)
     return min(2.0, 2 * float(alone_s / max(together_s)))
 

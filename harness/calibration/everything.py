@@ -72,12 +72,12 @@ class Calibration:
         """Fit the machine's constants, write them to the file that `hardware=sim_here` reads, and return them."""
         earlier = self._earlier
         with closing(self._deadlines):
-            found = self.rounds.constants([*earlier.constants, *self._sizes])
+            constants = self.rounds.constants([*earlier.constants, *self._sizes])
         was_disturbed = earlier.was_disturbed or fmean(self._lost_fracs or [0.0]) >= other_programs.DISTURBED
-        store_calibration(Stored(found, earlier.parts | self._chosen, was_disturbed))
+        store_calibration(Stored(constants, earlier.parts | self._chosen, was_disturbed))
         if was_disturbed:
             self._deadlines.say("warning: other programs disturbed the calibration: repeat it on idle cores")
-        return found
+        return constants
 
 
 def calibrate(
@@ -109,13 +109,13 @@ def calibrate(
         while not rounds.is_over and (len(rounds.times) < LEAST_ROUNDS or time.monotonic() < begin_s + MEASURING_S):
             update(min(99, int(100 * (time.monotonic() - begin_s) / (MEASURING_S + FITTING_S))))
             rounds.measure(calibration.watch_other_programs)
-        found = calibration.write()
+        constants = calibration.write()
         update(100)
-    for constant in found:
+    for constant in constants:
         show(constant)
-    if notice := warning(found):
+    if notice := warning(constants):
         progress.say(notice)
-    return found
+    return constants
 
 
 def calibrate_parts(lacking: Set[str], earlier: Stored, progress: Progress) -> None:

@@ -98,16 +98,16 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
     Raises:
         UserError: if the files cannot be written.
     """
-    known = {constant.name: constant for constant in found}
+    by_name = {constant.name: constant for constant in found}
     memory = [
         f"# Sockets, caches and locks of {machine}",
         "_target_: hardware.simulated.shared_memory.memory.SharedMemory",
-        *(_line(known[key], unit) for key, unit in MEMORY.items()),
+        *(_line(by_name[key], unit) for key, unit in MEMORY.items()),
         "pin_policy: spread  # workers round robin over the sockets; fill: all cores of one socket before the next's; "
         "siblings: both hardware threads of one core before the next",
         "memory_policy: interleave  # default NUMA policy of tensors: first_touch, interleave or bind:<socket>",
     ]
-    flops = {dtype: known[f"flops_per_s.{dtype}"] for dtype in ("float32", "float64")}
+    flops = {dtype: by_name[f"flops_per_s.{dtype}"] for dtype in ("float32", "float64")}
     as_float32 = Constant("", flops["float32"].value, "assumed: as float32")
     core = [
         f"# One core of {machine}",
@@ -117,7 +117,7 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
         "flops_per_s:  # by dtype, flop/s",
         *(f"  {_line(as_float32, 'flop/s', dtype)}" for dtype in ("float16", "bfloat16")),
         *(f"  {_line(constant, 'flop/s', dtype)}" for dtype, constant in flops.items()),
-        *(_line(known[key], unit) for key, unit in CORE.items()),
+        *(_line(by_name[key], unit) for key, unit in CORE.items()),
         "matmul_precision: null  # a name above, at whose rate all matmuls run, whatever their dtype",
         "kernel_latency_s: 0.0  # s; a CPU has no device to start a kernel on",
         "backward_overhead_s: 0.0  # s; none beyond operator_overhead_s",
@@ -170,12 +170,12 @@ def _find_unit(key: str) -> str:
 
 def write_stored(path: Path, machine: str, stored: Stored) -> None:
     """Write a calibration as `write_all` does, with its parts and whether it was disturbed."""
-    more = [
+    last_lines = [
         "measured:",
         f"  parts: [{parts.list_parts(stored.parts)}]",
         f"  was_disturbed: {_text(stored.was_disturbed)}  # whether other programs used the cores",
     ]
-    write_all(path, machine, stored.constants, more)
+    write_all(path, machine, stored.constants, last_lines)
 
 
 def read_stored(path: Path) -> Stored:
@@ -188,8 +188,8 @@ def read_stored(path: Path) -> Stored:
         group, _, name = key.partition(".")
         how = comments.get(key, "").removeprefix(f"{_find_unit(key)}; ")
         constants.append(Constant(key if group in ("network", "protocol", SHARED) else name, value, how))
-    done = frozenset(measured.get("parts", parts.WITH_GLOO))
-    return Stored(constants, done, measured.get("was_disturbed", False))
+    measured_parts = frozenset(measured.get("parts", parts.WITH_GLOO))
+    return Stored(constants, measured_parts, measured.get("was_disturbed", False))
 
 
 def _flatten(node: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:

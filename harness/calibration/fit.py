@@ -77,7 +77,7 @@ def fit(
     names = list(start)
     cases = list(model(start))
     scale = np.array(list(start.values()))
-    measured = np.array([[each[case] for case in cases] for each in rounds])  # (rounds, cases)
+    measured = np.array([[times[case] for case in cases] for times in rounds])  # (rounds, cases)
     limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
 
     def constants(at: np.ndarray) -> dict[str, float]:
@@ -88,17 +88,19 @@ def fit(
         return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - wanted
 
     repeated = list(measured) if len(rounds) >= SPREAD_ROUNDS else []
-    found, *of_rounds = (
-        least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(wanted,))
-        for wanted in np.log([usual(measured), *repeated])
+    solution, *round_solutions = (
+        least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(log_times,))
+        for log_times in np.log([usual(measured), *repeated])
     )
-    apart = map(middle_half, np.transpose([each.x for each in of_rounds]))
+    ranges = map(middle_half, np.transpose([round_solution.x for round_solution in round_solutions]))
     spreads: dict[str, float | None] = dict.fromkeys(names)
-    spreads |= {name: half / float(at) for name, half, at in zip(names, apart, found.x, strict=False) if at > NOTHING}
+    spreads |= {
+        name: half / float(at) for name, half, at in zip(names, ranges, solution.x, strict=False) if at > NOTHING
+    }
     return Fit(
-        constants(np.where(found.x > NOTHING, found.x, 0.0)),
+        constants(np.where(solution.x > NOTHING, solution.x, 0.0)),
         spreads,
-        dict(zip(cases, np.expm1(found.fun).tolist(), strict=True)),
+        dict(zip(cases, np.expm1(solution.fun).tolist(), strict=True)),
     )
 
 

@@ -143,18 +143,18 @@ def restore_calibration_(config: DictConfig) -> bool:
         return False
     try:
         manifest = Record(invocation.directory).manifest()
-        then = manifest["config"]["hardware"]
-        layout = [*manifest["tags"][:2], then["num_workers"]]
+        recorded = manifest["config"]["hardware"]
+        layout = [*manifest["tags"][:2], recorded["num_workers"]]
     except (UserError, KeyError):  # no run has begun there
         return False
     if layout != [invocation.choices["algorithm"], invocation.choices["hardware"], config.hardware.num_workers]:
         return False
-    transport = _look_up(then, TRANSPORT) or "gloo"  # which runs without the setting have used
+    transport = _look_up(recorded, TRANSPORT) or "gloo"  # which runs without the setting have used
     if config.hardware.get("transport", "auto") not in ("auto", transport):
         return False
     with open_dict(config):
         for key in _find_references(config.hardware):
-            value = transport if key == TRANSPORT else _look_up(then, key)
+            value = transport if key == TRANSPORT else _look_up(recorded, key)
             if value is not None:
                 OmegaConf.update(config.hardware, key, value, merge=False)
     return True
@@ -183,9 +183,9 @@ def _find_references(hardware: DictConfig) -> list[str]:
 
 def _look_up(settings: Mapping[str, Any], key: str) -> Any:
     """Return a recorded setting, or None. JSON has turned the keys that are sizes into text."""
-    found: Any = settings
+    node: Any = settings
     for name in key.split("."):
-        found = found.get(name) if isinstance(found, Mapping) else None
-    if isinstance(found, Mapping):
-        return {int(name) if name.isdigit() else name: value for name, value in found.items()}
-    return found
+        node = node.get(name) if isinstance(node, Mapping) else None
+    if isinstance(node, Mapping):
+        return {int(name) if name.isdigit() else name: value for name, value in node.items()}
+    return node

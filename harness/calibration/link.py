@@ -97,12 +97,12 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
         return loops.fitted(timings.rounds, partial(simulate, chosen, known), guess, most, median, passes=3)
 
     large = {case: cases[case] for case in _LARGE_CASES}
-    of_large = fit(large, _GUESS, {BYTE: medians_s["large swap"] / timings.large_bytes, _LATENCY: _GUESS[_LATENCY]})
-    byte_cost = {BYTE: of_large.constants[BYTE]}
-    of_all = fit(cases, byte_cost, _GUESS)
-    error = simulate(unfitted, byte_cost, of_all.constants)[UNFITTED] / medians_s[UNFITTED] - 1
-    bandwidth, _ = messages.describe_costs(of_large)
-    return [*messages.describe_costs(of_all), bandwidth], error
+    large_fit = fit(large, _GUESS, {BYTE: medians_s["large swap"] / timings.large_bytes, _LATENCY: _GUESS[_LATENCY]})
+    byte_cost = {BYTE: large_fit.constants[BYTE]}
+    whole_fit = fit(cases, byte_cost, _GUESS)
+    error = simulate(unfitted, byte_cost, whole_fit.constants)[UNFITTED] / medians_s[UNFITTED] - 1
+    bandwidth, _ = messages.describe_costs(large_fit)
+    return [*messages.describe_costs(whole_fit), bandwidth], error
 
 
 def make_two_hosts() -> Simulated:

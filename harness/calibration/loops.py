@@ -115,10 +115,12 @@ def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None 
     """Return the mean seconds of an iteration of each loop on a machine's workers."""
     is_real = machine.kind == "real"
     algorithm = Loops(1.0, BATCH, loops, length or (REAL if is_real else SIMULATED), is_real)
-    found = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
-    blocks_s = [found[f"{case}, block {block}_mean"] for block, case in product(range(algorithm.length.blocks), loops)]
+    metrics = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
+    blocks_s = [
+        metrics[f"{case}, block {block}_mean"] for block, case in product(range(algorithm.length.blocks), loops)
+    ]
     if is_real:
-        probes_s = [found[f"{PROBE} {number}_mean"] for number in range(len(blocks_s) + 1)]
+        probes_s = [metrics[f"{PROBE} {number}_mean"] for number in range(len(blocks_s) + 1)]
         blocks_s = rescale_blocks(blocks_s, probes_s)
     return {case: fmean(blocks_s[index :: len(loops)]) for index, case in enumerate(loops)}
 
@@ -130,7 +132,7 @@ def rescale_blocks(blocks_s: Sequence[float], probes_s: Sequence[float]) -> list
     [15.0, 15.0, 15.0]
     """
     mean_s = fmean(probes_s)
-    return [each * mean_s / fmean(around) for each, around in zip(blocks_s, pairwise(probes_s), strict=True)]
+    return [block_s * mean_s / fmean(around) for block_s, around in zip(blocks_s, pairwise(probes_s), strict=True)]
 
 
 def fitted(
@@ -151,6 +153,6 @@ def fitted(
     """
     constants = guess
     for _ in range(passes or PASSES):
-        found = fit(rounds, linear(simulated, constants, guess), guess, most, usual)
-        constants = found.constants
-    return found
+        last_fit = fit(rounds, linear(simulated, constants, guess), guess, most, usual)
+        constants = last_fit.constants
+    return last_fit

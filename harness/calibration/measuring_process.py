@@ -32,15 +32,17 @@ class MeasuringProcess:
     """
 
     def __init__(self) -> None:
-        self.connection, theirs = Pipe()
-        path = [os.path.abspath(each) for each in sys.path]
-        code = f"{BEGIN}; sys.path += {path!r}; from {__name__} import serve; serve({theirs.fileno()}, {os.getpid()})"
-        with theirs:
+        self.connection, child_end = Pipe()
+        path = [os.path.abspath(folder) for folder in sys.path]
+        code = (
+            f"{BEGIN}; sys.path += {path!r}; from {__name__} import serve; serve({child_end.fileno()}, {os.getpid()})"
+        )
+        with child_end:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-c", code],
                 env=os.environ | get_seed_environment(),
                 stdin=subprocess.DEVNULL,
-                pass_fds=[theirs.fileno()],
+                pass_fds=[child_end.fileno()],
                 process_group=0,  # Ctrl-C reaches only the caller, and one signal kills the process and its children
             )
         self.folders: list[str] = []  # temporary folders that a killed process cannot remove

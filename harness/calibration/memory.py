@@ -197,13 +197,13 @@ def pairs(topology: Topology) -> tuple[Pair, Pair | None]:
         UserError: if the machine has fewer than two cores.
     """
     by_distance: dict[int, Pair] = {}
-    for one, other in combinations(topology.cores, 2):
-        if one.cpus == other.cpus:
+    for first, second in combinations(topology.cores, 2):
+        if first.cpus == second.cpus:
             continue
         distance = SAME_NODE
-        if one.node != other.node:
-            distance = SAME_SOCKET if one.socket == other.socket else OTHER_SOCKET
-        by_distance.setdefault(distance, (one.cpus[0], other.cpus[0]))
+        if first.node != second.node:
+            distance = SAME_SOCKET if first.socket == second.socket else OTHER_SOCKET
+        by_distance.setdefault(distance, (first.cpus[0], second.cpus[0]))
     if not by_distance:
         raise UserError("calibrating memory needs two cores, and this process may use one: give it more")
     return by_distance[min(by_distance)], by_distance.get(OTHER_SOCKET)
@@ -233,7 +233,9 @@ def contention(cpus: Pair) -> tuple[float, float, float]:
     miss_s, clash_s = np.linalg.solve([_misses_and_clashes(lines) for lines in (HOT, WARM)], stalls_s[:2])
     misses, clashes = _misses_and_clashes(MIXED)
     atomic_clash_s = (stalls_s[2] - misses * miss_s) / clashes
-    miss, clash, atomic_clash = (max(LEAST_S, float(np.median(each))) for each in (miss_s, clash_s, atomic_clash_s))
+    miss, clash, atomic_clash = (
+        max(LEAST_S, float(np.median(times_s))) for times_s in (miss_s, clash_s, atomic_clash_s)
+    )
     return miss, clash, atomic_clash
 
 
@@ -274,8 +276,10 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
     bodies = []
     for index in range(2):
         coordinates = np.stack([_coordinates(lines, index) for lines in sizes]).reshape(*shape, -1)
-        mine = np.where(shared, 0, index)
-        bodies.append(partial(probes.interleaved_ns, flags, models, mine, coordinates, TOUCHED, atomic, times[index]))
+        model_index = np.where(shared, 0, index)
+        bodies.append(
+            partial(probes.interleaved_ns, flags, models, model_index, coordinates, TOUCHED, atomic, times[index])
+        )
     probes.on_cores(cpus, bodies)
     rounds_ns = times[..., 1].max(axis=0) - times[..., 0].min(axis=0)
     return 1e-9 * np.quantile(rounds_ns, LOW, axis=2) / (UPDATES * TOUCHED)
@@ -317,15 +321,15 @@ def mutex(cpus: Pair) -> tuple[float, float, float, float]:
         until it sleeps; and for a system call before that.
     """
     wake_ns, sleep_ns = woken(*contended(cpus))
-    gone, had = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
-    waited_ns, left_ns = gone[:, 0] - had[:, 0], gone[:, 1] - gone[:, 0]
-    asked, asleep = waited_ns > 0, left_ns > LONG_NS
-    if not (asked & ~asleep).any():
+    releases, requests = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
+    waited_ns, release_ns = releases[:, 0] - requests[:, 0], releases[:, 1] - releases[:, 0]
+    has_waited, asleep = waited_ns > 0, release_ns > LONG_NS
+    if not (has_waited & ~asleep).any():
         raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
     # the quantile at the fraction of waiters that did not sleep
-    doze_ns = float(np.quantile(waited_ns[asked], 1 - asleep[asked].mean()))
-    awake = asked & ~asleep
-    futex_ns = float(np.median([left_ns[awake], (had[:, 1] - had[:, 0])[awake]]))
+    doze_ns = float(np.quantile(waited_ns[has_waited], 1 - asleep[has_waited].mean()))
+    awake = has_waited & ~asleep
+    futex_ns = float(np.median([release_ns[awake], (requests[:, 1] - requests[:, 0])[awake]]))
     return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
 
 
@@ -339,18 +343,18 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     Raises:
         UserError: if neither core slept.
     """
-    left_ns = times[:, 2] - times[:, 1]
-    quick_ns = np.median(left_ns)  # the duration of a release that wakes no core
-    long = np.flatnonzero(left_ns > LONG_NS)
-    quick = left_ns < QUICK * quick_ns
-    same = np.r_[True, owner[1:] == owner[:-1]]
+    release_ns = times[:, 2] - times[:, 1]
+    quick_ns = np.median(release_ns)  # the duration of a release that wakes no core
+    waking = np.flatnonzero(release_ns > LONG_NS)
+    is_quick = release_ns < QUICK * quick_ns
+    is_same_core = np.r_[True, owner[1:] == owner[:-1]]
     # a turn of the other core, or an unclear one, ends a streak
-    broken = np.cumsum(~same | ~(quick | (left_ns > LONG_NS)))
-    again = broken[long[1:]] == broken[long[:-1]]
-    if not again.any():
+    streak = np.cumsum(~is_same_core | ~(is_quick | (release_ns > LONG_NS)))
+    is_unbroken = streak[waking[1:]] == streak[waking[:-1]]
+    if not is_unbroken.any():
         raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")
-    slept_ns = times[long[1:], 1] - times[long[:-1], 2]
-    return float(left_ns[long].mean()), float(slept_ns[again].mean())
+    slept_ns = times[waking[1:], 1] - times[waking[:-1], 2]
+    return float(release_ns[waking].mean()), float(slept_ns[is_unbroken].mean())
 
 
 def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:
@@ -358,7 +362,7 @@ def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:
     words = lock_words("global_mutex", 0)
     open_mutex(words)
     flag, times = np.zeros(1, np.int64), np.zeros((2, TURNS, 3))
-    bodies = [partial(probes.contend_for_mutex_ns, flag, words.numpy(), HELD_NS, mine) for mine in times]
+    bodies = [partial(probes.contend_for_mutex_ns, flag, words.numpy(), HELD_NS, core_times) for core_times in times]
     probes.on_cores(cpus, bodies)
     owner, turns = np.repeat((0, 1), TURNS), times.reshape(-1, 3)
     order = np.argsort(turns[:, 0])
@@ -376,26 +380,26 @@ def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray
     words = lock_words("global_mutex", 0)
     open_mutex(words)
     rounds = len(held_ns)
-    flag, gone, had = np.zeros(1, np.int64), np.zeros((rounds, 2)), np.zeros((rounds, 2))
+    flag, releases, requests = np.zeros(1, np.int64), np.zeros((rounds, 2)), np.zeros((rounds, 2))
     bodies = [
-        lambda: probes.hold_mutex_ns(flag, words.numpy(), rounds, held_ns, gone),
-        lambda: probes.take_mutex_ns(flag, words.numpy(), rounds, had),
+        lambda: probes.hold_mutex_ns(flag, words.numpy(), rounds, held_ns, releases),
+        lambda: probes.take_mutex_ns(flag, words.numpy(), rounds, requests),
     ]
     probes.on_cores(cpus, bodies)
-    return gone, had
+    return releases, requests
 
 
 def from_memory(cpu: int, node: int, size_bytes: int | None = None) -> tuple[float, float]:
     """Return the seconds per line that a core reads one by one from a node's memory, and its bytes per second."""
     count = (size_bytes or MEMORY_BYTES) // 8
     tensor, _ = allocate((count,), torch.int64, f"bind:{node}", [node])
-    memory, times, kept = tensor.numpy(), np.zeros(2), np.zeros(1, np.int64)
+    memory, times, sink = tensor.numpy(), np.zeros(2), np.zeros(1, np.int64)
     memory.fill(0)
     probes.lay_ring(memory, STRIDE)
 
     def body() -> None:
-        times[1] = probes.stream_ns(memory, kept)  # this comes first, since it evicts the tour from the caches
-        times[0] = probes.chase_ns(memory, count // (probes.WORDS * STRIDE), kept)
+        times[1] = probes.stream_ns(memory, sink)  # this comes first, since it evicts the tour from the caches
+        times[0] = probes.chase_ns(memory, count // (probes.WORDS * STRIDE), sink)
 
     probes.on_cores([cpu], [body])
     return 1e-9 * times[0], 8e9 / times[1]
@@ -415,8 +419,8 @@ def cache_size(cpu: int, level: int) -> int:
 def _word(cpu: int, level: int, name: str, missing: int | None = None) -> int:
     """Return a number that the kernel reports about a cache of this level, or about any cache if `level` is 0."""
     for folder in sorted((_SYSFS / f"cpu{cpu}" / "cache").glob("index*")):
-        kind, own = (folder / "type").read_text().strip(), int((folder / "level").read_text())
-        if kind != "Instruction" and own >= level and (folder / name).exists():
+        kind, cache_level = (folder / "type").read_text().strip(), int((folder / "level").read_text())
+        if kind != "Instruction" and cache_level >= level and (folder / name).exists():
             text = (folder / name).read_text().strip()
             return int(text.rstrip("K")) * (1024 if text.endswith("K") else 1)
     if reported := (name, level) in _SYSCTL and read_sysctl(_SYSCTL[name, level]):

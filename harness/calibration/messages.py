@@ -41,14 +41,14 @@ def cases(
         stepping: the loop that runs between exchanges; None for the steps of a small model.
     """
     stepping = stepping or make_small_steps()
-    found = step_cases(num_workers, stepping) if "swap" in kinds else {}
+    by_name = step_cases(num_workers, stepping) if "swap" in kinds else {}
     for kind in kinds:
         for size_bytes, num_steps in _variants(kind, num_workers):
             noun = "step" if num_steps == 1 else "steps"
             name = f"{kind} of {size_bytes:,} bytes among {num_workers} with {num_steps} {noun}"
             turn = getattr(exchange_kinds.Exchanges, kind)
-            found[name] = partial(exchange_kinds.loop, turn, size_bytes, num_steps, stepping)
-    return found
+            by_name[name] = partial(exchange_kinds.loop, turn, size_bytes, num_steps, stepping)
+    return by_name
 
 
 def step_cases(num_workers: int, stepping: loops.Loop | None = None) -> dict[str, loops.Loop]:
@@ -82,11 +82,11 @@ def fitted(
     def fit(kinds: Sequence[str], guess: Mapping[str, float], known: Mapping[str, float], passes: int) -> Fit:
         def simulated(costs: Mapping[str, float]) -> Seconds:
             machines = {crew: replace(_twin(crew, {**known, **costs}, transport), cores=cores) for crew in crews}
-            found = (
+            times_by_crew = (
                 loops.seconds(twin, cases(crew, kinds, draw_batches), loops.STATELESS)
                 for crew, twin in machines.items()
             )
-            return {case: seconds for each in found for case, seconds in each.items()}
+            return {case: seconds for times in times_by_crew for case, seconds in times.items()}
 
         return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0), passes=passes)
 
@@ -118,9 +118,9 @@ def _twin(num_workers: int, costs: Mapping[str, float], transport: Transport) ->
 
 def apply_costs(machine: Simulated, costs: Mapping[str, float]) -> Simulated:
     """Return a machine with a fit's costs. It charges a step's time per batch, so that a fit need not compute steps."""
-    own = dict(costs)
-    own |= {BANDWIDTH: _rate(own.pop(BYTE)), "seconds_per_sample": own.pop(STEP) / loops.BATCH}
-    return twins.changed(machine, own)
+    constants = dict(costs)
+    constants |= {BANDWIDTH: _rate(constants.pop(BYTE)), "seconds_per_sample": constants.pop(STEP) / loops.BATCH}
+    return twins.changed(machine, constants)
 
 
 def _rate(byte_s: float) -> float:

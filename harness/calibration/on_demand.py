@@ -41,8 +41,8 @@ def create_calibration(progress: Progress) -> None:
         if stored_calibration.is_usable():
             return
         if (file := stored_calibration.path()).is_file():
-            kept = file.replace(file.with_suffix(".damaged"))
-            progress.say(f"note: the stored calibration is damaged, and is measured again; its text is now in {kept}")
+            backup = file.replace(file.with_suffix(".damaged"))
+            progress.say(f"note: the stored calibration is damaged, and is measured again; its text is now in {backup}")
         store_calibration(_make_blank())
 
 
@@ -73,8 +73,8 @@ def _are_cores_idle() -> bool:
 def _make_blank() -> Stored:
     """Return a calibration with this machine's sizes, and placeholders for all that has to be measured."""
     machine = twins.real(None)
-    usual = twins.option("hardware/memory/cascade_lake")
-    assumed = {name: getattr(usual, name) for name in files.MEMORY} | PLACEHOLDERS
-    found = {name: Constant(name, value, ASSUMED) for name, value in assumed.items()}
-    found |= {each.name: each for each in (*memory.read_sizes(machine.topology), *seats(machine))}
-    return Stored(list(found.values()), frozenset())
+    default_memory = twins.option("hardware/memory/cascade_lake")
+    assumed = {name: getattr(default_memory, name) for name in files.MEMORY} | PLACEHOLDERS
+    constants = {name: Constant(name, value, ASSUMED) for name, value in assumed.items()}
+    constants |= {constant.name: constant for constant in (*memory.read_sizes(machine.topology), *seats(machine))}
+    return Stored(list(constants.values()), frozenset())

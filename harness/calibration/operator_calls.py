@@ -81,9 +81,9 @@ def recorded() -> list[Pass]:
     """Return the operators of all passes."""
     passes = []
     for number, run in enumerate(_runs()):
-        with _Recorder() as noting:
+        with _Recorder() as recorder:
             run()
-        passes.append({f"{call.name} {number}.{place}": call for place, call in enumerate(noting.calls)})
+        passes.append({f"{call.name} {number}.{place}": call for place, call in enumerate(recorder.calls)})
     return passes
 
 

@@ -32,30 +32,35 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
         rounds: the measured seconds of each call, for each round.
         compute: a model with the machine's peak flops and bandwidths, and without per-operator constants.
     """
-    own: dict[str, Pass] = defaultdict(dict)
+    calls_by_operator: dict[str, Pass] = defaultdict(dict)
     for calls in passes:
         for case, call in calls.items():
-            own[call.name][case] = call
-    common = _Cost(rounds, own["mul"], compute, has_rows=True).found  # the elementwise operator with the most calls
-    of_row = next(each for each in common.described() if each.name == "row_s")
-    yield replace(of_row, name=f"operator_row_s.{rows.ELEMENTWISE}")
-    compute = replace(compute, operator_row_s={rows.ELEMENTWISE: of_row.value})
+            calls_by_operator[call.name][case] = call
+    common = _Cost(
+        rounds, calls_by_operator["mul"], compute, has_rows=True
+    ).found  # the elementwise operator with the most calls
+    row_cost = next(constant for constant in common.described() if constant.name == "row_s")
+    yield replace(row_cost, name=f"operator_row_s.{rows.ELEMENTWISE}")
+    compute = replace(compute, operator_row_s={rows.ELEMENTWISE: row_cost.value})
     costs = {
         name: _Cost(rounds, calls, compute, has_rows=any(part in name for part in ALONG_ROWS))
-        for name, calls in own.items()
+        for name, calls in calls_by_operator.items()
     }
     usual_s = float(np.quantile([cost.found.constants["launch_s"] for cost in costs.values()], USUAL))
     for name, cost in costs.items():
         constant = partial(Constant, misfit=cost.found.usual_error)
         values = cost.found.constants
         spreads = cost.found.spreads
-        if (more_s := values["launch_s"] - usual_s) > MATTERS * usual_s:
+        if (extra_s := values["launch_s"] - usual_s) > MATTERS * usual_s:
             yield constant(
-                f"operator_launch_s.{name}", more_s, f"on top of the usual {usual_s:.2g} s", spreads["launch_s"]
+                f"operator_launch_s.{name}", extra_s, f"on top of the usual {usual_s:.2g} s", spreads["launch_s"]
             )
         for field in filter(cost.is_noticed, PLAIN):
             yield constant(
-                f"operator_{field}.{name}", values[field], f"fitted to {len(own[name])} calls", spreads[field]
+                f"operator_{field}.{name}",
+                values[field],
+                f"fitted to {len(calls_by_operator[name])} calls",
+                spreads[field],
             )
 
 
@@ -85,17 +90,17 @@ class _Cost:
 
     def is_noticed(self, field: str) -> bool:
         """Return whether a constant of `PLAIN` was found to change the time of any call."""
-        found = self._seconds(self.found.constants)
-        plain = self._seconds(self.found.constants | {field: PLAIN[field]})
-        return any(abs(found[case] / plain[case] - 1) > NOTICED for case in found)
+        fitted_s = self._seconds(self.found.constants)
+        plain_s = self._seconds(self.found.constants | {field: PLAIN[field]})
+        return any(abs(fitted_s[case] / plain_s[case] - 1) > NOTICED for case in fitted_s)
 
     def _seconds(self, costs: Mapping[str, float]) -> dict[str, float]:
-        own = {**PLAIN, **costs}
-        row_s = self._known_row_s + own["row_s"]
+        values = {**PLAIN, **costs}
+        row_s = self._known_row_s + values["row_s"]
         return {
-            case: own["launch_s"]
-            + max(moved_s, computed_s / own["efficiency"])
-            + size_bytes * own["byte_s"]
+            case: values["launch_s"]
+            + max(moved_s, computed_s / values["efficiency"])
+            + size_bytes * values["byte_s"]
             + self._rows[case] * row_s
             for case, (moved_s, computed_s, size_bytes) in self._work.items()
         }

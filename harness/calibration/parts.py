@@ -60,10 +60,10 @@ def replace_gloo(needed: set[str], transport: str) -> set[str]:
 
 
 def _find_parts_with_gloo(algorithm: Algorithm, problem: Problem, hardware: Hardware, ranks: int) -> set[str]:
-    components = [each for each in (algorithm, algorithm.known_settings.inner) if each is not None]
-    if not all(is_ours(type(each).__module__) for each in components):
+    components = [component for component in (algorithm, algorithm.known_settings.inner) if component is not None]
+    if not all(is_ours(type(component).__module__) for component in components):
         return set(WITH_GLOO)
-    needed = {CORES}.union(*(EXTRAS.get(type(each).__name__, ()) for each in components))
+    needed = {CORES}.union(*(EXTRAS.get(type(component).__name__, ()) for component in components))
     has_kernel = type(problem).kernel is not Problem.kernel
     if has_kernel:  # the baseline is a native kernel, whatever the algorithm
         needed |= {KERNELS, CACHES}
@@ -92,7 +92,7 @@ def _is_native(algorithm: Algorithm, problem: Problem) -> bool:
 
 def add_companions(parts: Iterable[str]) -> set[str]:
     """Return parts together with those that are measured with them."""
-    return {each for part in parts for each in (part, *MEASURED_WITH.get(part, ()))}
+    return {member for part in parts for member in (part, *MEASURED_WITH.get(part, ()))}
 
 
 def list_parts(parts: Iterable[str]) -> str:

@@ -72,9 +72,9 @@ def ring(num_lines: int, seed: int = 0) -> tuple[np.ndarray, np.ndarray]:
 @njit(nogil=True, cache=True)
 def now_ns() -> int:
     """Return the time of the monotonic clock."""
-    spot = np.empty(2, np.int64)
-    _read_clock(_MONOTONIC, spot.ctypes.data)
-    return spot[0] * 1_000_000_000 + spot[1]
+    timespec = np.empty(2, np.int64)
+    _read_clock(_MONOTONIC, timespec.ctypes.data)
+    return timespec[0] * 1_000_000_000 + timespec[1]
 
 
 @njit(nogil=True, cache=True)
@@ -113,9 +113,9 @@ def lay_ring(memory, stride=1):
     for stop in range(count):
         memory[stop * stride * WORDS] = stop * stride
     for stop in range(count - 1, 0, -1):
-        one = stop * stride * WORDS
+        current = stop * stride * WORDS
         other = np.int64(hashed(0, stop) % np.uint64(stop)) * stride * WORDS
-        memory[one], memory[other] = memory[other], memory[one]
+        memory[current], memory[other] = memory[other], memory[current]
 
 
 @njit(nogil=True, cache=True)

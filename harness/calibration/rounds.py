@@ -90,8 +90,8 @@ class Rounds:
             (parts.KERNELS, "native kernels", partial(_kernels, cpus[0])),
         ]
         self._unfitted = [
-            (part, Repetitions(partial(self._measured, what, measure)))
-            for part, what, measure in unfitted
+            (part, Repetitions(partial(self._measured, subject, measure)))
+            for part, subject, measure in unfitted
             if part in chosen
         ]
 
@@ -111,9 +111,9 @@ class Rounds:
         except Overdue as error:
             if not self.times:
                 raise
-            self.is_over, done = True, len(self.times)
+            self.is_over, num_rounds = True, len(self.times)
             self._deadlines.say(
-                f"warning: the calibration has only {done} round{'s' if done > 1 else ''}, because {error}"
+                f"warning: the calibration has only {num_rounds} round{'s' if num_rounds > 1 else ''}, because {error}"
             )
 
     def constants(self, sizes: Sequence[Constant]) -> list[Constant]:
@@ -122,47 +122,49 @@ class Rounds:
         Args:
             sizes: the constants that are measured only once, and those of the parts that were not chosen.
         """
-        unfitted = [each for _, repetitions in self._unfitted for each in repetitions.constants()]
+        unfitted = [constant for _, repetitions in self._unfitted for constant in repetitions.constants()]
         # A later constant replaces an earlier one of the same name.
-        found = {each.name: each for each in (*sizes, *unfitted)}
+        by_name = {constant.name: constant for constant in (*sizes, *unfitted)}
         if parts.STEPS in self._chosen:
-            found |= self._fitted("operators", _operator_costs, _roofline(found))
-            found |= self._fitted("steps", steps.plain, self._twin(found))
+            by_name |= self._fitted("operators", _operator_costs, _roofline(by_name))
+            by_name |= self._fitted("steps", steps.plain, self._twin(by_name))
         for transport, crews in self._crews.items():
-            found |= self._fitted("messages", _fit_messages, crews, self._cores, transport)
+            by_name |= self._fitted("messages", _fit_messages, crews, self._cores, transport)
         if libraries := [part for part in steps.PHASES if part in self._chosen]:
             passes = 1 if self._is_quick else None
-            found |= self._fitted("torch's libraries", steps.phases, self._twin(found), libraries, passes)
+            by_name |= self._fitted("torch's libraries", steps.phases, self._twin(by_name), libraries, passes)
         if parts.SHARING in self._chosen and self._cores > 1:
-            waits: dict[str, Any] = {name: found[name].value for name in files.MACHINE}
-            twin = replace(self._twin(found), memory=_memory(found), **waits)
-            found |= self._fitted("shared models", sharing.fitted, twin, self._is_quick)
-        return list(found.values())
+            waits: dict[str, Any] = {name: by_name[name].value for name in files.MACHINE}
+            twin = replace(self._twin(by_name), memory=_memory(by_name), **waits)
+            by_name |= self._fitted("shared models", sharing.fitted, twin, self._is_quick)
+        return list(by_name.values())
 
     def _twin(self, found: Mapping[str, Constant]) -> Simulated:
         """Return a machine of two workers with the costs of computing and of messages that are known so far."""
-        costs = {name: each.value for name, each in found.items() if not files.full_name(name).startswith(_NO_COSTS)}
+        costs = {
+            name: constant.value for name, constant in found.items() if not files.full_name(name).startswith(_NO_COSTS)
+        }
         machine = replace(twins.simulated(2, _roofline(found), self._transport), cores=self._cores)
         return twins.changed(machine, _select_transport(costs, self._transport))
 
     def _round(self, between: Callable[[], None]) -> dict[str, float]:
-        chosen = self._chosen
+        chosen_parts = self._chosen
         is_whole = not (self._is_quick and self.times)
         time_operators = partial(_operator_times, min(2, self._cores))
-        times = self._measured("operators", time_operators) if parts.STEPS in chosen and is_whole else {}
+        times = self._measured("operators", time_operators) if parts.STEPS in chosen_parts and is_whole else {}
         between()
         exchanging = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
-        stepping = {(self._transport, 2)} if chosen & set(steps.PHASES) else set()
+        stepping = {(self._transport, 2)} if chosen_parts & set(steps.PHASES) else set()
         for transport, crew in sorted(exchanging | stepping):
-            libraries = chosen if (transport, crew) in stepping else set()
+            libraries = chosen_parts if (transport, crew) in stepping else set()
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)
             times |= self._measured(f"steps and messages of {crew} workers", measure)
             between()
         # measure this directly before `between_cores`, since a hypervisor sometimes moves a virtual machine's cores
         # apart
-        if self._cores > 1 and parts.SHARING in chosen:
+        if self._cores > 1 and parts.SHARING in chosen_parts:
             times |= self._measured("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
-        if self._cores == 1 and chosen & {parts.STEPS, parts.MESSAGES, parts.SHARED}:
+        if self._cores == 1 and chosen_parts & {parts.STEPS, parts.MESSAGES, parts.SHARED}:
             times |= self._measured("steps of one worker", _on_one_core)
         for part, repetitions in self._unfitted:
             if is_whole or part != parts.CORES:
@@ -174,8 +176,8 @@ class Rounds:
         return self._deadlines.call(f"measuring {what}", measure)
 
     def _fitted(self, what: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
-        found = self._deadlines.call(f"fitting the costs of {what}", partial(fit, self.times, *arguments), FIT_S)
-        return {each.name: each for each in found}
+        constants = self._deadlines.call(f"fitting the costs of {what}", partial(fit, self.times, *arguments), FIT_S)
+        return {constant.name: constant for constant in constants}
 
 
 _passes = cache(operator_calls.recorded)
@@ -192,7 +194,7 @@ def _operator_times(num_workers: int) -> dict[str, float]:
 
 
 def _operator_costs(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
-    return operators.fitted([each for each in rounds if each.keys() >= rounds[0].keys()], _passes(), compute)
+    return operators.fitted([times for times in rounds if times.keys() >= rounds[0].keys()], _passes(), compute)
 
 
 def _time_loops(transport: Transport, crew: int, chosen: Set[str], with_messages: bool) -> dict[str, float]:
@@ -205,8 +207,8 @@ def _time_loops(transport: Transport, crew: int, chosen: Set[str], with_messages
 
 
 def _fit_messages(rounds: Sequence[Seconds], crews: list[int], cores: int, transport: Transport) -> list[Constant]:
-    own = [_select_transport(times, transport) for times in rounds]
-    return _name_transport(messages.fitted(own, crews, cores, transport), transport)
+    selected = [_select_transport(times, transport) for times in rounds]
+    return _name_transport(messages.fitted(selected, crews, cores, transport), transport)
 
 
 def _measure_shared_answers() -> list[Constant]:
@@ -214,7 +216,7 @@ def _measure_shared_answers() -> list[Constant]:
 
 
 def _name_transport(constants: Iterable[Constant], transport: Transport) -> list[Constant]:
-    return [replace(each, name=_PREFIXES[transport] + each.name) for each in constants]
+    return [replace(constant, name=_PREFIXES[transport] + constant.name) for constant in constants]
 
 
 def _select_transport(values: Mapping[str, float], transport: Transport) -> dict[str, float]:
@@ -238,7 +240,7 @@ def _roofline(found: Mapping[str, Constant]) -> Roofline:
     """Return a `Roofline` with the measured peak flops and bandwidths, and without overheads."""
 
     def group(name: str) -> dict[str, float]:
-        return {key.partition(".")[2]: each.value for key, each in found.items() if key.startswith(f"{name}.")}
+        return {key.partition(".")[2]: constant.value for key, constant in found.items() if key.startswith(f"{name}.")}
 
     return Roofline(
         jitter="none",

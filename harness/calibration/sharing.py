@@ -46,9 +46,9 @@ def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -
         return seconds(twins.changed(twin, {name: _at_once(part) for name, part in parts.items()}), is_quick)
 
     medians = partial(np.median, axis=0)  # the latencies that these constants divide are medians too
-    found = loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians, 1 if is_quick else None)
-    for each in found.described():
-        yield replace(each, value=_at_once(each.value))
+    fit = loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians, 1 if is_quick else None)
+    for constant in fit.described():
+        yield replace(constant, value=_at_once(constant.value))
 
 
 def _at_once(part: float) -> float:

@@ -60,9 +60,11 @@ def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
         return loops.seconds(twins.changed(alone, {**costs, BACKWARD: costs[BACKWARD] - costs[FORWARD]}), cases(PLAIN))
 
     guess = {FORWARD: 1e-5, BACKWARD: 1e-5, "view_s": 3e-6, "backward_start_s": 3e-5, "batch_overhead_s": 3e-5}
-    found = loops.fitted(rounds, simulated, guess, passes=1)
-    for each in found.described():
-        yield replace(each, value=each.value - found.constants[FORWARD]) if each.name == BACKWARD else each
+    fit = loops.fitted(rounds, simulated, guess, passes=1)
+    for constant in fit.described():
+        yield (
+            replace(constant, value=constant.value - fit.constants[FORWARD]) if constant.name == BACKWARD else constant
+        )
 
 
 def phases(
@@ -75,13 +77,13 @@ def phases(
         passes: see `loops.fitted`.
     """
 
-    known: dict[str, float] = {}  # the steps of a later library include earlier phases, such as the optimizer's
+    earlier_costs: dict[str, float] = {}  # the steps of a later library include earlier phases, such as the optimizer's
 
     def simulated(kinds: Kinds, costs: Mapping[str, float]) -> Seconds:
-        return loops.seconds(twins.changed(twin, {**known, **costs}), cases(kinds))
+        return loops.seconds(twins.changed(twin, {**earlier_costs, **costs}), cases(kinds))
 
     for kinds, names in (PHASES[library] for library in libraries):
         guess = dict.fromkeys(names, 1e-4)
-        found = loops.fitted(rounds, partial(simulated, kinds), guess, passes=passes)
-        yield from found.described()
-        known.update(found.constants)
+        fit = loops.fitted(rounds, partial(simulated, kinds), guess, passes=passes)
+        yield from fit.described()
+        earlier_costs.update(fit.constants)

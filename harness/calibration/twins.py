@@ -34,8 +34,8 @@ def option(name: str, **changes: Any) -> Any:
     node = OmegaConf.merge(OmegaConf.load(CONF / f"{name}.yaml"), changes)
     assert isinstance(node, DictConfig)
     for default in node.pop("defaults", ()):
-        for field, chosen in () if default == "_self_" else default.items():
-            node[field] = OmegaConf.load(CONF / group / field / f"{chosen}.yaml")
+        for field, choice in () if default == "_self_" else default.items():
+            node[field] = OmegaConf.load(CONF / group / field / f"{choice}.yaml")
     return build(node, group.partition("/")[0])
 
 
@@ -78,10 +78,10 @@ def executed(machine: Hardware, algorithm: Algorithm, problem: Problem, samples:
         TwinclockError: if the run failed.
     """
     program = Program(algorithm, problem, Partitioned("index"), seed=0, budget_samples=samples, milestones=[samples])
-    done = machine.execute(program, lambda samples: None)
-    if done.failure is not None:
-        raise done.failure
-    return done
+    execution = machine.execute(program, lambda samples: None)
+    if execution.failure is not None:
+        raise execution.failure
+    return execution
 
 
 @cache

@@ -34,9 +34,9 @@ the cores. It has no effect on `cluster`."""
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return the exit status."""
-    known = _parser().parse_args(arguments)
-    status = _calibrate(known)
-    if known.what == "cluster":
+    options = _parser().parse_args(arguments)
+    status = _calibrate(options)
+    if options.what == "cluster":
         leave(status)  # a rank has threads that wait for the other rank, and that would abort a normal exit
     return status
 
@@ -64,10 +64,10 @@ def _all(output: Path | None) -> int:
     if output is not None:
         os.environ[stored_calibration.VARIABLE] = str(output)
     calibrate(Progress(Terminal()), _show)
-    named = "" if output is None else f"{stored_calibration.VARIABLE}={output} "
+    variable = "" if output is None else f"{stored_calibration.VARIABLE}={output} "
     print(f"\nwrote {stored_calibration.path()}; to compare a run with its prediction:")
     sweep = "algorithm=all_reduce,gossip problem=digits_mlp hardware=cpu,sim_here hardware.num_workers=2"
-    print(f"  {named}{typed('run')} -m {sweep}")
+    print(f"  {variable}{typed('run')} -m {sweep}")
     return 0
 
 
@@ -82,24 +82,24 @@ def _memory(output: Path, name: str) -> int:
 
     check_folder(output)  # refuse a bad folder before anything is measured
     topology = put_idle_cores_first(read_topology().choose_cores().group_nodes())
-    found = list[Constant]()
+    constants = list[Constant]()
     memory.pairs(topology)
     memory.check_system()
     parts = {"caches and locks": partial(memory.constants, topology)}
     parts["one core"] = partial(core.constants, topology.cores[0].cpus[0])
     with closing(Deadlines()) as deadlines:
-        for what, measure in parts.items():
-            for constant in deadlines.call(f"measuring {what}", measure):
-                found.append(constant)
+        for subject, measure in parts.items():
+            for constant in deadlines.call(f"measuring {subject}", measure):
+                constants.append(constant)
                 _show(constant)
-    paths = write(output, name, f"{stored_calibration.processor()}, measured {datetime.date.today()}", found)
-    if notice := warning(found):
+    paths = write(output, name, f"{stored_calibration.processor()}, measured {datetime.date.today()}", constants)
+    if notice := warning(constants):
         print(f"\n{notice}", file=sys.stderr)
     print(f"\nwrote {' and '.join(str(path) for path in paths)}; to use them:")
-    sockets = next(constant.value for constant in found if constant.name == "sockets")
+    sockets = next(constant.value for constant in constants if constant.name == "sockets")
     machine = "sim_cpu" if sockets == 1 else "sim_numa2"  # sim_cpu has one socket, whatever the file says
-    chosen = f"hardware={machine} hardware.num_workers=2 hardware/memory={name} hardware/compute={name}"
-    print(f"  {typed('run')} --config-dir {output} algorithm=hogwild {chosen}")
+    settings = f"hardware={machine} hardware.num_workers=2 hardware/memory={name} hardware/compute={name}"
+    print(f"  {typed('run')} --config-dir {output} algorithm=hogwild {settings}")
     return 0
 
 

@@ -61,64 +61,66 @@ Write = Callable[[Sequence[Run], Path], None]
 def parser() -> ArgumentParser:
     """Return the parser of the command line, with one option for each output."""
     command = typed("compare")
-    found = ArgumentParser(
+    options = ArgumentParser(
         command,
         description=DESCRIPTION,
         epilog=EXAMPLES.format(command=command),
         formatter_class=RawDescriptionHelpFormatter,
     )
-    found.add_argument("runs", nargs="*", metavar="RUNS", help="folders of runs or sweeps, or patterns (default: runs)")
-    found.add_argument(
+    options.add_argument(
+        "runs", nargs="*", metavar="RUNS", help="folders of runs or sweeps, or patterns (default: runs)"
+    )
+    options.add_argument(
         "--html", type=Path, metavar="FILE", help="write tables and figures as one page, to read offline"
     )
-    found.add_argument("--figures", type=Path, metavar="FOLDER", help="write each figure as PDF, SVG and PNG")
-    found.add_argument(
+    options.add_argument("--figures", type=Path, metavar="FOLDER", help="write each figure as PDF, SVG and PNG")
+    options.add_argument(
         "--tables",
         type=Path,
         metavar="FOLDER",
         help="write runs, evaluations and winners as CSV, and the means over seeds as LaTeX and Markdown",
     )
-    found.add_argument("--wandb", action="store_true", help="make the comparison a run on Weights & Biases")
-    found.add_argument(
+    options.add_argument("--wandb", action="store_true", help="make the comparison a run on Weights & Biases")
+    options.add_argument(
         "--metric",
         action="append",
         default=[],
         metavar="KEY",
         help="also show and plot this metric, such as eval/accuracy; may be repeated",
     )
-    found.add_argument(
+    options.add_argument(
         "--role",
         action="append",
         default=[],
         metavar="SETTING=ROLE",
         help="treat a setting that varies as a method, a condition or a repetition; may be repeated",
     )
-    found.add_argument(
+    options.add_argument(
         "--target",
         metavar="TARGET",
         help="rank by the time to another target: 'eval/accuracy>=0.9', or a value of the runs' own metric",
     )
-    found.add_argument("--csv", type=Path, metavar="FILE", help="write the table, a line for each row")
-    found.add_argument("--json", type=Path, metavar="FILE", help="write the table, an object for each row")
-    found.add_argument(
+    options.add_argument("--csv", type=Path, metavar="FILE", help="write the table, a line for each row")
+    options.add_argument("--json", type=Path, metavar="FILE", help="write the table, an object for each row")
+    options.add_argument(
         "--timeline",
         type=Path,
         metavar="OUT.json.gz",
         help="write the timelines of two runs into one file for ui.perfetto.dev, and print where their steps differ",
     )
-    found.add_argument(
+    options.add_argument(
         "--assert-equal",
         nargs=2,
         metavar=("A", "B"),
         help="exit with 1 unless losses, samples and bytes of two runs or sweeps are exactly equal",
     )
-    found.add_argument(
+    options.add_argument(
         "--assert-within",
         nargs=2,
         metavar=("FRACTION", "TABLE.json"),
         help="exit with 1 if numbers differ from an earlier table of --json by more than a fraction such as 0.1",
     )
-    return found
+    return options
 
 
 @rare_full_collections()
@@ -201,7 +203,7 @@ def _write_outputs(arguments: Namespace, runs: Sequence[Run], skipped: Sequence[
 
 def _assert_equal(*paths: str) -> int:
     (first, skipped), (second, also_skipped) = (read_runs([path]) for path in paths)
-    broken = [f"{each.directory}: {each.reason}" for each in (*skipped, *also_skipped)]
+    broken = [f"{folder.directory}: {folder.reason}" for folder in (*skipped, *also_skipped)]
     return _report(
         [*broken, *unequal(first, second)], f"exactly equal in losses, samples, updates and bytes: {len(first)} run(s)"
     )
@@ -210,14 +212,14 @@ def _assert_equal(*paths: str) -> int:
 def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
     tolerance = _fraction(fraction)
     try:
-        then = read_records(Path(table))
+        earlier_rows = read_records(Path(table))
     except (OSError, ValueError) as error:
         raise UserError(f"--assert-within: {table} cannot be read ({error}): write it with --json") from error
-    now = records(runs)
-    by_throughput = {row.get("problem") for row in then if row.get("ranked_by") == EPOCH}
+    rows = records(runs)
+    by_throughput = {row.get("problem") for row in earlier_rows if row.get("ranked_by") == EPOCH}
     if by_throughput:  # earlier releases chose no target, so their times are those of an epoch
-        now += [row for row in records(runs, chooses_targets=False) if row["problem"] in by_throughput]
-    return _report(departures(now, then, tolerance), f"{len(then)} rows within {tolerance:.3g}")
+        rows += [row for row in records(runs, chooses_targets=False) if row["problem"] in by_throughput]
+    return _report(departures(rows, earlier_rows, tolerance), f"{len(earlier_rows)} rows within {tolerance:.3g}")
 
 
 def _fraction(text: str) -> float:
@@ -231,9 +233,9 @@ def _fraction(text: str) -> float:
 
 
 def _report(sentences: Iterable[str], success: str) -> int:
-    found = list(sentences)
-    print("\n".join(found) or success)
-    return int(bool(found))
+    differences = list(sentences)
+    print("\n".join(differences) or success)
+    return int(bool(differences))
 
 
 if __name__ == "__main__":

@@ -64,8 +64,8 @@ def _run(module: str) -> None:
 
 
 def _page() -> str:
-    words = [f"  twinclock {word:<12}{what}" for word, (_, what) in COMMANDS.items()]
-    return "\n".join(["Parallel and distributed training, for real and in virtual time.", "", *words, "", END])
+    lines = [f"  twinclock {word:<12}{description}" for word, (_, description) in COMMANDS.items()]
+    return "\n".join(["Parallel and distributed training, for real and in virtual time.", "", *lines, "", END])
 
 
 END = "`twinclock run --help` says what to type first; every command has its own --help."

@@ -98,15 +98,15 @@ def _find_settings(directory: Path, manifest: Mapping[str, Any]) -> WandB | None
     settings = WandB.recorded_in(with_tracking(manifest["config"]))
     if settings is None:
         return None
-    above = (replace(settings, directory=str(each)) for each in directory.absolute().parents)
+    above = (replace(settings, directory=str(parent)) for parent in directory.absolute().parents)
     run_id = settings.run_id(manifest["id"])
-    return next((each for each in (settings, *above) if wandb_folders(each, run_id)), settings)
+    return next((candidate for candidate in (settings, *above) if wandb_folders(candidate, run_id)), settings)
 
 
 def _read_unfinished(skipped: Sequence[Skipped]) -> list[Run]:
     """Return the runs that `read_runs` has skipped because they have failed or were interrupted."""
     runs = []
-    for record in (Record(each.directory) for each in skipped):
+    for record in (Record(folder.directory) for folder in skipped):
         with suppress(UserError):
             if record.manifest().keys() >= MANIFEST.keys():  # a refused job has only its settings
                 runs.append(Run(record.directory, record.manifest(), record.summary()))
@@ -127,13 +127,13 @@ def _by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[Tra
 def _note_unused_variables(tracked: Sequence[Tracked]) -> Iterator[str]:
     settings = tracked[0].settings.direct_upload()
     for variable, name in (("WANDB_ENTITY", settings.entity), ("WANDB_PROJECT", settings.project)):
-        asked = os.environ.get(variable)
-        if asked and asked != name:
-            yield f"note: {variable}={asked} does not apply to {counted(len(tracked), 'run')} that named {name}"
+        requested = os.environ.get(variable)
+        if requested and requested != name:
+            yield f"note: {variable}={requested} does not apply to {counted(len(tracked), 'run')} that named {name}"
 
 
 def _unsent_folders(tracked: Sequence[Tracked]) -> list[Path]:
-    return list(dict.fromkeys(folder for each in tracked for folder in unsent(each.settings, each.id)))
+    return list(dict.fromkeys(folder for job in tracked for folder in unsent(job.settings, job.id)))
 
 
 def _upload_or_keep(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
@@ -155,18 +155,18 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
         destination = wandb_runs.open_destination(settings, not any(job.is_redirected for job in tracked))
         place = f"{destination.entity}/{destination.project}"
         deleted = send_jobs(tracked, destination)
-        kept = [job for job in tracked if job.id not in deleted]
-        if not kept:
+        remaining = [job for job in tracked if job.id not in deleted]
+        if not remaining:
             fix = "undelete them on the project's overview page"
             raise UserError(f"all runs of {shlex.join(paths)} were deleted in {place}, which refuses their ids: {fix}")
-        report = _write_report(kept)
-        others = restore_baselines(kept, destination)
+        report = _write_report(remaining)
+        other_runs = restore_baselines(remaining, destination)
         if report:
-            others[report.id] = list_offline(kept[0].settings, report.id)
-        ids = destination.send_or_replace(others)
+            other_runs[report.id] = list_offline(remaining[0].settings, report.id)
+        ids = destination.send_or_replace(other_runs)
         if report:
             report = replace(report, id=ids.pop(report.id))
-        url = _workspace(kept, paths, destination.entity, report, ids).save().url
+        url = _workspace(remaining, paths, destination.entity, report, ids).save().url
     for job in tracked:
         if job.id in deleted:
             yield f"note: {job.run.name} ({job.id}) was deleted on W&B, so the dashboard leaves it out"
@@ -181,7 +181,7 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
 def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     settings = tracked[0].settings.direct_upload()
     workspace = _workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
-    file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(each.id for each in tracked))}.json")
+    file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(job.id for job in tracked))}.json")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
         # the same content that `workspace.save()` sends
@@ -221,7 +221,7 @@ def _write_report(tracked: Sequence[Tracked]) -> "ShownReport | None":
     from harness.compare.reports.upload import TABLE, describe_comparison  # noqa: PLC0415 - imports Plotly
     from harness.records.tracking.wandb_runs import contained  # noqa: PLC0415 - imports wandb
 
-    runs, _ = with_readable_rows([each.run for each in tracked if each.is_compared])
+    runs, _ = with_readable_rows([job.run for job in tracked if job.is_compared])
     if not runs:
         return None
     comparison, parts = describe_comparison(runs)
@@ -269,12 +269,12 @@ def _list_whole_groups(tracked: Sequence[Tracked], paths: Sequence[str]) -> list
 
     A group whose name the user has chosen is left out, since it may have the runs of other sweeps too.
     """
-    named = {Path(path).resolve() for path in paths}
+    named_folders = {Path(path).resolve() for path in paths}
     groups = []
     for job in tracked:
         sweep = job.run.manifest.get("group") or ""
         is_unique = START_TIME.search(sweep) and not job.settings.group
-        if is_unique and named.intersection(job.run.directory.resolve().parents):
+        if is_unique and named_folders.intersection(job.run.directory.resolve().parents):
             groups.append(shorten_name(sweep))
     return list(dict.fromkeys(groups))
 
@@ -315,8 +315,8 @@ def _workspace(
     baselines = []
     for baseline_id, job in jobs_by_baseline.items():
         baselines.append(ShownBaseline(server_ids.get(baseline_id, baseline_id), job.run.kind != "real"))
-    algorithms = ", ".join(dict.fromkeys(each.run.manifest["tags"][0] for each in tracked))
-    groups = {each.run.manifest.get("group") for each in tracked}
+    algorithms = ", ".join(dict.fromkeys(job.run.manifest["tags"][0] for job in tracked))
+    groups = {job.run.manifest.get("group") for job in tracked}
     origin = (groups.pop() if len(groups) == 1 else None) or counted(len(runs), "run")
     return build_workspace(
         runs,

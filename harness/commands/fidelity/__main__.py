@@ -17,12 +17,12 @@ from harness.terminal.console import Terminal, status_of
 
 def main(arguments: Sequence[str]) -> int:
     """Run a suite; return the exit status."""
-    known = _parser().parse_intermixed_args(arguments)
+    options = _parser().parse_intermixed_args(arguments)
     try:
-        if "hardware=gpus" in known.settings:
-            return _check_gpus(known.settings, known.suite, known.timeout)
+        if "hardware=gpus" in options.settings:
+            return _check_gpus(options.settings, options.suite, options.timeout)
         hide_devices()
-        _run(SUITES[known.suite].changed(known.settings), time.monotonic())
+        _run(SUITES[options.suite].changed(options.settings), time.monotonic())
     except MISTAKES as error:
         raise UserError(sentence(error)) from error
     return 0
@@ -52,9 +52,11 @@ def _run(suite: Suite, begin_s: float) -> None:
     console.say("\n".join(["", *errors.table(results), "", *errors.summary(results), again]))
     accuracy.keep(
         [
-            accuracy.Case(each.case.algorithm, each.case.problem, each.num_workers, each.error("stored"), each.spread)
-            for each in results
-            if each.is_prediction
+            accuracy.Case(
+                result.case.algorithm, result.case.problem, result.num_workers, result.error("stored"), result.spread
+            )
+            for result in results
+            if result.is_prediction
         ]
     )
 

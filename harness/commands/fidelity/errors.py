@@ -40,12 +40,12 @@ class Result:
     @property
     def real_s(self) -> float:
         """The median of the real times per epoch."""
-        return median(each[EPOCH] for each in self.real)
+        return median(run[EPOCH] for run in self.real)
 
     @property
     def spread(self) -> float:
         """The interquartile range of the real times, divided by their median."""
-        return middle_half([each[EPOCH] for each in self.real]) / self.real_s
+        return middle_half([run[EPOCH] for run in self.real]) / self.real_s
 
     @property
     def is_prediction(self) -> bool:
@@ -60,11 +60,18 @@ class Result:
 def table(results: Sequence[Result]) -> Iterator[str]:
     """Yield the lines of a table in Markdown, with a row for each case."""
     rows = [["algorithm", "problem", "workers", "real epoch, ms", "spread", *_HEADINGS.values()]]
-    for each in results:
-        name = each.case.algorithm + (" (c)" if each.case.is_calibrated else "")
-        errors = [_judge_error(each, calibration) for calibration in CALIBRATIONS]
+    for result in results:
+        name = result.case.algorithm + (" (c)" if result.case.is_calibrated else "")
+        errors = [_judge_error(result, calibration) for calibration in CALIBRATIONS]
         rows.append(
-            [name, each.case.detail, str(each.num_workers), f"{1e3 * each.real_s:.1f}", f"{each.spread:.0%}", *errors]
+            [
+                name,
+                result.case.detail,
+                str(result.num_workers),
+                f"{1e3 * result.real_s:.1f}",
+                f"{result.spread:.0%}",
+                *errors,
+            ]
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in (rows[0], ["-" * width for width in widths], *rows[1:]):
@@ -80,38 +87,38 @@ def _judge_error(result: Result, calibration: str) -> str:
 
 def summary(results: Sequence[Result]) -> Iterator[str]:
     """Yield the errors of all cases, of the cases that resemble the calibration's loops, and of the other cases."""
-    spread = median(each.spread for each in results)
+    spread = median(result.spread for result in results)
     yield f"real times are medians of {len(results[0].real)} runs, half of which usually lie within {spread:.0%}"
-    results = [each for each in results if each.is_prediction]
+    results = [result for result in results if result.is_prediction]
     groups = {
         "in all": results,
-        "left out of the calibration": [each for each in results if not each.case.is_calibrated],
-        "like its loops (c)": [each for each in results if each.case.is_calibrated],
+        "left out of the calibration": [result for result in results if not result.case.is_calibrated],
+        "like its loops (c)": [result for result in results if result.case.is_calibrated],
     }
     for calibration, words in CALIBRATIONS.items():
         yield f"time per epoch with {words}:"
-        for what, some in groups.items():
-            if some:
-                yield f"  {len(some)} case{'s' * (len(some) > 1)} {what}: {_errors(some, calibration)}"
+        for label, group in groups.items():
+            if group:
+                yield f"  {len(group)} case{'s' * (len(group) > 1)} {label}: {_errors(group, calibration)}"
         yield from _choices(results, calibration)
 
 
 def _errors(results: Sequence[Result], calibration: str) -> str:
-    usual = median(abs(each.error(calibration)) for each in results)
-    worst = max(results, key=lambda each: abs(each.error(calibration)))
+    median_error = median(abs(result.error(calibration)) for result in results)
+    worst = max(results, key=lambda result: abs(result.error(calibration)))
     name = f"{worst.case.algorithm}, {worst.case.detail}"
-    return f"median error {usual:.1%}, worst {signed(worst.error(calibration))} ({name})"
+    return f"median error {median_error:.1%}, worst {signed(worst.error(calibration))} ({name})"
 
 
 def _choices(results: Sequence[Result], calibration: str) -> Iterator[str]:
     """Yield for each problem how well the simulator ranks the algorithms, and the regret of its first choice."""
-    alike = defaultdict[str, list[Result]](list)
-    for each in results:
-        alike[each.case.detail].append(each)
-    for detail, some in alike.items():
-        if len(some) > 2:
-            real_s = [each.real_s for each in some]
-            simulated_s = [each.simulated[calibration][EPOCH] for each in some]
+    by_detail = defaultdict[str, list[Result]](list)
+    for result in results:
+        by_detail[result.case.detail].append(result)
+    for detail, group in by_detail.items():
+        if len(group) > 2:
+            real_s = [result.real_s for result in group]
+            simulated_s = [result.simulated[calibration][EPOCH] for result in group]
             regret = real_s[simulated_s.index(min(simulated_s))] / min(real_s) - 1
             order = f"rank correlation {spearmanr(real_s, simulated_s).statistic:.2f} (Spearman), regret {regret:.1%}"
-            yield f"  {len(some)} algorithms on {detail}: {order}"
+            yield f"  {len(group)} algorithms on {detail}: {order}"

@@ -46,8 +46,8 @@ class Runs:
     """
 
     def __init__(self, case: Case, hardware: str, folder: Path, number: int, transport: str = "auto") -> None:
-        own = f"hardware={hardware}", "tracking=files", f"runs_dir={folder}"
-        config = composed([f"hardware.transport={transport}", *case.overrides(), *own], as_hydra=True)
+        fixed = f"hardware={hardware}", "tracking=files", f"runs_dir={folder}"
+        config = composed([f"hardware.transport={transport}", *case.overrides(), *fixed], as_hydra=True)
         setup, self._notices = check_setup(build_setup(config))
         self.setup = add_own_steps(setup, Progress(Console(file=io.StringIO())))
         settings = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
@@ -91,19 +91,19 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
         meanwhile = _predicted(suite.cases, folder / "meanwhile", transport, progress)
     rows = zip(suite.cases, real, stored, meanwhile, strict=True)
     return [
-        Result(case, runs.setup.num_workers, runs.summaries, {"stored": one, "meanwhile": other})
-        for case, runs, one, other in rows
+        Result(case, runs.setup.num_workers, runs.summaries, {"stored": twin, "meanwhile": priced})
+        for case, runs, twin, priced in rows
     ]
 
 
 def _predicted(cases: Sequence[Case], folder: Path, transport: str, progress: Progress) -> list[Summary]:
-    found = []
+    summaries = []
     with progress.phase(f"predicting ({folder.name})", len(cases), of="cases", rate="") as update:
         update(0)
         for number, case in enumerate(cases):
-            found.append(Runs(case, TWIN, folder, number, transport).add())
+            summaries.append(Runs(case, TWIN, folder, number, transport).add())
             update(number + 1)
-    return found
+    return summaries
 
 
 def _take_turns(
@@ -117,8 +117,8 @@ def _take_turns(
             calibration.rounds.measure()
             for runs in real:
                 runs.add()
-            each_s = (time.monotonic() - begin_s) / done
-            possible = min(suite.most_runs, max(suite.least_runs, done, int((until_s - begin_s) / each_s)))
+            round_s = (time.monotonic() - begin_s) / done
+            possible = min(suite.most_runs, max(suite.least_runs, done, int((until_s - begin_s) / round_s)))
             update(100 * done // possible)
             if done == possible:
                 break

@@ -38,12 +38,12 @@ class Case:
     @property
     def detail(self) -> str:
         """The problem, and the settings that change a run's time."""
-        return " ".join([self.problem, *(each.split(".", 1)[-1] for each in self.settings if each != SPEEDUP)])
+        return " ".join([self.problem, *(setting.split(".", 1)[-1] for setting in self.settings if setting != SPEEDUP)])
 
     def overrides(self) -> list[str]:
         """Return the case's arguments for `twinclock run`."""
-        own = f"algorithm={self.algorithm}", f"problem={self.problem}", f"budget.epochs={self.epochs}"
-        return [*own, "baseline=none", "budget.observations=10", *self.settings]
+        basic = f"algorithm={self.algorithm}", f"problem={self.problem}", f"budget.epochs={self.epochs}"
+        return [*basic, "baseline=none", "budget.observations=10", *self.settings]
 
 
 @dataclass(frozen=True)
@@ -72,17 +72,19 @@ class Suite:
         return replace(self, cases=list(dict.fromkeys(case for job in jobs for case in self._cases(job))))
 
     def _cases(self, settings: Sequence[str]) -> list[Case]:
-        given = {key: value for key, _, value in (each.partition("=") for each in settings)}
-        require("hardware" not in given, "hardware", "must be gpus, or be left out for the CPUs", given.get("hardware"))
+        values = {key: value for key, _, value in (setting.partition("=") for setting in settings)}
+        require(
+            "hardware" not in values, "hardware", "must be gpus, or be left out for the CPUs", values.get("hardware")
+        )
         for key in ("tracking", "runs_dir"):
-            require(key not in given, key, "is chosen by this command: leave it out", given.get(key))
+            require(key not in values, key, "is chosen by this command: leave it out", values.get(key))
         cases = self.cases
-        others = [each for each in settings if each.partition("=")[0] not in ("algorithm", "problem")]
-        if name := given.get("algorithm"):
-            known = [case for case in EVERY_ALGORITHM if case.algorithm == name]
-            cases = [case for case in cases if case.algorithm == name] or known or [Case(name)]
+        others = [setting for setting in settings if setting.partition("=")[0] not in ("algorithm", "problem")]
+        if name := values.get("algorithm"):
+            prepared = [case for case in EVERY_ALGORITHM if case.algorithm == name]
+            cases = [case for case in cases if case.algorithm == name] or prepared or [Case(name)]
         return [
-            replace(case, problem=given.get("problem", case.problem), settings=(*case.settings, *others))
+            replace(case, problem=values.get("problem", case.problem), settings=(*case.settings, *others))
             for case in cases
         ]
 

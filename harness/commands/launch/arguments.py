@@ -27,7 +27,7 @@ _SWITCHES = {
     "-h",
     "--help",
     "--fake",
-    *(one for name in torchrun_flags.SWITCHES for one in torchrun_flags.spellings(name)),
+    *(spelling for name in torchrun_flags.SWITCHES for spelling in torchrun_flags.spellings(name)),
 }
 _COUNTS = re.compile(r"--(num-workers|nproc[-_]per[-_]node)\b")
 
@@ -42,50 +42,50 @@ def launches(arguments: Sequence[str]) -> list[Options]:
     Raises:
         UserError: naming the flag, its value and the fix.
     """
-    flags, overrides, rest = _split(arguments)
+    flags, overrides, script = _split(arguments)
     rank_flag = ""
-    if rest and (other := launchers.translated(rest)):
-        flags = _in_place_of(other, flags, overrides)
-        rest = other.script
-        rank_flag = other.rank_flag
-    given = _parser().parse_args(flags)
-    if not rest:
+    if script and (foreign := launchers.translated(script)):
+        flags = _in_place_of(foreign, flags, overrides)
+        script = foreign.script
+        rank_flag = foreign.rank_flag
+    parsed = _parser().parse_args(flags)
+    if not script:
         _parser().error("name a script")
-    _check(given, overrides)
-    steps = FAKE_STEPS if given.fake and given.steps is None else given.steps
-    agent = torchrun_flags.agent_of(given)
-    seeds = _numbers("--seed", given.seed, least=0)
-    found = [
+    _check(parsed, overrides)
+    steps = FAKE_STEPS if parsed.fake and parsed.steps is None else parsed.steps
+    agent = torchrun_flags.agent_of(parsed)
+    seeds = _numbers("--seed", parsed.seed, least=0)
+    runs = [
         Options(
             hardware=hardware,
-            config_dir=given.config_dir,
+            config_dir=parsed.config_dir,
             overrides=overrides,
             num_workers=num_workers,
-            log_rank=_shown(given),
-            timeline=given.timeline,
+            log_rank=_shown(parsed),
+            timeline=parsed.timeline,
             seed=seed,
-            script=Path(rest[0]),
-            arguments=rest[1:],
-            is_module=given.module and not given.run_path,
+            script=Path(script[0]),
+            arguments=script[1:],
+            is_module=parsed.module and not parsed.run_path,
             num_nodes=num_nodes,
             ranks_per_node=ranks_per_node,
             steps=steps,
-            fake=given.fake,
-            scaling=given.scaling,
+            fake=parsed.fake,
+            scaling=parsed.scaling,
             agent=agent,
             rank_flag=rank_flag,
         )
         for seed, (num_workers, num_nodes, ranks_per_node), hardware in product(
-            seeds, _layouts(given, overrides), dict.fromkeys(given.hardware.split(","))
+            seeds, _layouts(parsed, overrides), dict.fromkeys(parsed.hardware.split(","))
         )
     ]
-    if found[0].source() is None:
-        if found[0].is_module:
-            raise UserError(f"-m {rest[0]}: there is no such module to run, in this folder or installed")
-        raise UserError(f"script {rest[0]} does not exist: name a Python file")
-    if given.timeline and len(found) > 1:
-        raise UserError(f"--timeline names one file for {len(found)} runs: leave it out, each run's folder has its own")
-    return found
+    if runs[0].source() is None:
+        if runs[0].is_module:
+            raise UserError(f"-m {script[0]}: there is no such module to run, in this folder or installed")
+        raise UserError(f"script {script[0]} does not exist: name a Python file")
+    if parsed.timeline and len(runs) > 1:
+        raise UserError(f"--timeline names one file for {len(runs)} runs: leave it out, each run's folder has its own")
+    return runs
 
 
 def _in_place_of(other: launchers.Translated, flags: Sequence[str], overrides: Sequence[str]) -> list[str]:
@@ -94,16 +94,16 @@ def _in_place_of(other: launchers.Translated, flags: Sequence[str], overrides: S
     Raises:
         UserError: with the command to type, if the launcher would do more than start the ranks.
     """
-    counts_ranks = any(_COUNTS.match(each) for each in other.flags)
-    own = list[str]()
+    counts_ranks = any(_COUNTS.match(flag) for flag in other.flags)
+    our_flags = list[str]()
     words = iter(flags)
     for word in words:
-        whole = [word] if "=" in word or word in _SWITCHES else [word, next(words)]
+        flag_and_value = [word] if "=" in word or word in _SWITCHES else [word, next(words)]
         if word not in ("-m", "--module") and not (counts_ranks and _COUNTS.match(word)):
-            own += whole
+            our_flags += flag_and_value
     if other.unknown or other.launcher is launchers.ACCELERATE:  # which also reads a file of settings
-        raise other.refusal([*own, *overrides])
-    return [*own, *other.flags]
+        raise other.refusal([*our_flags, *overrides])
+    return [*our_flags, *other.flags]
 
 
 def _check(given: argparse.Namespace, overrides: Sequence[str]) -> None:
@@ -130,23 +130,23 @@ def _check(given: argparse.Namespace, overrides: Sequence[str]) -> None:
 def _layouts(given: argparse.Namespace, overrides: Sequence[str]) -> list[Layout]:
     """Return the numbers of ranks as far as the command line gives them."""
     counts = {"--num-workers": given.num_workers, "--nproc-per-node": given.nproc_per_node, "--nnodes": given.nnodes}
-    named = [flag for flag, value in counts.items() if value is not None]
-    is_overridden = any(one.lstrip("+").startswith("hardware.num_workers=") for one in overrides)
-    if named and is_overridden:
-        raise UserError(f"{named[0]} and hardware.num_workers both set the number of ranks: give one of them")
+    count_flags = [flag for flag, value in counts.items() if value is not None]
+    is_overridden = any(override.lstrip("+").startswith("hardware.num_workers=") for override in overrides)
+    if count_flags and is_overridden:
+        raise UserError(f"{count_flags[0]} and hardware.num_workers both set the number of ranks: give one of them")
     if given.num_workers is not None:
-        if named[1:]:
+        if count_flags[1:]:
             raise UserError(
-                f"--num-workers and {named[1]} both set the number of ranks: give --nnodes and --nproc-per-node"
+                f"--num-workers and {count_flags[1]} both set the number of ranks: give --nnodes and --nproc-per-node"
             )
         return [
             (n, 1, n) if given.standalone else (n, None, None) for n in _numbers("--num-workers", given.num_workers)
         ]
-    if is_overridden or not (named or given.standalone):
+    if is_overridden or not (count_flags or given.standalone):
         return [(None, None, None)]
     nodes = _numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", given.nnodes or "1"))  # all of MIN:MAX are there
     if given.nproc_per_node in ("auto", "gpu", "cpu"):
-        return [(None, each, "auto") for each in nodes]
+        return [(None, num_nodes, "auto") for num_nodes in nodes]
     sizes = product(nodes, _numbers("--nproc-per-node", given.nproc_per_node or "1"))
     return sorted((num_nodes * per_node, num_nodes, per_node) for num_nodes, per_node in sizes)
 
@@ -168,9 +168,9 @@ def _numbers(flag: str, text: str, least: int = 1) -> list[int]:
     """
     if not re.fullmatch(r"-?[0-9]{1,18}(,-?[0-9]{1,18})*", text):
         raise UserError(f"{flag} must be a whole number, or a list such as 1,2,4, got {text}")
-    found = sorted(set(map(int, text.split(","))))
-    require(found[0] >= least, flag, f"must be >= {least}", found[0])
-    return found
+    numbers = sorted(set(map(int, text.split(","))))
+    require(numbers[0] >= least, flag, f"must be >= {least}", numbers[0])
+    return numbers
 
 
 def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
@@ -183,14 +183,14 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
     overrides = list[str]()
     rest = list(arguments)
     while rest and (rest[0].startswith("-") or "=" in rest[0]):
-        first = rest.pop(0)
-        if first == "--":
+        word = rest.pop(0)
+        if word == "--":
             return flags, overrides, rest
-        if not first.startswith("-"):
-            overrides.append(first)
+        if not word.startswith("-"):
+            overrides.append(word)
             continue
-        flags.append(first)
-        if rest and "=" not in first and first not in _SWITCHES:
+        flags.append(word)
+        if rest and "=" not in word and word not in _SWITCHES:
             flags.append(rest.pop(0))
     launchers.drop_dashes(rest)
     return flags, overrides, rest

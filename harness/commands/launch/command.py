@@ -18,12 +18,12 @@ from harness.settings.mistakes import MISTAKES, sentence
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return its exit status."""
     try:
-        asked = launches(arguments)
+        runs = launches(arguments)
         require_linux("the launcher", "run it in a Linux container or virtual machine")
         from harness.commands.launch.launch import launch_all  # noqa: PLC0415 - imports torch, which --help must not wait for
 
         with terminable(), announced(lambda words: print(f"note: {words}", file=sys.stderr)):
-            launch_all(asked)
+            launch_all(runs)
         return 0
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr)

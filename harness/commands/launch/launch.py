@@ -62,22 +62,22 @@ def _sweep(setups: Sequence[ScriptSetup], directory: Path, console: Terminal) ->
         {s.options.hardware for s in setups}
     )
     baselines: dict[tuple[str, int], Summary] = {}
-    done: list[tuple[str, Summary]] = []
+    finished: list[tuple[str, Summary]] = []
     for number, setup in enumerate(setups):
         key = (setup.options.hardware, setup.options.seed)
         folder = f"{number}-{setup.info.name}".replace("/", "_")
         summary, failure = launch(setup, directory / folder, console, baselines.get(key, {}) if is_curve else None)
         if failure is None:
-            done.append((setup.options.hardware, summary))
+            finished.append((setup.options.hardware, summary))
             baselines |= {key: summary} if key not in baselines and summary.get(metrics.STEP) else {}
         else:
             console.say(f"{getattr(failure, 'details', '')}{setup.info.name} failed: {failure}")
-    if done and setups[0].tracking.writes_files:
+    if finished and setups[0].tracking.writes_files:
         table.show(read_runs([directory])[0], [], console)
-    show_curve(console, done)
-    if done and setups[0].tracking.writes_files:
+    show_curve(console, finished)
+    if finished and setups[0].tracking.writes_files:
         console.say(f"\nfigures: {typed('compare')} {shlex.quote(shown(directory))} --html report.html")
-    if failed := len(setups) - len(done):
+    if failed := len(setups) - len(finished):
         raise TwinclockError(f"{failed} of {len(setups)} runs failed")
 
 
@@ -100,7 +100,7 @@ def launch(
         record.start(manifest(info, setup.notices))
     attempts = _execute(setup)
     last = attempts[-1]
-    with deferred() as heard:
+    with deferred() as interrupts:
         if last.num_spawned not in (0, info.num_workers):
             info = resized(setup, last.num_spawned)
             if record is not None:
@@ -115,7 +115,7 @@ def launch(
         if record is not None:
             outcome.keep(record)
             RunIndex(setup.runs_dir).add(digest({"script run": info.id}), record)  # no other run can replace it
-    if heard:
+    if interrupts:
         raise KeyboardInterrupt
     if isinstance(last.failure, OutputClosed):
         raise last.failure
@@ -127,12 +127,12 @@ def launch(
         outcome.report(tracker, record)
     for note in last.notes:
         console.say(f"note: {note}")
-    timeline, unwritten = _write_timeline(last, options.timeline)
+    timeline, timeline_error = _write_timeline(last, options.timeline)
     if last.failure is None or rows[1:] or summary.get("predicted/reads"):
         show(console, summary, timeline, shown(directory) if record else "", tracker.hint, setup.tracking.label)
     if isinstance(last.failure, KeyboardInterrupt):
         raise last.failure
-    return summary, last.failure or unwritten
+    return summary, last.failure or timeline_error
 
 
 def _execute(setup: ScriptSetup) -> list[Attempt]:

@@ -30,7 +30,9 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     attempts = _with_earlier(attempts)
     keys = {key for attempt in attempts for logged in attempt.logged for key in logged.values}
     losses = {
-        ours: found for ours, theirs in LOSSES.items() if (found := next(filter(keys.__contains__, theirs), None))
+        our_key: script_key
+        for our_key, script_keys in LOSSES.items()
+        if (script_key := next(filter(keys.__contains__, script_keys), None))
     }
     rows: list[Row] = [{"progress/update": 0, "time/run_s": 0.0}]
     for attempt in attempts:
@@ -52,44 +54,44 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
 
 
 def _with_earlier(attempts: Sequence[Attempt]) -> list[Attempt]:
-    return [each for attempt in attempts for each in (*attempt.earlier, attempt)]
+    return [member for attempt in attempts for member in (*attempt.earlier, attempt)]
 
 
 def _renamed(values: Mapping[str, float], losses: Mapping[str, str]) -> Iterator[tuple[str, float]]:
     yield from ((f"script/{key}", value) for key, value in values.items())
-    yield from ((ours, values[theirs]) for ours, theirs in losses.items() if theirs in values)
+    yield from ((our_key, values[script_key]) for our_key, script_key in losses.items() if script_key in values)
 
 
 def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, num_ranks: int) -> Summary:
     """Return the whole run in one row. Fractions of time, bytes of a step and memory are those of the last attempt."""
     last = attempts[-1]
     begin_s, end_s = measured(last.steps_s, last.end_s)
-    found = finite(last.metrics) | {"run/num_workers": num_ranks}
-    found |= worker_metrics(last.workers, last.run_s or end_s - begin_s, updates=len(last.steps_s[1:]))
-    found |= {key: value for row in rows for key, value in row.items()}
-    found["time/run_s"] = last.start_s + last.end_s
-    found["comm/bytes_total"] = sum(each.metrics.get("comm/bytes_total", 0) for each in _with_earlier(attempts))
-    if not found["comm/bytes_total"]:
-        del found["comm/bytes_total"]
-    found.pop(STEP, None)  # that of the last row
+    metrics = finite(last.metrics) | {"run/num_workers": num_ranks}
+    metrics |= worker_metrics(last.workers, last.run_s or end_s - begin_s, updates=len(last.steps_s[1:]))
+    metrics |= {key: value for row in rows for key, value in row.items()}
+    metrics["time/run_s"] = last.start_s + last.end_s
+    metrics["comm/bytes_total"] = sum(attempt.metrics.get("comm/bytes_total", 0) for attempt in _with_earlier(attempts))
+    if not metrics["comm/bytes_total"]:
+        del metrics["comm/bytes_total"]
+    metrics.pop(STEP, None)  # that of the last row
     if last.num_spawned:
-        found["run/spawns"] = [_spawn(each) for each in _with_earlier([last])]
+        metrics["run/spawns"] = [_spawn(attempt) for attempt in _with_earlier([last])]
     if steps_s := _durations_s(last) if last.earlier else [row[STEP] for row in rows if STEP in row]:
-        found |= step_time(steps_s, last, is_cut=len(last.steps_s) == options.steps)
-        if STEP in found:
-            found |= {f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}
+        metrics |= step_time(steps_s, last, is_cut=len(last.steps_s) == options.steps)
+        if STEP in metrics:
+            metrics |= {f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}
     if options.fake:
-        found.pop("mem/worker_peak_bytes_max", None)  # meaningless: fake tensors take no memory
+        metrics.pop("mem/worker_peak_bytes_max", None)  # meaningless: fake tensors take no memory
         predicted = {"predicted/step_s": STEP, "predicted/peak_memory_bytes_max": "mem/device_peak_bytes_max"}
-        found |= {key: found[source] for key, source in predicted.items() if source in found}
+        metrics |= {key: metrics[source] for key, source in predicted.items() if source in metrics}
     if attempts[1:]:
-        found["run/restarts"] = [
+        metrics["run/restarts"] = [
             {"time_s": _with_earlier([later])[0].start_s, "error": str(earlier.failure or "")}
             for earlier, later in pairwise(attempts)
         ]
     if warning := _warning(attempts, options):
-        found["run/warning"] = warning
-    return found
+        metrics["run/warning"] = warning
+    return metrics
 
 
 def _durations_s(attempt: Attempt) -> list[float]:
@@ -97,9 +99,9 @@ def _durations_s(attempt: Attempt) -> list[float]:
 
 
 def _spawn(attempt: Attempt) -> Summary:
-    found = {"ranks": attempt.num_spawned, "start_s": attempt.start_s, "run_s": attempt.end_s}
+    spawn = {"ranks": attempt.num_spawned, "start_s": attempt.start_s, "run_s": attempt.end_s}
     steps_s = _durations_s(attempt)
-    return found | {"steps": len(attempt.steps_s)} | ({"step_s": median(steps_s)} if steps_s else {})
+    return spawn | {"steps": len(attempt.steps_s)} | ({"step_s": median(steps_s)} if steps_s else {})
 
 
 def _warning(attempts: Sequence[Attempt], options: Options) -> str:
@@ -123,18 +125,18 @@ def speedup(summary: Summary, baseline: Summary, scaling: str) -> Summary:
     """
     if not (summary.get(STEP) and baseline.get(STEP)):
         return {}
-    more = summary["run/num_workers"] / baseline["run/num_workers"]
-    ratio = baseline[STEP] / summary[STEP] * (more if scaling == "weak" else 1)
-    found = baseline_entries(baseline) | {"speedup/baseline_num_workers": baseline["run/num_workers"]}
-    own_s, baseline_s = (each.get("perf/compute_frac", 0.0) * each[STEP] for each in (summary, baseline))
-    if scaling == "weak" and more > 1 and 0 < own_s < STRONG * baseline_s:
-        found["speedup/advice"] = (
+    rank_ratio = summary["run/num_workers"] / baseline["run/num_workers"]
+    ratio = baseline[STEP] / summary[STEP] * (rank_ratio if scaling == "weak" else 1)
+    metrics = baseline_entries(baseline) | {"speedup/baseline_num_workers": baseline["run/num_workers"]}
+    own_s, baseline_s = (run.get("perf/compute_frac", 0.0) * run[STEP] for run in (summary, baseline))
+    if scaling == "weak" and rank_ratio > 1 and 0 < own_s < STRONG * baseline_s:
+        metrics["speedup/advice"] = (
             f"a rank computes for {own_s / baseline_s:.0%} as long in a step as in the baseline: if ranks divide the "
             "work of a step, this speedup is too high, and --scaling strong gives the right one"
         )
-    return found | {
+    return metrics | {
         "speedup/throughput": ratio,
         "speedup/throughput_over": "run",
-        "speedup/parallel_efficiency": ratio / more,
+        "speedup/parallel_efficiency": ratio / rank_ratio,
         "speedup/scaling": scaling,
     }

@@ -72,7 +72,7 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
     if config.hardware.get("transport") == "auto":
         config.hardware.transport = "gloo"  # a script creates torch's own process groups
     _calibrate_for(config.hardware)
-    if "id" in config.tracking and not any(each.startswith("tracking.id=") for each in options.overrides):
+    if "id" in config.tracking and not any(override.startswith("tracking.id=") for override in options.overrides):
         config.tracking.id = None  # WANDB_RUN_ID names the script's own run
     options = _laid_out(config.hardware, options)
     hardware = build(config.hardware, "hardware")
@@ -113,7 +113,7 @@ def _calibrate_for(hardware: DictConfig) -> None:
 
 def _laid_out(hardware: DictConfig, options: Options) -> Options:
     """Put the numbers of ranks into the hardware's settings, and return the options with these numbers."""
-    if "pinning" in hardware and not any(each.startswith("hardware.pinning=") for each in options.overrides):
+    if "pinning" in hardware and not any(override.startswith("hardware.pinning=") for override in options.overrides):
         hardware.pinning = False  # as under torchrun
     per_host = OmegaConf.select(hardware, "network.devices_per_host")
     per_node = options.ranks_per_node

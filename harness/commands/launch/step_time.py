@@ -23,27 +23,29 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
         steps_s: the times of the steps of all attempts, without the first of each.
         is_cut: whether the script was stopped, so that later steps may differ from those seen.
     """
-    usual: Summary = {STEP: median(steps_s)}
+    by_median: Summary = {STEP: median(steps_s)}
     first = min(STARTUP, len(last.steps_s) - 1)
     sent = list(zip(*(of_rank[first:] for of_rank in last.sent if of_rank), strict=False))  # by step, then by rank
     times_s = [end_s - begin_s for begin_s, end_s in pairwise(last.steps_s[first - 1 :])][: len(sent)]
     if first < 1 or not times_s or len(last.sent) == 1:
-        return usual
+        return by_median
     num_ranks = len(last.sent)
-    groups = groups_in(each for of_rank in last.sent for each in of_rank[first:])
+    groups = groups_in(traffic for of_rank in last.sent for traffic in of_rank[first:])
     if is_cut and not are_connected(groups, num_ranks, num_ranks):
         return _unknown(last, "some ranks sent nothing to the others")
     period = find_period(sent)
     if period == 1:
-        return usual
+        return by_median
     if period is not None:
         count = len(times_s) // period * period
         return {STEP: fmean(times_s[:count]), PERIOD: period, MEAN_OF: count}
     counts = Counter(sent)
     ((commonest, _),) = counts.most_common(1)
-    extra_s = sum(abs(time_s - usual[STEP]) for time_s, each in zip(times_s, sent, strict=False) if each != commonest)
+    extra_s = sum(
+        abs(time_s - by_median[STEP]) for time_s, traffic in zip(times_s, sent, strict=False) if traffic != commonest
+    )
     if extra_s <= NEGLIGIBLE * sum(times_s):
-        return usual
+        return by_median
     if is_cut and len(counts) <= max(2, len(sent) / 2):  # else sizes vary all the time, as with a mixture of experts
         return _unknown(last, "some steps sent more than the others, and did not repeat")
     return {STEP: fmean(times_s), MEAN_OF: len(times_s)}

@@ -36,12 +36,12 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
         ("memory", _memory(summary)),
         ("losses", ", ".join(f"{key} {summary[key]:.4g}" for key in ("train/loss", "eval/loss") if key in summary)),
         *(
-            ("restart", f"at {seconds(one['time_s'], summary)}: {one['error']}")
-            for one in summary.get("run/restarts", ())
+            ("restart", f"at {seconds(restart['time_s'], summary)}: {restart['error']}")
+            for restart in summary.get("run/restarts", ())
         ),
         *(
-            ("died", f"rank {one['rank']} at {seconds(one['time_s'], summary)}")
-            for one in summary.get("run/deaths", ())
+            ("died", f"rank {death['rank']} at {seconds(death['time_s'], summary)}")
+            for death in summary.get("run/deaths", ())
         ),
         *(("no value", line) for line in _reads(summary)),
         ("speedup", _speedup(summary)),
@@ -73,17 +73,17 @@ def show_curve(console: Console, runs: Sequence[tuple[str, Summary]]) -> None:
 
 def _steps(summary: Summary) -> str:
     count = summary["progress/update"]
-    whole = seconds(summary["time/run_s"], summary)
+    duration = seconds(summary["time/run_s"], summary)
     if summary["time/clock"] == "virtual":
-        whole += f" ({summary['time/wall_s']:.3g} s of this machine)"
+        duration += f" ({summary['time/wall_s']:.3g} s of this machine)"
     if STEP not in summary:
-        return f"{count or 'no'} optimizer step{'' if count == 1 else 's'} in {whole}"
+        return f"{count or 'no'} optimizer step{'' if count == 1 else 's'} in {duration}"
     kind = "median, without the first"
     if PERIOD in summary:
         kind = f"mean of {summary[MEAN_OF] // summary[PERIOD]} periods of {summary[PERIOD]} steps"
     elif MEAN_OF in summary:
         kind = f"mean of {summary[MEAN_OF]:,}, whose communication differs"
-    return f"{seconds(summary[STEP], summary)} a step ({kind}); {count:,} steps in {whole}"
+    return f"{seconds(summary[STEP], summary)} a step ({kind}); {count:,} steps in {duration}"
 
 
 def _spawns(summary: Summary) -> str:

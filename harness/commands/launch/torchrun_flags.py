@@ -60,22 +60,22 @@ def agent_of(given: Namespace) -> Agent:
     """
     if given.no_python and not given.run_path:
         raise UserError("--no-python starts a program that cannot be simulated or measured: name a Python file, or -m")
-    usual = Agent()
+    defaults = Agent()
     values = {name: getattr(given, name.replace("-", "_")) for name in OF_AGENTS}
     host, _, port = ("" if given.standalone else given.rdzv_endpoint or "").partition(":")
     flags = [f"--{name}" if value is True else f"--{name}={value}" for name, value in values.items() if value]
-    interval_s = _number("--monitor-interval", given.monitor_interval, usual.monitor_interval_s)
+    interval_s = _number("--monitor-interval", given.monitor_interval, defaults.monitor_interval_s)
     require(interval_s > 0, "--monitor-interval", "must be > 0", interval_s)
-    master_port = _number("--master-port", given.master_port, usual.master_port)
+    master_port = _number("--master-port", given.master_port, defaults.master_port)
     is_static = (given.rdzv_backend or "static") == "static" and not given.standalone
     return Agent(
-        max_restarts=int(_number("--max-restarts", given.max_restarts, usual.max_restarts)),
+        max_restarts=int(_number("--max-restarts", given.max_restarts, defaults.max_restarts)),
         monitor_interval_s=interval_s,
-        shutdown_timeout_s=_number("--shutdown-timeout", given.shutdown_timeout, int(usual.shutdown_timeout_s)),
+        shutdown_timeout_s=_number("--shutdown-timeout", given.shutdown_timeout, int(defaults.shutdown_timeout_s)),
         is_elastic=not is_static,
-        role=given.role or usual.role,
-        run_id=given.rdzv_id or usual.run_id,
-        master_addr=(host if is_static else "") or given.master_addr or usual.master_addr,
+        role=given.role or defaults.role,
+        run_id=given.rdzv_id or defaults.run_id,
+        master_addr=(host if is_static else "") or given.master_addr or defaults.master_addr,
         master_port=int(port if is_static and port.isdecimal() else master_port),
         virtual_local_rank=given.virtual_local_rank,
         flags=tuple(flags),

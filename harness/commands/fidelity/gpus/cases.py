@@ -106,19 +106,24 @@ class Choice:
         Raises:
             UserError: for a setting that the command sets itself, or an algorithm that has no case.
         """
-        for each in settings:
-            require("=" in each, "a setting", "must have the form key=value", each)
-        given = {key: value for key, _, value in (each.partition("=") for each in settings)}
+        for setting in settings:
+            require("=" in setting, "a setting", "must have the form key=value", setting)
+        values = {key: value for key, _, value in (setting.partition("=") for setting in settings)}
         for key in _CHOSEN:
-            require(key not in given, key, "is chosen by this command: leave it out", given.get(key))
-        known = list(dict.fromkeys(case.option for case in CASES))
-        names = given.pop("algorithm", ",".join(known)).split(",")
-        workers = given.pop("hardware.num_workers", None)
+            require(key not in values, key, "is chosen by this command: leave it out", values.get(key))
+        options = list(dict.fromkeys(case.option for case in CASES))
+        names = values.pop("algorithm", ",".join(options)).split(",")
+        workers = values.pop("hardware.num_workers", None)
         for name in names:
-            require(name in known, "algorithm", f"must be among {', '.join(known)} with hardware=gpus", name)
+            require(name in options, "algorithm", f"must be among {', '.join(options)} with hardware=gpus", name)
         is_count = workers is None or (workers.isdecimal() and int(workers) > 0)
         require(is_count, "hardware.num_workers", "must be one whole number >= 1", workers)
-        rest = [f"{key}={value}" for key, value in given.items() if key != "hardware"]
-        hardware = [each for each in rest if each.startswith("hardware.")]
+        overrides = [f"{key}={value}" for key, value in values.items() if key != "hardware"]
+        hardware = [setting for setting in overrides if setting.startswith("hardware.")]
         cases = [case for case in CASES if case.option in names]
-        return cls(cases, int(workers) if workers else None, hardware, [each for each in rest if each not in hardware])
+        return cls(
+            cases,
+            int(workers) if workers else None,
+            hardware,
+            [setting for setting in overrides if setting not in hardware],
+        )

@@ -76,11 +76,11 @@ class Check:
         """Run the case and fill in the result. If one run fails, the other runs are still tried."""
         case = self._case
         count = len(self._machine.devices)
-        asked = self._choice.num_workers
-        if (needed := max(case.least_gpus, (asked or 0) + case.servers)) > count:
+        requested = self._choice.num_workers
+        if (needed := max(case.least_gpus, (requested or 0) + case.servers)) > count:
             self.result.skipped = f"needs {needed} GPUs, and there {f'are {count}' if count > 1 else 'is 1'}"
             return
-        workers = asked or case.workers(count)
+        workers = requested or case.workers(count)
         if workers + case.servers < case.least_gpus:
             self.result.skipped = f"needs hardware.num_workers={case.least_gpus - case.servers} or more"
             return
@@ -100,16 +100,16 @@ class Check:
 
     def _compare_values(self, common: Sequence[str]) -> None:
         """Compare the final weights in float64. The CPU repeats the order in which the GPUs took their batches."""
-        words = [*common, *self._case.values.split(), "problem.dtype=float64", "budget.observations=2"]
+        settings = [*common, *self._case.values.split(), "problem.dtype=float64", "budget.observations=2"]
         if self._case.resumes:
-            on_gpus = self._stopped_and_resumed([*words, *self._gpus])
+            on_gpus = self._stopped_and_resumed([*settings, *self._gpus])
             replay = []
         else:
-            on_gpus = self._run("values", "the run on GPUs", [*words, *self._gpus])
+            on_gpus = self._run("values", "the run on GPUs", [*settings, *self._gpus])
             replay = [f"replay={on_gpus}"] if (on_gpus / DECISIONS).exists() else []
-        on_cpu = self._run("cpu", "the run on the CPU", [*words, "hardware=sim_cpu", *replay])
-        found, expected = (load_file(each / "model.safetensors") for each in (on_gpus, on_cpu))
-        differences = [(found[name] - expected[name]).abs().nan_to_num(float("inf")).max() for name in expected]
+        on_cpu = self._run("cpu", "the run on the CPU", [*settings, "hardware=sim_cpu", *replay])
+        actual, expected = (load_file(folder / "model.safetensors") for folder in (on_gpus, on_cpu))
+        differences = [(actual[name] - expected[name]).abs().nan_to_num(float("inf")).max() for name in expected]
         self.result.difference = float(max(differences))
         self.result.losses = Record(on_gpus).summary()["train/loss"], Record(on_cpu).summary()["train/loss"]
 
@@ -138,9 +138,9 @@ class Check:
         self._note("real", samples / seconds, record)
 
     def _predict(self, common: Sequence[str]) -> None:
-        switches = [each for each in self._choice.hardware if each.startswith("hardware.tf32=")]
-        words = [*self._timed_words(common), "++problem.fake=true", *self._machine.twin(), *switches]
-        record = Record(self._run("predicted", "the prediction", words))
+        switches = [setting for setting in self._choice.hardware if setting.startswith("hardware.tf32=")]
+        settings = [*self._timed_words(common), "++problem.fake=true", *self._machine.twin(), *switches]
+        record = Record(self._run("predicted", "the prediction", settings))
         summary = record.summary()
         if "predicted/step_s" not in summary:
             raise _Failed(f"there is no prediction: {summary.get('predicted/unknown')}", None)
@@ -178,6 +178,6 @@ def _without_repeats(words: Sequence[str]) -> list[str]:
     last: dict[str, str] = {}
     for word in words:
         if (key := word.partition("=")[0]) == "problem":
-            last = {name: each for name, each in last.items() if name.partition(".")[0] != "problem"}
+            last = {name: setting for name, setting in last.items() if name.partition(".")[0] != "problem"}
         last[key] = word
     return list(last.values())

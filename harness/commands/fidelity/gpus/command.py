@@ -50,7 +50,7 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
         results[-1].failures.append(("it was interrupted", None))
         raise KeyboardInterrupt(f"the report so far is {_write(folder, machine, results)}") from None
     console.say(f"the report, to read and to attach to a bug: {_write(folder, machine, results)}")
-    return int(any(each.is_wrong for each in results))
+    return int(any(result.is_wrong for result in results))
 
 
 def _write(folder: Path, machine: Machine, results: Sequence[Result]) -> Path:
@@ -66,15 +66,15 @@ def _machine(limit_s: float) -> Machine:
 
         def look() -> None:
             try:
-                found: Machine | UserError = Machine.here()
+                outcome: Machine | UserError = Machine.here()
             except UserError as error:
-                found = error
-            answer.write_bytes(pickle.dumps(found))
+                outcome = error
+            answer.write_bytes(pickle.dumps(outcome))
 
         ended = isolated(look, Path(folder, "log"), limit_s)
         if ended.status != 0:
             raise UserError(f"torch cannot list the GPUs ({ended.reason}): see whether nvidia-smi can")
-        found: Machine | UserError = pickle.loads(answer.read_bytes())
-    if isinstance(found, UserError):
-        raise found
-    return found
+        outcome: Machine | UserError = pickle.loads(answer.read_bytes())
+    if isinstance(outcome, UserError):
+        raise outcome
+    return outcome

@@ -87,7 +87,7 @@ def _call_in_child(function: Callable[[], object], log: Path) -> None:
     descriptor = os.open(log, os.O_WRONLY | os.O_APPEND)
     for standard in (1, 2):
         os.dup2(descriptor, standard)
-    sys.stdout, sys.stderr = (os.fdopen(each, "w", buffering=1, encoding="utf-8", closefd=False) for each in (1, 2))
+    sys.stdout, sys.stderr = (os.fdopen(number, "w", buffering=1, encoding="utf-8", closefd=False) for number in (1, 2))
     os.environ["COLUMNS"] = "200"
     faulthandler.enable(2)
     faulthandler.register(STACKS, 2)

@@ -51,8 +51,8 @@ class Machine:
         Gpus(None, "nccl", 1, 1.0).check_there()
         facts = {**versions(), **cuda.versions(), "system": f"{platform.system()} {platform.machine()}"}
         facts |= {"processor": f"{processor()}, {len(allowed_cpus())} usable CPUs"}
-        read = ("NCCL_", "TORCH_NCCL_", "NVIDIA_TF32_OVERRIDE", "PYTORCH_CUDA_ALLOC_CONF", "CUDA_LAUNCH_BLOCKING")
-        facts |= {name: value for name, value in sorted(os.environ.items()) if name.startswith(read)}
+        prefixes = ("NCCL_", "TORCH_NCCL_", "NVIDIA_TF32_OVERRIDE", "PYTORCH_CUDA_ALLOC_CONF", "CUDA_LAUNCH_BLOCKING")
+        facts |= {name: value for name, value in sorted(os.environ.items()) if name.startswith(prefixes)}
         return cls(cuda.devices(), facts, _topology())
 
     def twin(self) -> list[str]:
@@ -66,17 +66,17 @@ class Machine:
 
     def doubts(self) -> list[str]:
         """Return the ways in which the simulated twin may differ from this machine, one sentence each."""
-        first = self.devices[0].name
-        found = []
+        gpu_name = self.devices[0].name
+        doubts = []
         if not self._known:
-            found += [f"no file in conf/hardware/compute describes {first}: predictions are for {self._nearest}"]
-        elif "PCIE" in first.upper() or "NVL" in first:
-            found += [f"the file {self._known} describes the SXM version of {first}"]
-        if len({each.name for each in self.devices}) > 1:
-            found += [f"the GPUs differ, and predictions take all for {first}"]
+            doubts += [f"no file in conf/hardware/compute describes {gpu_name}: predictions are for {self._nearest}"]
+        elif "PCIE" in gpu_name.upper() or "NVL" in gpu_name:
+            doubts += [f"the file {self._known} describes the SXM version of {gpu_name}"]
+        if len({device.name for device in self.devices}) > 1:
+            doubts += [f"the GPUs differ, and predictions take all for {gpu_name}"]
         if not self.topology and len(self.devices) > 1:
-            found += ["nvidia-smi gave no topology, so predictions assume PCIe"]
-        return found
+            doubts += ["nvidia-smi gave no topology, so predictions assume PCIe"]
+        return doubts
 
     @property
     def _known(self) -> str:
@@ -84,7 +84,9 @@ class Machine:
 
     @property
     def _nearest(self) -> str:
-        return _NEAREST[max((each for each in _NEAREST if each <= float(self.devices[0].capability)), default=7.0)]
+        return _NEAREST[
+            max((capability for capability in _NEAREST if capability <= float(self.devices[0].capability)), default=7.0)
+        ]
 
 
 def _topology() -> str:

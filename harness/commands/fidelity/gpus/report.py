@@ -24,25 +24,25 @@ def verdict(result: Result) -> str:
     """Return the outcome of a case in one line."""
     if result.skipped:
         return f"not run: {result.skipped}"
-    found = [f"FAILED: {sentence}" for sentence, _ in result.failures]
+    phrases = [f"FAILED: {sentence}" for sentence, _ in result.failures]
     if result.difference is not None:
-        found += [f"values {'agree' if result.difference <= TOLERANCE else 'DIFFER'} ({result.difference:.0e})"]
+        phrases += [f"values {'agree' if result.difference <= TOLERANCE else 'DIFFER'} ({result.difference:.0e})"]
     if "real" in result.rates:
-        found += [f"{written(result.rates['real'])} samples/s"]
+        phrases += [f"{written(result.rates['real'])} samples/s"]
     if len(result.rates) == 2:
-        found += [f"predicted time {signed(result.rates['real'] / result.rates['predicted'] - 1)}"]
-    return "; ".join(found)
+        phrases += [f"predicted time {signed(result.rates['real'] / result.rates['predicted'] - 1)}"]
+    return "; ".join(phrases)
 
 
 def report(machine: Machine, results: Sequence[Result]) -> str:
     """Return the report of the cases so far."""
     kinds = Counter(
-        f"{each.name}, {each.memory_bytes / 2**30:.0f} GiB, capability {each.capability}" for each in machine.devices
+        f"{gpu.name}, {gpu.memory_bytes / 2**30:.0f} GiB, capability {gpu.capability}" for gpu in machine.devices
     )
     lines = ["# twinclock fidelity hardware=gpus", "", "| case | algorithm | GPUs | result |", "|---|---|---|---|"]
-    for each in results:
-        said = verdict(each).replace("|", "/")
-        lines += [f"| {each.case.family} | {each.case.option} | {each.num_gpus or ''} | {said} |"]
+    for result in results:
+        outcome = verdict(result).replace("|", "/")
+        lines += [f"| {result.case.family} | {result.case.option} | {result.num_gpus or ''} | {outcome} |"]
     lines += [
         "",
         f"Values are the final weights in float64, which agree if none differs from the CPU's by {TOLERANCE:g}.",
@@ -50,9 +50,9 @@ def report(machine: Machine, results: Sequence[Result]) -> str:
     lines += ["A predicted time of +10% is a tenth longer than the real one.", "", "## Machine"]
     lines += [f"- GPUs: {count} x {kind}" for kind, count in kinds.items()]
     lines += [f"- {name}: {value}" for name, value in machine.facts.items()]
-    lines += [f"- simulated twin: `{' '.join(machine.twin())}`", *(f"- note: {each}" for each in machine.doubts())]
+    lines += [f"- simulated twin: `{' '.join(machine.twin())}`", *(f"- note: {doubt}" for doubt in machine.doubts())]
     lines += ["", *_block(machine.topology)] if machine.topology else []
-    lines += [line for each in results if not each.skipped for line in _details(each)]
+    lines += [line for result in results if not result.skipped for line in _details(result)]
     return anonymous("\n".join([*lines, ""]))
 
 
@@ -79,13 +79,13 @@ def anonymous(text: str) -> str:
             text = text.replace(value, "<secret>")
     folders = {os.getcwd(): ".", os.path.expanduser("~"): "~", sys.base_prefix: "<python>"}
     folders |= {ROOT: "<twinclock>", sys.prefix: "<environment>"}
-    for folder in sorted((each for each in folders if len(each) > 1), key=len, reverse=True):
+    for folder in sorted((path for path in folders if len(path) > 1), key=len, reverse=True):
         text = re.sub(rf"(?<![\w/]){re.escape(folder)}(?![\w.-])", folders[folder], text)
     host = socket.gethostname()
     names = {host: "<host>", host.partition(".")[0]: "<host>"}
     with suppress(KeyError, OSError):  # a container's user may have no name
         names[getpass.getuser()] = "<user>"
-    for name in (each for each in names if each not in ("", "root", "localhost")):
+    for name in (word for word in names if word not in ("", "root", "localhost")):
         text = re.sub(rf"(?<![A-Za-z0-9]){re.escape(name)}(?![A-Za-z0-9])", names[name], text)
     text = re.sub(r"(?<=://)[^/\s@]+@", "<secret>@", text)
     return re.sub(r"GPU-[0-9a-f-]{36}", "<GPU>", _ADDRESS.sub("<address>", text))
