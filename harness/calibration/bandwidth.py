@@ -24,21 +24,21 @@ def constants(cpus: Sequence[int]) -> Iterator[Constant]:
     """
     for level, name in LEVELS.items():
         if size := cache_size(cpus[0], level):
-            yield from _cached(cpus[0], size, name)
-    yield from _together(cpus)
+            yield from _measure_cache(cpus[0], size, name)
+    yield from _measure_all_cores(cpus)
 
 
-def _cached(cpu: int, size: int, name: str) -> Iterator[Constant]:
+def _measure_cache(cpu: int, size: int, name: str) -> Iterator[Constant]:
     """Measure the bandwidth of a half-filled cache, since programs cache more than one operator's operands."""
     seconds: list[float] = []
     length = size // 16  # float32 input and output together fill half of the cache
-    probes.on_cores([cpu], [lambda: seconds.extend((_negative_s(length), _negative_s(1)))])
+    probes.on_cores([cpu], [lambda: seconds.extend((_time_negation(length), _time_negation(1)))])
     moved_s = max(seconds[0] - seconds[1], 1e-9)
     how = f"torch.neg of a tensor that fills half of the {name} level cache"
     yield Constant(f"cached_bytes_per_s.{size}", 8 * length / moved_s, how)
 
 
-def _negative_s(length: int) -> float:
+def _time_negation(length: int) -> float:
     """Return the seconds to negate a tensor with this many elements."""
     torch.set_num_threads(1)
     numbers = torch.ones(length)
@@ -47,7 +47,7 @@ def _negative_s(length: int) -> float:
     return warm_s(lambda: [torch.neg(numbers, out=negated) for _ in range(num_calls)]) / num_calls
 
 
-def _together(cpus: Sequence[int]) -> Iterator[Constant]:
+def _measure_all_cores(cpus: Sequence[int]) -> Iterator[Constant]:
     """Measure the memory bandwidth of all cores at once, each on its own tensor."""
     length = max(AT_LEAST, LARGE // len(cpus))
     barrier = Barrier(len(cpus))

@@ -29,14 +29,14 @@ def check_name(folder: Path, name: str) -> None:
 
 
 def write_cluster(
-    folder: Path, name: str, origin: str, of_link: Sequence[Constant], of_host: Sequence[Constant]
+    folder: Path, name: str, origin: str, link_constants: Sequence[Constant], host_constants: Sequence[Constant]
 ) -> list[Path]:
     """Write the cluster's file and that of its cores, and return their paths.
 
     Args:
         origin: the processor, the hosts, the date and the error, for a comment.
     """
-    texts = _format_cluster(name, origin, of_link, of_host), _format_core(origin, of_host)
+    texts = _format_cluster(name, origin, link_constants, host_constants), _format_core(origin, host_constants)
     return [files.write_lines(path, lines) for path, lines in zip(_list_paths(folder, name), texts, strict=True)]
 
 
@@ -52,9 +52,11 @@ def list_clusters(folders: Sequence[str]) -> list[str]:
     return names
 
 
-def _format_cluster(name: str, origin: str, of_link: Sequence[Constant], of_host: Sequence[Constant]) -> list[str]:
-    constants = [replace(constant, how="measured", misfit=None) for constant in of_link]
-    for constant in of_host:
+def _format_cluster(
+    name: str, origin: str, link_constants: Sequence[Constant], host_constants: Sequence[Constant]
+) -> list[str]:
+    constants = [replace(constant, how="measured", misfit=None) for constant in link_constants]
+    for constant in host_constants:
         if constant.name.startswith("network."):
             constants.append(Constant(constant.name.replace(".", ".inside_"), constant.value, "measured"))
     return [
@@ -75,10 +77,10 @@ def _format_cluster(name: str, origin: str, of_link: Sequence[Constant], of_host
     ]
 
 
-def _format_core(origin: str, of_host: Sequence[Constant]) -> list[str]:
+def _format_core(origin: str, host_constants: Sequence[Constant]) -> list[str]:
     # `host_bytes_per_s` would be shared by the workers of all hosts.
-    core_constants = [constant for constant in of_host if constant.name != "host_bytes_per_s"]
-    rate = next(constant.value for constant in of_host if constant.name == "flops_per_s.float32")
+    core_constants = [constant for constant in host_constants if constant.name != "host_bytes_per_s"]
+    rate = next(constant.value for constant in host_constants if constant.name == "flops_per_s.float32")
     for dtype in ("float16", "bfloat16"):
         core_constants.append(Constant(f"flops_per_s.{dtype}", rate, "assumed: as float32"))
     head = [f"# One core of {origin}", "defaults:", "  - shared/roofline@_here_", "  - _self_"]

@@ -39,9 +39,9 @@ def warning(found: Sequence[Constant]) -> str:
     """Return a warning about constants that are not to be trusted; "" if there are none."""
     noisy = [constant.name for constant in found if constant.spread is not None and constant.spread > NOISY]
     unfit = [constant.name for constant in found if constant.misfit is not None and constant.misfit > UNFIT]
-    reasons = [f"repetitions of {_listed(noisy)} often differ by more than {100 * NOISY:.0f} %"] if noisy else []
+    reasons = [f"repetitions of {_join_names(noisy)} often differ by more than {100 * NOISY:.0f} %"] if noisy else []
     if unfit:
-        reasons.append(f"predictions of {_listed(unfit)} are off by more than {100 * UNFIT:.0f} %")
+        reasons.append(f"predictions of {_join_names(unfit)} are off by more than {100 * UNFIT:.0f} %")
     if not reasons:
         return ""
     return (
@@ -49,7 +49,7 @@ def warning(found: Sequence[Constant]) -> str:
     )
 
 
-def _listed(names: Sequence[str]) -> str:
+def _join_names(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED} more" if len(names) > NAMED else "")
 
 

@@ -40,21 +40,21 @@ def constants(cpu: int) -> Iterator[Constant]:
 
 def peaks(cpu: int) -> list[Constant]:
     """Measure the speed of torch's largest and smallest operators on a CPU."""
-    return _on(cpu, _operators)
+    return _measure_on_core(cpu, _measure_operators)
 
 
 def kernels(cpu: int) -> Callable[[], list[Constant]]:
     """Generate a dataset, and return a function that measures the cost of native kernels on it."""
-    return partial(_on, cpu, partial(_passes, *_cases()))
+    return partial(_measure_on_core, cpu, partial(_measure_kernel, *_make_kernel_cases()))
 
 
-def _on(cpu: int, measure: Callable[[], Iterator[Constant]]) -> list[Constant]:
+def _measure_on_core(cpu: int, measure: Callable[[], Iterator[Constant]]) -> list[Constant]:
     measured: list[Constant] = []
     probes.on_cores([cpu], [lambda: measured.extend(measure())])
     return measured
 
 
-def _operators() -> Iterator[Constant]:
+def _measure_operators() -> Iterator[Constant]:
     """Measure the cost of torch's operators."""
     threads = torch.get_num_threads()
     torch.set_num_threads(1)
@@ -74,7 +74,7 @@ def _operators() -> Iterator[Constant]:
         torch.set_num_threads(threads)
 
 
-def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]]:
+def _make_kernel_cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]]:
     """Return a kernel, and the sample orders and locks to time it with."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
     kernel = SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
@@ -85,7 +85,7 @@ def _cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]
     return kernel, cases
 
 
-def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]) -> Iterator[Constant]:
+def _measure_kernel(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Access]]) -> Iterator[Constant]:
     """Time the kernel in all cases in turn."""
     times_s = {case: pass_s(kernel, order, access) for case, (order, access) in cases.items()}
     nonzeros = len(kernel.rows.values)
@@ -99,7 +99,7 @@ def _passes(kernel: SparseLinearKernel, cases: dict[str, tuple[torch.Tensor, Acc
 
 def throughput_together(cpus: Sequence[int]) -> float:
     """Return the throughput of a core's two hardware threads together, relative to one thread alone."""
-    kernel, cases = _cases()
+    kernel, cases = _make_kernel_cases()
     order = cases["random"][0]
     times = np.zeros((3, TRIALS + 1))
     probes.on_cores(cpus[:1], [partial(_time_passes, kernel, order, times[0])])

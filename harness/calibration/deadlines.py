@@ -51,7 +51,7 @@ class Deadlines:
     def __init__(self, say: Callable[[str], None] | None = None, starts_workers: bool = False) -> None:
         self._starts_workers = starts_workers
         self.say = say or partial(print, file=sys.stderr)
-        self._patience = _patience()
+        self._patience = _read_patience()
         self._slowness = 1.0
         self._process: MeasuringProcess | None = None
         self._longest_s: dict[str, float] = {}  # the longest time of each measurement in the current process
@@ -72,7 +72,7 @@ class Deadlines:
         try:
             if self._process is None:
                 self._start()
-            return self._timed(name, measure, first_s or FIRST_S)
+            return self._call_with_deadline(name, measure, first_s or FIRST_S)
         except _NoAnswer as reason:
             self.close()
             if name in self._missed:
@@ -98,18 +98,20 @@ class Deadlines:
     def _start(self) -> None:
         self._process = MeasuringProcess()
         self._slowness = 1.0
-        self._process.folders.append(self._answer(temporary_folder, START_S)[0])
+        self._process.folders.append(self._call_in_process(temporary_folder, START_S)[0])
         if self._starts_workers:
-            self._answer(partial(_start_server, MODULE), START_S)
-        self._slowness = max(1.0, self._answer(partial(_import, MODULE), START_S)[1] / USUAL_START_S)
+            self._call_in_process(partial(_start_server, MODULE), START_S)
+        self._slowness = max(1.0, self._call_in_process(partial(_import, MODULE), START_S)[1] / USUAL_START_S)
 
-    def _timed(self, name: str, measure: Callable[[], Any], first_s: float) -> Any:
+    def _call_with_deadline(self, name: str, measure: Callable[[], Any], first_s: float) -> Any:
         longest_s = self._longest_s.get(name)
-        result, took_s = self._answer(measure, first_s if longest_s is None else max(LEAST_S, MARGIN * longest_s))
+        result, took_s = self._call_in_process(
+            measure, first_s if longest_s is None else max(LEAST_S, MARGIN * longest_s)
+        )
         self._longest_s[name] = max(took_s / self._slowness, longest_s or 0.0)
         return result
 
-    def _answer(self, function: Callable[[], Any], limit_s: float) -> tuple[Any, float]:
+    def _call_in_process(self, function: Callable[[], Any], limit_s: float) -> tuple[Any, float]:
         """Return a function's result and the seconds that it took, not counting time suspended by Ctrl-Z."""
         assert self._process is not None
         connection = self._process.connection
@@ -147,7 +149,7 @@ def _crowding() -> float:
     return max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
 
 
-def _patience() -> float:
+def _read_patience() -> float:
     text = os.environ.get(VARIABLE, "1")
     try:
         factor = float(text)

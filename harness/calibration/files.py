@@ -250,10 +250,10 @@ def check_stored_path(path: Path) -> None:
 
 def _line(constant: Constant, unit: str, name: str = "") -> str:
     comment = f"{unit}; {constant.how}" if unit else constant.how
-    return f"{name or constant.name}: {_text(constant.value)}  # {comment}{_mark(constant)}"
+    return f"{name or constant.name}: {_text(constant.value)}  # {comment}{_describe_quality(constant)}"
 
 
-def _mark(constant: Constant) -> str:
+def _describe_quality(constant: Constant) -> str:
     """Return the spread of a constant's repetitions, and the error of its fit, in words."""
     spread = "" if constant.spread is None else f"; half of the repetitions within {100 * constant.spread:.0f} %"
     return spread + ("" if constant.misfit is None else f"; usually off by {100 * constant.misfit:.0f} %")

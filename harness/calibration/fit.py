@@ -80,12 +80,12 @@ def fit(
     measured = np.array([[times[case] for case in cases] for times in rounds])  # (rounds, cases)
     limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
 
-    def constants(at: np.ndarray) -> dict[str, float]:
-        return dict(zip(names, (at * scale).tolist(), strict=True))
+    def constants(scaled: np.ndarray) -> dict[str, float]:
+        return dict(zip(names, (scaled * scale).tolist(), strict=True))
 
-    def errors(at: np.ndarray, wanted: np.ndarray) -> np.ndarray:
-        predicted = model(constants(at))
-        return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - wanted
+    def errors(scaled: np.ndarray, log_times: np.ndarray) -> np.ndarray:
+        predicted = model(constants(scaled))
+        return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - log_times
 
     repeated = list(measured) if len(rounds) >= SPREAD_ROUNDS else []
     solution, *round_solutions = (
@@ -119,10 +119,10 @@ def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]
         there_s = model({**around, name: value + change})
         slopes[name] = {case: (there_s[case] - here_s[case]) / change for case in here_s}
 
-    def summed(constants: Mapping[str, float]) -> Seconds:
+    def predict(constants: Mapping[str, float]) -> Seconds:
         return {
             case: seconds + sum((constants[name] - around[name]) * slopes[name][case] for name in around)
             for case, seconds in here_s.items()
         }
 
-    return summed
+    return predict

@@ -88,13 +88,13 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
     machine = make_two_hosts()
     medians_s = {case: float(np.median([times[case] for times in timings.rounds])) for case in timings.rounds[0]}
 
-    def simulate(chosen: Mapping[str, loops.Loop], known: Mapping[str, float], costs: Mapping[str, float]) -> Seconds:
-        return loops.seconds(messages.apply_costs(machine, {**known, **costs}), chosen, loops.STATELESS)
+    def simulate(timed: Mapping[str, loops.Loop], fixed: Mapping[str, float], costs: Mapping[str, float]) -> Seconds:
+        return loops.seconds(messages.apply_costs(machine, {**fixed, **costs}), timed, loops.STATELESS)
 
-    def fit(chosen: Mapping[str, loops.Loop], known: Mapping[str, float], guess: Mapping[str, float]) -> Fit:
+    def fit(timed: Mapping[str, loops.Loop], fixed: Mapping[str, float], guess: Mapping[str, float]) -> Fit:
         most = {"protocol.core_share": 1.0}
         median = partial(np.median, axis=0)
-        return loops.fitted(timings.rounds, partial(simulate, chosen, known), guess, most, median, passes=3)
+        return loops.fitted(timings.rounds, partial(simulate, timed, fixed), guess, most, median, passes=3)
 
     large = {case: cases[case] for case in _LARGE_CASES}
     large_fit = fit(large, _GUESS, {BYTE: medians_s["large swap"] / timings.large_bytes, _LATENCY: _GUESS[_LATENCY]})

@@ -150,26 +150,28 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
     yield Constant("cross_socket_s", transfer(far)[0] if far else transfer_s, across)
     miss_s, clash_s, atomic_clash_s = contention(near)
     overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))
-    yield Constant("outstanding_misses", overlap, f"{_ns(miss_s)} per cache miss, in updates of {WARM} shared lines")
+    yield Constant(
+        "outstanding_misses", overlap, f"{_format_ns(miss_s)} per cache miss, in updates of {WARM} shared lines"
+    )
     yield Constant(
         "outstanding_clashes",
         max(1.0, transfer_s / clash_s),
-        f"{_ns(clash_s)} per line lost, in updates of {HOT} shared lines",
+        f"{_format_ns(clash_s)} per line lost, in updates of {HOT} shared lines",
     )
     yield Constant(
         "outstanding_atomics",
         max(1.0, transfer_s / atomic_clash_s),
-        f"{_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines",
+        f"{_format_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines",
     )
     migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))
-    yield Constant("migrates", migrates, f"{_ns(write_s)} to write a line just read from another core's cache")
+    yield Constant("migrates", migrates, f"{_format_ns(write_s)} to write a line just read from another core's cache")
     yield from _within_core(near[0], overlap)
 
 
 def _within_core(cpu: int, overlap: float) -> Iterator[Constant]:
     """Measure the constants that need no second core, given how many cache misses overlap."""
     beyond_s = core.forgotten_s(cpu, _word(cpu, 2, "size"), _word(cpu, 0, "coherency_line_size"))
-    how = f"{_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
+    how = f"{_format_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
     yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)
 
     yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic minus plain")
@@ -275,7 +277,7 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
     flags, times = np.zeros((*shape[:2], 1), np.int64), np.zeros((2, *shape, 2))
     bodies = []
     for index in range(2):
-        coordinates = np.stack([_coordinates(lines, index) for lines in sizes]).reshape(*shape, -1)
+        coordinates = np.stack([_draw_coordinates(lines, index) for lines in sizes]).reshape(*shape, -1)
         model_index = np.where(shared, 0, index)
         bodies.append(
             partial(probes.interleaved_ns, flags, models, model_index, coordinates, TOUCHED, atomic, times[index])
@@ -288,7 +290,7 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
 def atomic(cpu: int) -> float:
     """Return the extra seconds of an atomic addition to the core's own lines."""
     model, times = np.zeros(WARM * NUMBERS_PER_LINE, np.float32), np.zeros((2, ROUNDS))
-    coordinates = _coordinates(WARM, 0)
+    coordinates = _draw_coordinates(WARM, 0)
     for atomically in (False, True):
         body = partial(probes.additions_ns, model, coordinates, atomically, times[int(atomically)])
         probes.on_cores([cpu], [body])
@@ -405,7 +407,7 @@ def from_memory(cpu: int, node: int, size_bytes: int | None = None) -> tuple[flo
     return 1e-9 * times[0], 8e9 / times[1]
 
 
-def _coordinates(lines: int, seed: int) -> np.ndarray:
+def _draw_coordinates(lines: int, seed: int) -> np.ndarray:
     """Return the coordinates of updates, int32, shape (ROUNDS, UPDATES * TOUCHED). Each starts a random cache line."""
     random = np.random.default_rng(seed)
     return (random.integers(0, lines, (ROUNDS, UPDATES * TOUCHED)) * NUMBERS_PER_LINE).astype(np.int32)
@@ -430,5 +432,5 @@ def _word(cpu: int, level: int, name: str, missing: int | None = None) -> int:
     raise UserError(f"the kernel does not report the caches of CPU {cpu} ({_SYSFS}): measure on another machine")
 
 
-def _ns(seconds: float) -> str:
+def _format_ns(seconds: float) -> str:
     return f"{written(1e9 * seconds, digits=2)} ns"

@@ -43,7 +43,7 @@ def cases(
     stepping = stepping or make_small_steps()
     by_name = step_cases(num_workers, stepping) if "swap" in kinds else {}
     for kind in kinds:
-        for size_bytes, num_steps in _variants(kind, num_workers):
+        for size_bytes, num_steps in _list_variants(kind, num_workers):
             noun = "step" if num_steps == 1 else "steps"
             name = f"{kind} of {size_bytes:,} bytes among {num_workers} with {num_steps} {noun}"
             turn = getattr(exchange_kinds.Exchanges, kind)
@@ -61,7 +61,7 @@ def make_small_steps() -> loops.Loop:
     return partial(step_kinds.loop, step_kinds.whole, twins.small_network(1, steps.UNITS))
 
 
-def _variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
+def _list_variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
     """Return the (size, steps per exchange) pairs that are measured for a kind of exchange."""
     small = SIZES_BYTES[0]
     large = SIZES_BYTES[-1]
@@ -79,9 +79,9 @@ def fitted(
 ) -> Iterator[Constant]:
     """Fit the constants so that simulated exchanges take as long as the real exchanges in `rounds`."""
 
-    def fit(kinds: Sequence[str], guess: Mapping[str, float], known: Mapping[str, float], passes: int) -> Fit:
+    def fit(kinds: Sequence[str], guess: Mapping[str, float], fixed: Mapping[str, float], passes: int) -> Fit:
         def simulated(costs: Mapping[str, float]) -> Seconds:
-            machines = {crew: replace(_twin(crew, {**known, **costs}, transport), cores=cores) for crew in crews}
+            machines = {crew: replace(_make_twin(crew, {**fixed, **costs}, transport), cores=cores) for crew in crews}
             times_by_crew = (
                 loops.seconds(twin, cases(crew, kinds, draw_batches), loops.STATELESS)
                 for crew, twin in machines.items()
@@ -90,40 +90,43 @@ def fitted(
 
         return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0), passes=passes)
 
-    common = fit(COMMON, GUESS | _own("all_reduce"), {}, loops.PASSES)
+    common = fit(COMMON, GUESS | _guess_own_costs("all_reduce"), {}, loops.PASSES)
     yield from describe_costs(common)
     for kind in OTHERS:
-        yield from fit([kind], _own(kind), common.constants, passes=1).described()
+        yield from fit([kind], _guess_own_costs(kind), common.constants, passes=1).described()
 
 
 def describe_costs(fit: Fit) -> Iterator[Constant]:
     """Yield the constants of a fit as hardware has them, without those that only the fit uses."""
     for constant in fit.described():
         if constant.name == BYTE:
-            yield replace(constant, name=BANDWIDTH, value=_rate(constant.value))
+            yield replace(constant, name=BANDWIDTH, value=_convert_to_rate(constant.value))
         elif constant.name != STEP:
             yield constant
 
 
-def _own(kind: str) -> dict[str, float]:
+def _guess_own_costs(kind: str) -> dict[str, float]:
     """Return a first guess of the constants that are specific to one kind of collective."""
     return {f"protocol.own_setup_s.{kind}": 5e-5} | (
         {} if kind == "barrier" else {f"protocol.own_byte_s.{kind}": 1e-10}
     )
 
 
-def _twin(num_workers: int, costs: Mapping[str, float], transport: Transport) -> Simulated:
+def _make_twin(num_workers: int, costs: Mapping[str, float], transport: Transport) -> Simulated:
     return apply_costs(twins.simulated(num_workers, twins.FREE, transport), costs)
 
 
 def apply_costs(machine: Simulated, costs: Mapping[str, float]) -> Simulated:
     """Return a machine with a fit's costs. It charges a step's time per batch, so that a fit need not compute steps."""
     constants = dict(costs)
-    constants |= {BANDWIDTH: _rate(constants.pop(BYTE)), "seconds_per_sample": constants.pop(STEP) / loops.BATCH}
+    constants |= {
+        BANDWIDTH: _convert_to_rate(constants.pop(BYTE)),
+        "seconds_per_sample": constants.pop(STEP) / loops.BATCH,
+    }
     return twins.changed(machine, constants)
 
 
-def _rate(byte_s: float) -> float:
+def _convert_to_rate(byte_s: float) -> float:
     """Convert seconds per byte to bytes per second. A fit to disturbed times may give 0 seconds per byte."""
     return 1 / max(byte_s, NOTHING * GUESS[BYTE])
 

@@ -80,7 +80,7 @@ class _Recorder(DispatchMode):
 def recorded() -> list[Pass]:
     """Return the operators of all passes."""
     passes = []
-    for number, run in enumerate(_runs()):
+    for number, run in enumerate(_list_passes()):
         with _Recorder() as recorder:
             run()
         passes.append({f"{call.name} {number}.{place}": call for place, call in enumerate(recorder.calls)})
@@ -114,20 +114,22 @@ def seconds(passes: Sequence[Pass], num_workers: int = 2) -> dict[str, float]:
     return max(workers, key=lambda times: sum(times.values()))
 
 
-def _runs() -> Iterator[Callable[[], None]]:
-    for layer, inputs in _layers():
-        yield partial(_pass, layer, inputs, torch.arange(len(inputs)), torch.zeros(len(inputs), dtype=torch.int64))
+def _list_passes() -> Iterator[Callable[[], None]]:
+    for layer, inputs in _make_layers():
+        yield partial(_run_layer, layer, inputs, torch.arange(len(inputs)), torch.zeros(len(inputs), dtype=torch.int64))
     for length in VECTORS:
-        yield partial(_arithmetic, torch.randn(length), torch.randn(length))
+        yield partial(_run_arithmetic, torch.randn(length), torch.randn(length))
     for outer, inner, length in SLICES:
-        yield partial(_sliced, torch.randn(outer, inner, 2 * length)[..., :length], torch.randn(outer, 1, length))
+        yield partial(
+            _run_on_slices, torch.randn(outer, inner, 2 * length)[..., :length], torch.randn(outer, 1, length)
+        )
 
 
-def _pass(layer: nn.Module, inputs: torch.Tensor, samples: torch.Tensor, classes: torch.Tensor) -> None:
+def _run_layer(layer: nn.Module, inputs: torch.Tensor, samples: torch.Tensor, classes: torch.Tensor) -> None:
     cross_entropy(layer(inputs[samples]).flatten(1), classes).backward()
 
 
-def _arithmetic(weights: torch.Tensor, gradient: torch.Tensor) -> None:
+def _run_arithmetic(weights: torch.Tensor, gradient: torch.Tensor) -> None:
     """Run typical operations on flat models: optimizer steps, copies, compression and random numbers."""
     change = (weights - gradient).add_(gradient, alpha=0.5).mul_(1.0).div_(1.0)
     torch.cat([weights.clone().copy_(gradient).zero_(), gradient.sign()])
@@ -137,12 +139,12 @@ def _arithmetic(weights: torch.Tensor, gradient: torch.Tensor) -> None:
     torch.rand(weights.shape).normal_().uniform_().bernoulli_()
 
 
-def _sliced(part: torch.Tensor, broadcast: torch.Tensor) -> None:
+def _run_on_slices(part: torch.Tensor, broadcast: torch.Tensor) -> None:
     """Compute with a tensor whose rows are not contiguous."""
     torch.cat([part * broadcast, part + broadcast, part.contiguous()], dim=-1)
 
 
-def _layers() -> Iterator[tuple[nn.Module, torch.Tensor]]:
+def _make_layers() -> Iterator[tuple[nn.Module, torch.Tensor]]:
     """Yield typical layers, each with its input."""
     for samples, width in DENSE:
         activations = (nn.ReLU(), nn.GELU(), nn.SiLU(), nn.Tanh(), nn.Sigmoid())

@@ -84,7 +84,7 @@ def _await(flag, value):
 
 
 @njit(nogil=True, cache=True)
-def _together(flag, round_number):
+def _start_together(flag, round_number):
     """Start a round when both cores have arrived."""
     atomic_add(flag, 0, 1)
     _await(flag, 2 * (round_number + 1))
@@ -183,7 +183,7 @@ def gather_scatter_ns(flag, weights, coordinates, count, atomic, times):
         times: receives the begin and end of each round, shape (rounds, 2).
     """
     for turn in range(len(times)):
-        _together(flag, turn)
+        _start_together(flag, turn)
         times[turn, 0] = now_ns()
         gather_scatter(weights, coordinates[turn], count, atomic)
         times[turn, 1] = now_ns()
@@ -282,7 +282,7 @@ def contend_for_mutex_ns(flag, words, hold_ns, times):
         times: receives when this core acquired the mutex, began to release it and had released it, shape (turns, 3).
     """
     address = words.ctypes.data + 4 * MUTEX
-    _together(flag, 0)
+    _start_together(flag, 0)
     for turn in range(len(times)):
         lock_mutex(address)
         times[turn, 0] = now_ns()

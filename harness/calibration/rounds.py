@@ -87,7 +87,7 @@ class Rounds:
             (parts.BACKGROUND, "background activities", waking.answers),
             (parts.SHARED, "background activities", _measure_shared_answers),
             (parts.MUTEXES, "mutexes", partial(memory.mutexes, topology)),
-            (parts.KERNELS, "native kernels", partial(_kernels, cpus[0])),
+            (parts.KERNELS, "native kernels", partial(_measure_kernels, cpus[0])),
         ]
         self._unfitted = [
             (part, Repetitions(partial(self._measured, subject, measure)))
@@ -107,7 +107,7 @@ class Rounds:
         if self.is_over:
             return
         try:
-            self.times.append(self._round(between))
+            self.times.append(self._measure_round(between))
         except Overdue as error:
             if not self.times:
                 raise
@@ -126,28 +126,30 @@ class Rounds:
         # A later constant replaces an earlier one of the same name.
         by_name = {constant.name: constant for constant in (*sizes, *unfitted)}
         if parts.STEPS in self._chosen:
-            by_name |= self._fitted("operators", _operator_costs, _roofline(by_name))
-            by_name |= self._fitted("steps", steps.plain, self._twin(by_name))
+            by_name |= self._run_fit("operators", _fit_operators, _make_roofline(by_name))
+            by_name |= self._run_fit("steps", steps.plain, self._make_twin(by_name))
         for transport, crews in self._crews.items():
-            by_name |= self._fitted("messages", _fit_messages, crews, self._cores, transport)
+            by_name |= self._run_fit("messages", _fit_messages, crews, self._cores, transport)
         if libraries := [part for part in steps.PHASES if part in self._chosen]:
             passes = 1 if self._is_quick else None
-            by_name |= self._fitted("torch's libraries", steps.phases, self._twin(by_name), libraries, passes)
+            by_name |= self._run_fit("torch's libraries", steps.phases, self._make_twin(by_name), libraries, passes)
         if parts.SHARING in self._chosen and self._cores > 1:
             waits: dict[str, Any] = {name: by_name[name].value for name in files.MACHINE}
-            twin = replace(self._twin(by_name), memory=_memory(by_name), **waits)
-            by_name |= self._fitted("shared models", sharing.fitted, twin, self._is_quick)
+            twin = replace(self._make_twin(by_name), memory=_memory(by_name), **waits)
+            by_name |= self._run_fit("shared models", sharing.fitted, twin, self._is_quick)
         return list(by_name.values())
 
-    def _twin(self, found: Mapping[str, Constant]) -> Simulated:
+    def _make_twin(self, by_name: Mapping[str, Constant]) -> Simulated:
         """Return a machine of two workers with the costs of computing and of messages that are known so far."""
         costs = {
-            name: constant.value for name, constant in found.items() if not files.full_name(name).startswith(_NO_COSTS)
+            name: constant.value
+            for name, constant in by_name.items()
+            if not files.full_name(name).startswith(_NO_COSTS)
         }
-        machine = replace(twins.simulated(2, _roofline(found), self._transport), cores=self._cores)
+        machine = replace(twins.simulated(2, _make_roofline(by_name), self._transport), cores=self._cores)
         return twins.changed(machine, _select_transport(costs, self._transport))
 
-    def _round(self, between: Callable[[], None]) -> dict[str, float]:
+    def _measure_round(self, between: Callable[[], None]) -> dict[str, float]:
         chosen_parts = self._chosen
         is_whole = not (self._is_quick and self.times)
         time_operators = partial(_operator_times, min(2, self._cores))
@@ -165,18 +167,18 @@ class Rounds:
         if self._cores > 1 and parts.SHARING in chosen_parts:
             times |= self._measured("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
         if self._cores == 1 and chosen_parts & {parts.STEPS, parts.MESSAGES, parts.SHARED}:
-            times |= self._measured("steps of one worker", _on_one_core)
+            times |= self._measured("steps of one worker", _time_on_one_core)
         for part, repetitions in self._unfitted:
             if is_whole or part != parts.CORES:
                 repetitions.add()
         between()
         return times
 
-    def _measured(self, what: str, measure: Callable[[], Any]) -> Any:
-        return self._deadlines.call(f"measuring {what}", measure)
+    def _measured(self, subject: str, measure: Callable[[], Any]) -> Any:
+        return self._deadlines.call(f"measuring {subject}", measure)
 
-    def _fitted(self, what: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
-        constants = self._deadlines.call(f"fitting the costs of {what}", partial(fit, self.times, *arguments), FIT_S)
+    def _run_fit(self, subject: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
+        constants = self._deadlines.call(f"fitting the costs of {subject}", partial(fit, self.times, *arguments), FIT_S)
         return {constant.name: constant for constant in constants}
 
 
@@ -184,7 +186,7 @@ _passes = cache(operator_calls.recorded)
 _kernel_passes = cache(core.kernels)  # cached, since it generates a dataset
 
 
-def _kernels(cpu: int) -> list[Constant]:
+def _measure_kernels(cpu: int) -> list[Constant]:
     return _kernel_passes(cpu)()
 
 
@@ -193,14 +195,14 @@ def _operator_times(num_workers: int) -> dict[str, float]:
     return operator_calls.seconds(_passes(), num_workers)
 
 
-def _operator_costs(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
+def _fit_operators(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
     return operators.fitted([times for times in rounds if times.keys() >= rounds[0].keys()], _passes(), compute)
 
 
-def _time_loops(transport: Transport, crew: int, chosen: Set[str], with_messages: bool) -> dict[str, float]:
-    kinds = dict(steps.PLAIN) if parts.STEPS in chosen else {}
+def _time_loops(transport: Transport, crew: int, chosen_parts: Set[str], with_messages: bool) -> dict[str, float]:
+    kinds = dict(steps.PLAIN) if parts.STEPS in chosen_parts else {}
     for library in steps.PHASES:
-        kinds |= steps.PHASES[library][0] if library in chosen else {}
+        kinds |= steps.PHASES[library][0] if library in chosen_parts else {}
     exchanges = messages.cases(crew) if with_messages else {}
     cases = steps.cases(kinds) | {_PREFIXES[transport] + name: loop for name, loop in exchanges.items()}
     return loops.seconds(twins.real(crew, transport), cases)
@@ -227,7 +229,7 @@ def _select_transport(values: Mapping[str, float], transport: Transport) -> dict
     return plain | shared if transport == SHARED else plain
 
 
-def _on_one_core() -> dict[str, float]:
+def _time_on_one_core() -> dict[str, float]:
     """Time the loops without communication on one worker. With two, the time would depend on their time slices."""
     alone = steps.cases(steps.PLAIN)
     paired = steps.cases(steps.OPTIMIZER) | messages.step_cases(2)
@@ -236,24 +238,26 @@ def _on_one_core() -> dict[str, float]:
     return times | {prefix + case: 2 * times[case] for case in paired for prefix in _PREFIXES.values()}
 
 
-def _roofline(found: Mapping[str, Constant]) -> Roofline:
+def _make_roofline(by_name: Mapping[str, Constant]) -> Roofline:
     """Return a `Roofline` with the measured peak flops and bandwidths, and without overheads."""
 
-    def group(name: str) -> dict[str, float]:
-        return {key.partition(".")[2]: constant.value for key, constant in found.items() if key.startswith(f"{name}.")}
+    def select_group(name: str) -> dict[str, float]:
+        return {
+            key.partition(".")[2]: constant.value for key, constant in by_name.items() if key.startswith(f"{name}.")
+        }
 
     return Roofline(
         jitter="none",
         streams=False,
-        flops_per_s=group("flops_per_s"),
-        memory_bytes_per_s=found["memory_bytes_per_s"].value,
+        flops_per_s=select_group("flops_per_s"),
+        memory_bytes_per_s=by_name["memory_bytes_per_s"].value,
         operator_overhead_s=0.0,
-        nonzero_s=found["nonzero_s"].value,
-        cached_bytes_per_s={float(size): rate for size, rate in group("cached_bytes_per_s").items()},
+        nonzero_s=by_name["nonzero_s"].value,
+        cached_bytes_per_s={float(size): rate for size, rate in select_group("cached_bytes_per_s").items()},
     )
 
 
-def _memory(found: Mapping[str, Constant]) -> SharedMemory:
+def _memory(by_name: Mapping[str, Constant]) -> SharedMemory:
     """Return the model of caches and locks that was measured, with room for two workers."""
-    fields: dict[str, Any] = {name: found[name].value for name in files.MEMORY} | {"cores_per_socket": 2}
+    fields: dict[str, Any] = {name: by_name[name].value for name in files.MEMORY} | {"cores_per_socket": 2}
     return SharedMemory(**fields, pin_policy="spread", memory_policy="first_touch")

@@ -32,7 +32,7 @@ def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
     samples = SAMPLES // QUICK_PART if is_quick else SAMPLES
     return {
         f"{features:,} shared weights, {popularity}, locking={locking}": twins.executed(
-            machine, _hogwild(locking), _rows(samples, features, popularity), samples
+            machine, _build_hogwild(locking), _rows(samples, features, popularity), samples
         ).run_s
         for features, popularity in ROWS
         for locking in ("none", "atomic")
@@ -42,22 +42,24 @@ def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
 def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -> Iterator[Constant]:
     """Fit how many misses on contended lines overlap, on a simulated machine that knows all other costs of memory."""
 
-    def simulated(parts: Mapping[str, float]) -> Seconds:
-        return seconds(twins.changed(twin, {name: _at_once(part) for name, part in parts.items()}), is_quick)
+    def simulated(reciprocals: Mapping[str, float]) -> Seconds:
+        return seconds(
+            twins.changed(twin, {name: _count_lines_in_flight(part) for name, part in reciprocals.items()}), is_quick
+        )
 
     medians = partial(np.median, axis=0)  # the latencies that these constants divide are medians too
     fit = loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians, 1 if is_quick else None)
     for constant in fit.described():
-        yield replace(constant, value=_at_once(constant.value))
+        yield replace(constant, value=_count_lines_in_flight(constant.value))
 
 
-def _at_once(part: float) -> float:
+def _count_lines_in_flight(part: float) -> float:
     """Return the number of cache lines in flight if each costs this fraction of its latency."""
     return 1 / max(part, NOTHING)
 
 
 @cache
-def _hogwild(locking: str) -> Algorithm:
+def _build_hogwild(locking: str) -> Algorithm:
     return twins.option("algorithm/hogwild", learning_rate=0.1, locking=locking)
 
 

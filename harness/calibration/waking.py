@@ -37,10 +37,10 @@ class Beginning(Algorithm):
         worker.measure("start_s", worker.clock.now())
         step = step_kinds.loop(step_kinds.whole, problem, loops.Bench(worker, problem))
         worker.timing.start_clock()
-        first_s = sum(_timed(worker, step, WARM))
-        worker.measure("warm_up_s", max(0.0, first_s - sum(_timed(worker, step, WARM))))
+        first_s = sum(_time_turns(worker, step, WARM))
+        worker.measure("warm_up_s", max(0.0, first_s - sum(_time_turns(worker, step, WARM))))
         worker.barrier()
-        worker.measure("meeting_s", mean(_timed(worker, worker.barrier, MEETINGS)))
+        worker.measure("meeting_s", mean(_time_turns(worker, worker.barrier, MEETINGS)))
 
 
 @dataclass(frozen=True)
@@ -70,7 +70,7 @@ class Answers(Algorithm):
         for state in ("waits", "computes"):
             worker.barrier()
             if worker.rank == 1:
-                worker.measure(f"{state}_s", median(_timed(worker, ask, ANSWERS)))
+                worker.measure(f"{state}_s", median(_time_turns(worker, ask, ANSWERS)))
                 continue
             answered.clear()
             worker.asynchronous.background(answer)
@@ -96,7 +96,7 @@ def answers(transport: Transport = "gloo") -> Iterator[Constant]:
     yield Constant("protocol.slice_s", max(0.0, computes_s - waits_s), how)
 
 
-def _timed(worker: Worker, turn: loops.Turn, times: int) -> list[float]:
+def _time_turns(worker: Worker, turn: loops.Turn, times: int) -> list[float]:
     """Return the seconds of each of several iterations."""
     times_s = []
     for _ in range(times):

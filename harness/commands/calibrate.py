@@ -34,19 +34,23 @@ the cores. It has no effect on `cluster`."""
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command and return the exit status."""
-    options = _parser().parse_args(arguments)
+    options = _make_parser().parse_args(arguments)
     status = _calibrate(options)
     if options.what == "cluster":
         leave(status)  # a rank has threads that wait for the other rank, and that would abort a normal exit
     return status
 
 
-def _calibrate(known: argparse.Namespace) -> int:
-    folder = known.output or Path("calibrated")
+def _calibrate(options: argparse.Namespace) -> int:
+    folder = options.output or Path("calibrated")
     try:
-        if known.what == "cluster":
-            return run_cluster_calibration(folder, known.name or "cluster")
-        return _memory(folder, known.name or "this_machine") if known.what == "memory" else _all(known.output)
+        if options.what == "cluster":
+            return run_cluster_calibration(folder, options.name or "cluster")
+        return (
+            _memory(folder, options.name or "this_machine")
+            if options.what == "memory"
+            else _calibrate_everything(options.output)
+        )
     except KeyboardInterrupt:
         print("interrupted: nothing was written", file=sys.stderr)
         return 130
@@ -55,7 +59,7 @@ def _calibrate(known: argparse.Namespace) -> int:
         return 1
 
 
-def _all(output: Path | None) -> int:
+def _calibrate_everything(output: Path | None) -> int:
     """Run the whole calibration for `hardware=sim_here`."""
     from harness.calibration.everything import calibrate  # noqa: PLC0415 - imports torch, which --help must not wait for
     from harness.terminal.console import Terminal  # noqa: PLC0415
@@ -63,7 +67,7 @@ def _all(output: Path | None) -> int:
 
     if output is not None:
         os.environ[stored_calibration.VARIABLE] = str(output)
-    calibrate(Progress(Terminal()), _show)
+    calibrate(Progress(Terminal()), _print_constant)
     variable = "" if output is None else f"{stored_calibration.VARIABLE}={output} "
     print(f"\nwrote {stored_calibration.path()}; to compare a run with its prediction:")
     sweep = "algorithm=all_reduce,gossip problem=digits_mlp hardware=cpu,sim_here hardware.num_workers=2"
@@ -91,7 +95,7 @@ def _memory(output: Path, name: str) -> int:
         for subject, measure in parts.items():
             for constant in deadlines.call(f"measuring {subject}", measure):
                 constants.append(constant)
-                _show(constant)
+                _print_constant(constant)
     paths = write(output, name, f"{stored_calibration.processor()}, measured {datetime.date.today()}", constants)
     if notice := warning(constants):
         print(f"\n{notice}", file=sys.stderr)
@@ -103,13 +107,13 @@ def _memory(output: Path, name: str) -> int:
     return 0
 
 
-def _show(constant: Constant) -> None:
+def _print_constant(constant: Constant) -> None:
     value = constant.value if isinstance(constant.value, int) else f"{constant.value:.3g}"
     spread = "" if constant.spread is None else f"{100 * constant.spread:.0f} %"
     print(f"{constant.name:22s} {value!s:>10s} {spread:>6s}  {constant.how}", flush=True)
 
 
-def _parser() -> argparse.ArgumentParser:
+def _make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         typed("calibrate"), description=DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -135,9 +135,9 @@ def compare(arguments: Namespace) -> int:
         require(arguments.target is None, "--target", rule, arguments.target)
         status = _assert_equal(*arguments.assert_equal)
         if _list_outputs(arguments):
-            _write_outputs(arguments, *_select_readable(arguments, *_read(arguments, arguments.assert_equal)))
+            _write_outputs(arguments, *_select_readable(arguments, *_read_runs(arguments, arguments.assert_equal)))
         return status
-    runs, skipped = _read(arguments, arguments.runs or ["runs"])
+    runs, skipped = _read_runs(arguments, arguments.runs or ["runs"])
     if arguments.assert_within:
         status = _assert_within(runs, *arguments.assert_within)
         if _list_outputs(arguments):
@@ -149,7 +149,7 @@ def compare(arguments: Namespace) -> int:
     return 0 if runs else 1
 
 
-def _read(arguments: Namespace, paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
+def _read_runs(arguments: Namespace, paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
     """Return the runs in some folders with the roles and the target of the command, and the skipped folders."""
     runs, skipped = read_runs(paths)
     roles = getattr(arguments, "role", None)  # a caller's own Namespace may lack the newer options
@@ -204,13 +204,13 @@ def _write_outputs(arguments: Namespace, runs: Sequence[Run], skipped: Sequence[
 def _assert_equal(*paths: str) -> int:
     (first, skipped), (second, also_skipped) = (read_runs([path]) for path in paths)
     broken = [f"{folder.directory}: {folder.reason}" for folder in (*skipped, *also_skipped)]
-    return _report(
+    return _print_verdict(
         [*broken, *unequal(first, second)], f"exactly equal in losses, samples, updates and bytes: {len(first)} run(s)"
     )
 
 
 def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
-    tolerance = _fraction(fraction)
+    tolerance = _parse_fraction(fraction)
     try:
         earlier_rows = read_records(Path(table))
     except (OSError, ValueError) as error:
@@ -219,10 +219,10 @@ def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
     by_throughput = {row.get("problem") for row in earlier_rows if row.get("ranked_by") == EPOCH}
     if by_throughput:  # earlier releases chose no target, so their times are those of an epoch
         rows += [row for row in records(runs, chooses_targets=False) if row["problem"] in by_throughput]
-    return _report(departures(rows, earlier_rows, tolerance), f"{len(earlier_rows)} rows within {tolerance:.3g}")
+    return _print_verdict(departures(rows, earlier_rows, tolerance), f"{len(earlier_rows)} rows within {tolerance:.3g}")
 
 
-def _fraction(text: str) -> float:
+def _parse_fraction(text: str) -> float:
     try:
         fraction = float(text)
     except ValueError:
@@ -232,7 +232,7 @@ def _fraction(text: str) -> float:
     return fraction
 
 
-def _report(sentences: Iterable[str], success: str) -> int:
+def _print_verdict(sentences: Iterable[str], success: str) -> int:
     differences = list(sentences)
     print("\n".join(differences) or success)
     return int(bool(differences))

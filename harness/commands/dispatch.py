@@ -43,7 +43,7 @@ def main() -> int:
         _run("run")
         return 0
     if word in ("-h", "--help"):
-        print(_page())
+        print(_format_help())
         return 0
     if word in ("-V", "--version"):
         print(f"twinclock {VERSION}")
@@ -63,7 +63,7 @@ def _run(module: str) -> None:
         run_module(module, run_name="__main__", alter_sys=True)
 
 
-def _page() -> str:
+def _format_help() -> str:
     lines = [f"  twinclock {word:<12}{description}" for word, (_, description) in COMMANDS.items()]
     return "\n".join(["Parallel and distributed training, for real and in virtual time.", "", *lines, "", END])
 

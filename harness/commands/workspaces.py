@@ -53,7 +53,7 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
     unfinished = _read_unfinished(skipped)
     if not runs and not unfinished:
         raise UserError(f"{skipped[0].directory}: {skipped[0].reason}")
-    projects = _by_project(runs, unfinished)
+    projects = _group_by_project(runs, unfinished)
     if not projects:
         raise UserError(f"no run in {shlex.join(paths)} is on W&B: a dashboard shows runs with tracking=wandb")
     is_online = WandB.of_run({}).mode == "online"
@@ -64,7 +64,7 @@ def dashboard(paths: Sequence[str]) -> Iterator[str]:
 
 def has_tracked_runs(paths: Sequence[str]) -> bool:
     """Return whether some folders have a finished run that is on W&B."""
-    return bool(_by_project(read_runs(paths)[0], []))
+    return bool(_group_by_project(read_runs(paths)[0], []))
 
 
 def end_with_workspace(folder: Path) -> Iterator[str]:
@@ -72,7 +72,7 @@ def end_with_workspace(folder: Path) -> Iterator[str]:
     paths = [shown(folder)]
     try:
         runs, skipped = read_runs(paths)
-        for tracked in _by_project(runs, _read_unfinished(skipped)):
+        for tracked in _group_by_project(runs, _read_unfinished(skipped)):
             yield from _upload_or_keep(tracked, paths)
     except Exception as error:  # the runs are complete, and nothing in W&B's libraries may fail the command
         yield scrubbed(f"note: there is no workspace for W&B: {error}")
@@ -113,7 +113,7 @@ def _read_unfinished(skipped: Sequence[Skipped]) -> list[Run]:
     return runs
 
 
-def _by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[Tracked]]:
+def _group_by_project(runs: Sequence[Run], unfinished: Sequence[Run]) -> list[list[Tracked]]:
     """Return the runs that are on W&B, grouped by their project, since a workspace belongs to one."""
     projects: dict[tuple[str | None, str], list[Tracked]] = {}
     for number, run in enumerate([*runs, *unfinished]):
@@ -132,13 +132,13 @@ def _note_unused_variables(tracked: Sequence[Tracked]) -> Iterator[str]:
             yield f"note: {variable}={requested} does not apply to {counted(len(tracked), 'run')} that named {name}"
 
 
-def _unsent_folders(tracked: Sequence[Tracked]) -> list[Path]:
+def _list_unsent_folders(tracked: Sequence[Tracked]) -> list[Path]:
     return list(dict.fromkeys(folder for job in tracked for folder in unsent(job.settings, job.id)))
 
 
 def _upload_or_keep(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     """Upload the workspace if the server has all its runs. Else, or if that fails, write it to a file."""
-    if tracked[0].settings.mode == "online" and not _unsent_folders(tracked):
+    if tracked[0].settings.mode == "online" and not _list_unsent_folders(tracked):
         try:
             yield from _upload(tracked, paths)
             return
@@ -166,7 +166,7 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
         ids = destination.send_or_replace(other_runs)
         if report:
             report = replace(report, id=ids.pop(report.id))
-        url = _workspace(remaining, paths, destination.entity, report, ids).save().url
+        url = _make_workspace(remaining, paths, destination.entity, report, ids).save().url
     for job in tracked:
         if job.id in deleted:
             yield f"note: {job.run.name} ({job.id}) was deleted on W&B, so the dashboard leaves it out"
@@ -180,7 +180,7 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
 
 def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
     settings = tracked[0].settings.direct_upload()
-    workspace = _workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
+    workspace = _make_workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
     file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(job.id for job in tracked))}.json")
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -292,7 +292,7 @@ def _has_labelled_seeds(tracked: Sequence[Tracked]) -> bool:
     return len(labels) == len(cells) < len(runs)
 
 
-def _workspace(
+def _make_workspace(
     tracked: Sequence[Tracked],
     paths: Sequence[str],
     entity: str,

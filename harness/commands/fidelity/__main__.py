@@ -17,7 +17,7 @@ from harness.terminal.console import Terminal, status_of
 
 def main(arguments: Sequence[str]) -> int:
     """Run a suite; return the exit status."""
-    options = _parser().parse_intermixed_args(arguments)
+    options = _make_parser().parse_intermixed_args(arguments)
     try:
         if "hardware=gpus" in options.settings:
             return _check_gpus(options.settings, options.suite, options.timeout)
@@ -61,7 +61,7 @@ def _run(suite: Suite, begin_s: float) -> None:
     )
 
 
-def _parser() -> ArgumentParser:
+def _make_parser() -> ArgumentParser:
     about = "How far off is the simulator on this machine? With hardware=gpus: do its GPUs compute what its CPU does,"
     parser = ArgumentParser(typed("fidelity"), description=f"{about} and how far off are the predicted times?")
     times = "quick takes about three minutes, full twenty (default: %(default)s)"

@@ -99,18 +99,18 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
         yield f"time per epoch with {words}:"
         for label, group in groups.items():
             if group:
-                yield f"  {len(group)} case{'s' * (len(group) > 1)} {label}: {_errors(group, calibration)}"
-        yield from _choices(results, calibration)
+                yield f"  {len(group)} case{'s' * (len(group) > 1)} {label}: {_describe_errors(group, calibration)}"
+        yield from _describe_rankings(results, calibration)
 
 
-def _errors(results: Sequence[Result], calibration: str) -> str:
+def _describe_errors(results: Sequence[Result], calibration: str) -> str:
     median_error = median(abs(result.error(calibration)) for result in results)
     worst = max(results, key=lambda result: abs(result.error(calibration)))
     name = f"{worst.case.algorithm}, {worst.case.detail}"
     return f"median error {median_error:.1%}, worst {signed(worst.error(calibration))} ({name})"
 
 
-def _choices(results: Sequence[Result], calibration: str) -> Iterator[str]:
+def _describe_rankings(results: Sequence[Result], calibration: str) -> Iterator[str]:
     """Yield for each problem how well the simulator ranks the algorithms, and the regret of its first choice."""
     by_detail = defaultdict[str, list[Result]](list)
     for result in results:

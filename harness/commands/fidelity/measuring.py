@@ -81,14 +81,14 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
         progress.say(f"note: the calibration is of hardware.transport={transport}, so the real runs use that")
         real = [Runs(case, "cpu", folder / "real", number, transport) for number, case in enumerate(suite.cases)]
     begin_s = time.monotonic()
-    stored = _predicted(suite.cases, folder / "stored", transport, progress)
+    stored = _predict_cases(suite.cases, folder / "stored", transport, progress)
     until_s = begin_s + left_s - SPARE * (time.monotonic() - begin_s)
     calibration = everything.Calibration()
     _take_turns(suite, real, calibration, until_s, progress)
     with stored_calibration.at(folder / "calibration.yaml"):
         progress.say("fitting the calibration that was measured between the real runs")
         calibration.write()
-        meanwhile = _predicted(suite.cases, folder / "meanwhile", transport, progress)
+        meanwhile = _predict_cases(suite.cases, folder / "meanwhile", transport, progress)
     rows = zip(suite.cases, real, stored, meanwhile, strict=True)
     return [
         Result(case, runs.setup.num_workers, runs.summaries, {"stored": twin, "meanwhile": priced})
@@ -96,7 +96,7 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
     ]
 
 
-def _predicted(cases: Sequence[Case], folder: Path, transport: str, progress: Progress) -> list[Summary]:
+def _predict_cases(cases: Sequence[Case], folder: Path, transport: str, progress: Progress) -> list[Summary]:
     summaries = []
     with progress.phase(f"predicting ({folder.name})", len(cases), of="cases", rate="") as update:
         update(0)

@@ -69,9 +69,9 @@ class Suite:
         (jobs,) = BasicSweeper.split_arguments(
             OverridesParser.create().parse_overrides(list(map(quoted, settings))), None
         )
-        return replace(self, cases=list(dict.fromkeys(case for job in jobs for case in self._cases(job))))
+        return replace(self, cases=list(dict.fromkeys(case for job in jobs for case in self._choose_cases(job))))
 
-    def _cases(self, settings: Sequence[str]) -> list[Case]:
+    def _choose_cases(self, settings: Sequence[str]) -> list[Case]:
         values = {key: value for key, _, value in (setting.partition("=") for setting in settings)}
         require(
             "hardware" not in values, "hardware", "must be gpus, or be left out for the CPUs", values.get("hardware")

@@ -42,26 +42,26 @@ def launches(arguments: Sequence[str]) -> list[Options]:
     Raises:
         UserError: naming the flag, its value and the fix.
     """
-    flags, overrides, script = _split(arguments)
+    flags, overrides, script = _split_arguments(arguments)
     rank_flag = ""
     if script and (foreign := launchers.translated(script)):
-        flags = _in_place_of(foreign, flags, overrides)
+        flags = _merge_foreign_flags(foreign, flags, overrides)
         script = foreign.script
         rank_flag = foreign.rank_flag
-    parsed = _parser().parse_args(flags)
+    parsed = _make_parser().parse_args(flags)
     if not script:
-        _parser().error("name a script")
-    _check(parsed, overrides)
+        _make_parser().error("name a script")
+    _check_arguments(parsed, overrides)
     steps = FAKE_STEPS if parsed.fake and parsed.steps is None else parsed.steps
     agent = torchrun_flags.agent_of(parsed)
-    seeds = _numbers("--seed", parsed.seed, least=0)
+    seeds = _parse_numbers("--seed", parsed.seed, least=0)
     runs = [
         Options(
             hardware=hardware,
             config_dir=parsed.config_dir,
             overrides=overrides,
             num_workers=num_workers,
-            log_rank=_shown(parsed),
+            log_rank=_parse_log_ranks(parsed),
             timeline=parsed.timeline,
             seed=seed,
             script=Path(script[0]),
@@ -76,7 +76,7 @@ def launches(arguments: Sequence[str]) -> list[Options]:
             rank_flag=rank_flag,
         )
         for seed, (num_workers, num_nodes, ranks_per_node), hardware in product(
-            seeds, _layouts(parsed, overrides), dict.fromkeys(parsed.hardware.split(","))
+            seeds, _list_layouts(parsed, overrides), dict.fromkeys(parsed.hardware.split(","))
         )
     ]
     if runs[0].source() is None:
@@ -88,25 +88,25 @@ def launches(arguments: Sequence[str]) -> list[Options]:
     return runs
 
 
-def _in_place_of(other: launchers.Translated, flags: Sequence[str], overrides: Sequence[str]) -> list[str]:
+def _merge_foreign_flags(foreign: launchers.Translated, flags: Sequence[str], overrides: Sequence[str]) -> list[str]:
     """Return the flags with which another launcher's script runs. If that launcher counts the ranks, it decides.
 
     Raises:
         UserError: with the command to type, if the launcher would do more than start the ranks.
     """
-    counts_ranks = any(_COUNTS.match(flag) for flag in other.flags)
+    counts_ranks = any(_COUNTS.match(flag) for flag in foreign.flags)
     our_flags = list[str]()
     words = iter(flags)
     for word in words:
         flag_and_value = [word] if "=" in word or word in _SWITCHES else [word, next(words)]
         if word not in ("-m", "--module") and not (counts_ranks and _COUNTS.match(word)):
             our_flags += flag_and_value
-    if other.unknown or other.launcher is launchers.ACCELERATE:  # which also reads a file of settings
-        raise other.refusal([*our_flags, *overrides])
-    return [*our_flags, *other.flags]
+    if foreign.unknown or foreign.launcher is launchers.ACCELERATE:  # which also reads a file of settings
+        raise foreign.refusal([*our_flags, *overrides])
+    return [*our_flags, *foreign.flags]
 
 
-def _check(given: argparse.Namespace, overrides: Sequence[str]) -> None:
+def _check_arguments(parsed: argparse.Namespace, overrides: Sequence[str]) -> None:
     for override in overrides:
         if re.split(r"[./=@]", override.lstrip("+~"))[0] not in SETTINGS:
             raise UserError(
@@ -115,55 +115,56 @@ def _check(given: argparse.Namespace, overrides: Sequence[str]) -> None:
             )
         if override.startswith("hardware="):
             raise UserError(f"write --hardware {override.partition('=')[2]} for {override}")
-    if given.config_dir is not None and not given.config_dir.is_dir():
-        raise UserError(f"--config-dir {given.config_dir}: there is no such folder")
-    if ".yaml" in given.hardware:
+    if parsed.config_dir is not None and not parsed.config_dir.is_dir():
+        raise UserError(f"--config-dir {parsed.config_dir}: there is no such folder")
+    if ".yaml" in parsed.hardware:
         raise UserError(
-            f"--hardware must be a name without .yaml, got {given.hardware}: a file of your own is "
+            f"--hardware must be a name without .yaml, got {parsed.hardware}: a file of your own is "
             "DIR/hardware/mine.yaml for --config-dir DIR --hardware mine"
         )
-    require(all(given.hardware.split(",")), "--hardware", "must be a name such as sim_dgx, or a list", given.hardware)
+    require(all(parsed.hardware.split(",")), "--hardware", "must be a name such as sim_dgx, or a list", parsed.hardware)
     rule = "must be >= 2, since the first step is not measured"
-    require(given.steps is None or given.steps >= 2, "--steps", rule, given.steps)
+    require(parsed.steps is None or parsed.steps >= 2, "--steps", rule, parsed.steps)
 
 
-def _layouts(given: argparse.Namespace, overrides: Sequence[str]) -> list[Layout]:
+def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[Layout]:
     """Return the numbers of ranks as far as the command line gives them."""
-    counts = {"--num-workers": given.num_workers, "--nproc-per-node": given.nproc_per_node, "--nnodes": given.nnodes}
+    counts = {"--num-workers": parsed.num_workers, "--nproc-per-node": parsed.nproc_per_node, "--nnodes": parsed.nnodes}
     count_flags = [flag for flag, value in counts.items() if value is not None]
     is_overridden = any(override.lstrip("+").startswith("hardware.num_workers=") for override in overrides)
     if count_flags and is_overridden:
         raise UserError(f"{count_flags[0]} and hardware.num_workers both set the number of ranks: give one of them")
-    if given.num_workers is not None:
+    if parsed.num_workers is not None:
         if count_flags[1:]:
             raise UserError(
                 f"--num-workers and {count_flags[1]} both set the number of ranks: give --nnodes and --nproc-per-node"
             )
         return [
-            (n, 1, n) if given.standalone else (n, None, None) for n in _numbers("--num-workers", given.num_workers)
+            (n, 1, n) if parsed.standalone else (n, None, None)
+            for n in _parse_numbers("--num-workers", parsed.num_workers)
         ]
-    if is_overridden or not (count_flags or given.standalone):
+    if is_overridden or not (count_flags or parsed.standalone):
         return [(None, None, None)]
-    nodes = _numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", given.nnodes or "1"))  # all of MIN:MAX are there
-    if given.nproc_per_node in ("auto", "gpu", "cpu"):
+    nodes = _parse_numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", parsed.nnodes or "1"))  # all of MIN:MAX are there
+    if parsed.nproc_per_node in ("auto", "gpu", "cpu"):
         return [(None, num_nodes, "auto") for num_nodes in nodes]
-    sizes = product(nodes, _numbers("--nproc-per-node", given.nproc_per_node or "1"))
+    sizes = product(nodes, _parse_numbers("--nproc-per-node", parsed.nproc_per_node or "1"))
     return sorted((num_nodes * per_node, num_nodes, per_node) for num_nodes, per_node in sizes)
 
 
-def _shown(given: argparse.Namespace) -> str:
+def _parse_log_ranks(parsed: argparse.Namespace) -> str:
     flag, ranks = (
-        ("--log-rank", given.log_rank) if given.log_rank else ("--local-ranks-filter", given.local_ranks_filter)
+        ("--log-rank", parsed.log_rank) if parsed.log_rank else ("--local-ranks-filter", parsed.local_ranks_filter)
     )
     if ranks and not re.fullmatch(r"all|[0-9]{1,9}(,[0-9]{1,9})*", ranks):
         raise UserError(f"{flag} must be a rank or all, got {ranks}")
     return ranks or "0"
 
 
-def _numbers(flag: str, text: str, least: int = 1) -> list[int]:
+def _parse_numbers(flag: str, text: str, least: int = 1) -> list[int]:
     """Return the whole numbers of a list, in increasing order.
 
-    >>> _numbers("--num-workers", "4,1,2")
+    >>> _parse_numbers("--num-workers", "4,1,2")
     [1, 2, 4]
     """
     if not re.fullmatch(r"-?[0-9]{1,18}(,-?[0-9]{1,18})*", text):
@@ -173,10 +174,10 @@ def _numbers(flag: str, text: str, least: int = 1) -> list[int]:
     return numbers
 
 
-def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
+def _split_arguments(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
     """Split the arguments into flags with their values, overrides, and the script with its arguments.
 
-    >>> _split(["--seed", "1", "hardware.num_workers=2", "-m", "train", "--lr=1"])
+    >>> _split_arguments(["--seed", "1", "hardware.num_workers=2", "-m", "train", "--lr=1"])
     (['--seed', '1', '-m'], ['hardware.num_workers=2'], ['train', '--lr=1'])
     """
     flags = list[str]()
@@ -196,7 +197,7 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
     return flags, overrides, rest
 
 
-def _parser() -> argparse.ArgumentParser:
+def _make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         typed("launch"),
         description=DESCRIPTION,

@@ -53,10 +53,10 @@ def launch_all(asked: Sequence[Options]) -> None:
         if failure := launch(setup, setup.runs_dir / f"{now:%Y-%m-%d}" / folder, console)[1]:
             raise failure
     else:
-        _sweep(setups, setups[0].runs_dir / "sweeps" / sweep, console)
+        _launch_sweep(setups, setups[0].runs_dir / "sweeps" / sweep, console)
 
 
-def _sweep(setups: Sequence[ScriptSetup], directory: Path, console: Terminal) -> None:
+def _launch_sweep(setups: Sequence[ScriptSetup], directory: Path, console: Terminal) -> None:
     """Execute runs; each is compared with the first run of its hardware and seed that has a step time."""
     is_curve = len({(s.options.hardware, s.info.num_workers) for s in setups}) > len(
         {s.options.hardware for s in setups}

@@ -27,7 +27,7 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     Args:
         has_values: whether logged numbers mean anything.
     """
-    attempts = _with_earlier(attempts)
+    attempts = _add_earlier_spawns(attempts)
     keys = {key for attempt in attempts for logged in attempt.logged for key in logged.values}
     losses = {
         our_key: script_key
@@ -45,7 +45,7 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
                 rows.append({"progress/update": before + step, "time/run_s": attempt.start_s + end_s})
                 rows[-1] |= {STEP: end_s - begin_s} if step > 1 else {}
             for logged in logs[step]:
-                values = dict(_renamed(finite(logged.values), losses))
+                values = dict(_rename_values(finite(logged.values), losses))
                 if values.keys() & rows[-1].keys():
                     time_s = max(rows[-1]["time/run_s"], attempt.start_s + logged.time_s)
                     rows.append({"progress/update": before + step, "time/run_s": time_s})
@@ -53,11 +53,11 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     return rows
 
 
-def _with_earlier(attempts: Sequence[Attempt]) -> list[Attempt]:
+def _add_earlier_spawns(attempts: Sequence[Attempt]) -> list[Attempt]:
     return [member for attempt in attempts for member in (*attempt.earlier, attempt)]
 
 
-def _renamed(values: Mapping[str, float], losses: Mapping[str, str]) -> Iterator[tuple[str, float]]:
+def _rename_values(values: Mapping[str, float], losses: Mapping[str, str]) -> Iterator[tuple[str, float]]:
     yield from ((f"script/{key}", value) for key, value in values.items())
     yield from ((our_key, values[script_key]) for our_key, script_key in losses.items() if script_key in values)
 
@@ -70,13 +70,15 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
     metrics |= worker_metrics(last.workers, last.run_s or end_s - begin_s, updates=len(last.steps_s[1:]))
     metrics |= {key: value for row in rows for key, value in row.items()}
     metrics["time/run_s"] = last.start_s + last.end_s
-    metrics["comm/bytes_total"] = sum(attempt.metrics.get("comm/bytes_total", 0) for attempt in _with_earlier(attempts))
+    metrics["comm/bytes_total"] = sum(
+        attempt.metrics.get("comm/bytes_total", 0) for attempt in _add_earlier_spawns(attempts)
+    )
     if not metrics["comm/bytes_total"]:
         del metrics["comm/bytes_total"]
     metrics.pop(STEP, None)  # that of the last row
     if last.num_spawned:
-        metrics["run/spawns"] = [_spawn(attempt) for attempt in _with_earlier([last])]
-    if steps_s := _durations_s(last) if last.earlier else [row[STEP] for row in rows if STEP in row]:
+        metrics["run/spawns"] = [_describe_spawn(attempt) for attempt in _add_earlier_spawns([last])]
+    if steps_s := _list_step_times(last) if last.earlier else [row[STEP] for row in rows if STEP in row]:
         metrics |= step_time(steps_s, last, is_cut=len(last.steps_s) == options.steps)
         if STEP in metrics:
             metrics |= {f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}
@@ -86,25 +88,25 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
         metrics |= {key: metrics[source] for key, source in predicted.items() if source in metrics}
     if attempts[1:]:
         metrics["run/restarts"] = [
-            {"time_s": _with_earlier([later])[0].start_s, "error": str(earlier.failure or "")}
+            {"time_s": _add_earlier_spawns([later])[0].start_s, "error": str(earlier.failure or "")}
             for earlier, later in pairwise(attempts)
         ]
-    if warning := _warning(attempts, options):
+    if warning := _find_warning(attempts, options):
         metrics["run/warning"] = warning
     return metrics
 
 
-def _durations_s(attempt: Attempt) -> list[float]:
+def _list_step_times(attempt: Attempt) -> list[float]:
     return [end_s - begin_s for begin_s, end_s in pairwise(attempt.steps_s)]
 
 
-def _spawn(attempt: Attempt) -> Summary:
+def _describe_spawn(attempt: Attempt) -> Summary:
     spawn = {"ranks": attempt.num_spawned, "start_s": attempt.start_s, "run_s": attempt.end_s}
-    steps_s = _durations_s(attempt)
+    steps_s = _list_step_times(attempt)
     return spawn | {"steps": len(attempt.steps_s)} | ({"step_s": median(steps_s)} if steps_s else {})
 
 
-def _warning(attempts: Sequence[Attempt], options: Options) -> str:
+def _find_warning(attempts: Sequence[Attempt], options: Options) -> str:
     last = attempts[-1]
     for logged in () if options.fake else last.logged:
         for key in LOSSES["train/loss"]:

@@ -74,16 +74,16 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
     _calibrate_for(config.hardware)
     if "id" in config.tracking and not any(override.startswith("tracking.id=") for override in options.overrides):
         config.tracking.id = None  # WANDB_RUN_ID names the script's own run
-    options = _laid_out(config.hardware, options)
+    options = _apply_layout(config.hardware, options)
     hardware = build(config.hardware, "hardware")
     tracking = as_tracking(build(config.tracking, "tracking"))
-    _check(options, hardware.workers_offered)
+    _check_options(options, hardware.workers_offered)
     if hardware.known_settings.tf32 is not None or hardware.known_settings.cudnn_benchmark:
         fix = "set torch.backends.cuda.matmul.allow_tf32 and torch.backends.cudnn.benchmark in the script"
         raise UserError(f"hardware.tf32 and hardware.cudnn_benchmark do not reach a script of yours: {fix}")
     notices = simulated.check(hardware, options) if isinstance(hardware, Simulated) else real.check(hardware, options)
     ignored = [f"{flag} has no effect: --log-rank chooses the output to show" for flag in options.agent.ignored]
-    info = _info(options, hardware, config, sweep)
+    info = _describe_run(options, hardware, config, sweep)
     notices = [*torch_versions.notes(), *notices, *ignored]
     return ScriptSetup(options, hardware, tracking, info, Path(str(config.runs_dir)).absolute(), notices)
 
@@ -111,7 +111,7 @@ def _calibrate_for(hardware: DictConfig) -> None:
             progress.say(f"warning: {warning}")
 
 
-def _laid_out(hardware: DictConfig, options: Options) -> Options:
+def _apply_layout(hardware: DictConfig, options: Options) -> Options:
     """Put the numbers of ranks into the hardware's settings, and return the options with these numbers."""
     if "pinning" in hardware and not any(override.startswith("hardware.pinning=") for override in options.overrides):
         hardware.pinning = False  # as under torchrun
@@ -131,7 +131,7 @@ def _laid_out(hardware: DictConfig, options: Options) -> Options:
     return options
 
 
-def _check(options: Options, num_ranks: int) -> None:
+def _check_options(options: Options, num_ranks: int) -> None:
     rule = f"must be at most {MAX_RANKS}, since each rank of a script is a process of this machine"
     require(num_ranks <= MAX_RANKS, "the number of ranks", rule, num_ranks)
     if max(options.shown(num_ranks)) >= num_ranks:
@@ -141,7 +141,7 @@ def _check(options: Options, num_ranks: int) -> None:
         raise UserError(f"--timeline {options.timeline} cannot be written: name a file in a folder that is writable")
 
 
-def _info(options: Options, hardware: Hardware, config: DictConfig, sweep: str | None) -> RunInfo:
+def _describe_run(options: Options, hardware: Hardware, config: DictConfig, sweep: str | None) -> RunInfo:
     """Return the identity of a run. The script stands where other runs name their algorithm."""
     source = options.source()
     num_ranks = hardware.workers_offered

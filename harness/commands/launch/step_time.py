@@ -32,7 +32,7 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     num_ranks = len(last.sent)
     groups = groups_in(traffic for of_rank in last.sent for traffic in of_rank[first:])
     if is_cut and not are_connected(groups, num_ranks, num_ranks):
-        return _unknown(last, "some ranks sent nothing to the others")
+        return _warn_of_unknown_time(last, "some ranks sent nothing to the others")
     period = find_period(sent)
     if period == 1:
         return by_median
@@ -47,10 +47,12 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     if extra_s <= NEGLIGIBLE * sum(times_s):
         return by_median
     if is_cut and len(counts) <= max(2, len(sent) / 2):  # else sizes vary all the time, as with a mixture of experts
-        return _unknown(last, "some steps sent more than the others, and did not repeat")
+        return _warn_of_unknown_time(last, "some steps sent more than the others, and did not repeat")
     return {STEP: fmean(times_s), MEAN_OF: len(times_s)}
 
 
-def _unknown(last: Attempt, seen: str) -> Summary:
+def _warn_of_unknown_time(last: Attempt, observation: str) -> Summary:
     fix = f"raise --steps to twice the period of the script's exchanges, plus {STARTUP}"
-    return {"run/warning": f"no step time is given: in the {len(last.steps_s)} steps that were run {seen}: {fix}"}
+    return {
+        "run/warning": f"no step time is given: in the {len(last.steps_s)} steps that were run {observation}: {fix}"
+    }

@@ -29,10 +29,10 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
         tracker: the label of that line.
     """
     lines = [
-        ("steps", _steps(summary)),
-        ("spawns", _spawns(summary)),
+        ("steps", _describe_steps(summary)),
+        ("spawns", _describe_spawns(summary)),
         ("time", time_fractions(summary)),
-        ("sent", _sent(summary)),
+        ("sent", _describe_traffic(summary)),
         ("memory", _memory(summary)),
         ("losses", ", ".join(f"{key} {summary[key]:.4g}" for key in ("train/loss", "eval/loss") if key in summary)),
         *(
@@ -43,7 +43,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
             ("died", f"rank {death['rank']} at {seconds(death['time_s'], summary)}")
             for death in summary.get("run/deaths", ())
         ),
-        *(("no value", line) for line in _reads(summary)),
+        *(("no value", line) for line in _describe_reads(summary)),
         ("speedup", _speedup(summary)),
         *label_caveats(summary),
         ("timeline", timeline),
@@ -71,7 +71,7 @@ def show_curve(console: Console, runs: Sequence[tuple[str, Summary]]) -> None:
         console.print(table)
 
 
-def _steps(summary: Summary) -> str:
+def _describe_steps(summary: Summary) -> str:
     count = summary["progress/update"]
     duration = seconds(summary["time/run_s"], summary)
     if summary["time/clock"] == "virtual":
@@ -86,7 +86,7 @@ def _steps(summary: Summary) -> str:
     return f"{seconds(summary[STEP], summary)} a step ({kind}); {count:,} steps in {duration}"
 
 
-def _spawns(summary: Summary) -> str:
+def _describe_spawns(summary: Summary) -> str:
     spawns = summary.get("run/spawns", ())
     if len(spawns) < 2:
         return ""
@@ -94,7 +94,7 @@ def _spawns(summary: Summary) -> str:
     return f"{len(spawns)}; step time, shares and memory are those of the last, with {ranks}"
 
 
-def _sent(summary: Summary) -> str:
+def _describe_traffic(summary: Summary) -> str:
     sizes = {"a step": "comm/bytes_per_update", "in all": "comm/bytes_total"}
     sent = ", ".join(f"{_bytes(summary[key])} {words}" for words, key in sizes.items() if key in summary)
     if sent and "sim/busiest_link" in summary:
@@ -115,7 +115,7 @@ def _memory(summary: Summary) -> str:
     return ""
 
 
-def _reads(summary: Summary) -> Iterator[str]:
+def _describe_reads(summary: Summary) -> Iterator[str]:
     reads = summary.get("predicted/reads", ())
     for read in reads[:LISTED]:
         noun = "time" if read["count"] == 1 else "times"

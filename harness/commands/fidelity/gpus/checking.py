@@ -102,7 +102,7 @@ class Check:
         """Compare the final weights in float64. The CPU repeats the order in which the GPUs took their batches."""
         settings = [*common, *self._case.values.split(), "problem.dtype=float64", "budget.observations=2"]
         if self._case.resumes:
-            on_gpus = self._stopped_and_resumed([*settings, *self._gpus])
+            on_gpus = self._stop_and_resume([*settings, *self._gpus])
             replay = []
         else:
             on_gpus = self._run("values", "the run on GPUs", [*settings, *self._gpus])
@@ -113,7 +113,7 @@ class Check:
         self.result.difference = float(max(differences))
         self.result.losses = Record(on_gpus).summary()["train/loss"], Record(on_cpu).summary()["train/loss"]
 
-    def _stopped_and_resumed(self, words: Sequence[str]) -> Path:
+    def _stop_and_resume(self, settings: Sequence[str]) -> Path:
         """Ask a run to save and stop after its first step, as SIGTERM would, and resume it."""
         folder = self._folder / "values"
 
@@ -121,17 +121,17 @@ class Check:
             with suppress(FileNotFoundError):  # until the run has made its folder
                 CheckpointFolder(folder).stop_file.touch()
 
-        self._run("values", "the run that saves", [*words, "checkpoint.every_s=3600"], INTERRUPTED, ask_to_stop)
+        self._run("values", "the run that saves", [*settings, "checkpoint.every_s=3600"], INTERRUPTED, ask_to_stop)
         CheckpointFolder(folder).stop_file.unlink(missing_ok=True)
-        self._command("resumed", "the resumed run", [f"resume={folder}"])
+        self._run_command("resumed", "the resumed run", [f"resume={folder}"])
         return folder
 
-    def _timed_words(self, common: Sequence[str]) -> list[str]:
+    def _list_timed_settings(self, common: Sequence[str]) -> list[str]:
         return [*common, *self._case.timed.split(), "budget.observations=3", "weights.save=false", *self._choice.timed]
 
     def _time_gpus(self, common: Sequence[str]) -> None:
         """Measure the throughput after the first evaluation point, since the first steps load kernels."""
-        record = Record(self._run("timed", "the timed run", [*self._timed_words(common), *self._gpus]))
+        record = Record(self._run("timed", "the timed run", [*self._list_timed_settings(common), *self._gpus]))
         rows = [row for row in record.rows() if row["progress/sample"] > 0]
         first = rows[0] if len(rows) > 1 else {"progress/sample": 0, "time/run_s": 0.0}
         samples, seconds = (rows[-1][key] - first[key] for key in ("progress/sample", "time/run_s"))
@@ -139,7 +139,7 @@ class Check:
 
     def _predict(self, common: Sequence[str]) -> None:
         switches = [setting for setting in self._choice.hardware if setting.startswith("hardware.tf32=")]
-        settings = [*self._timed_words(common), "++problem.fake=true", *self._machine.twin(), *switches]
+        settings = [*self._list_timed_settings(common), "++problem.fake=true", *self._machine.twin(), *switches]
         record = Record(self._run("predicted", "the prediction", settings))
         summary = record.summary()
         if "predicted/step_s" not in summary:
@@ -151,32 +151,32 @@ class Check:
         self.result.shares[clock] = {key: value for key, value in record.summary().items() if key.startswith("perf/")}
 
     def _run(
-        self, name: str, title: str, words: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
+        self, name: str, title: str, settings: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
     ) -> Path:
         """Run a command in a folder called `name`, and return the folder."""
         places = f"runs_dir={self._folder}", f"hydra.run.dir={self._folder / name}"
-        self._command(name, title, [*_without_repeats(words), *places], status, meanwhile)
+        self._run_command(name, title, [*_drop_repeats(settings), *places], status, meanwhile)
         return self._folder / name
 
-    def _command(
-        self, name: str, title: str, words: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
+    def _run_command(
+        self, name: str, title: str, settings: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
     ) -> None:
-        self.result.commands.append(f"twinclock run {shlex.join(words)}")
-        ended = run_command(words, self._folder / f"{name}.log", self._limit_s, meanwhile)
+        self.result.commands.append(f"twinclock run {shlex.join(settings)}")
+        ended = run_command(settings, self._folder / f"{name}.log", self._limit_s, meanwhile)
         if ended.status is None:
             raise _Failed(f"{title} did not end within {self._limit_s:g} s", ended)
         if ended.status != status:
             raise _Failed(f"{title} failed: {ended.reason}", ended)
 
 
-def _without_repeats(words: Sequence[str]) -> list[str]:
+def _drop_repeats(settings: Sequence[str]) -> list[str]:
     """Return the last setting of each key. Choosing another problem drops the earlier problem's settings.
 
-    >>> _without_repeats(["problem=cnn", "problem.hidden=8", "seed=1", "problem=svm", "seed=2"])
+    >>> _drop_repeats(["problem=cnn", "problem.hidden=8", "seed=1", "problem=svm", "seed=2"])
     ['seed=2', 'problem=svm']
     """
     last: dict[str, str] = {}
-    for word in words:
+    for word in settings:
         if (key := word.partition("=")[0]) == "problem":
             last = {name: setting for name, setting in last.items() if name.partition(".")[0] != "problem"}
         last[key] = word

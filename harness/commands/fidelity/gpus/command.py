@@ -30,7 +30,7 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
     """
     choice = Choice.of(settings)
     build(composed(["hardware=gpus", *choice.hardware]).hardware, "hardware")
-    machine = _machine(limit_s)
+    machine = _query_machine(limit_s)
     console = Terminal()
     import_module("harness.commands.run.start")  # imported once, before the runs are forked
     folder = Path("runs", "fidelity", f"{datetime.now():%Y-%m-%d_%H-%M-%S}-gpus")
@@ -45,33 +45,33 @@ def check_gpus(settings: Sequence[str], limit_s: float) -> int:
             results.append(check.result)
             check.run()
             console.say(f"  {case.family:<22} {verdict(check.result)}")
-            _write(folder, machine, results)
+            _write_report(folder, machine, results)
     except KeyboardInterrupt:
         results[-1].failures.append(("it was interrupted", None))
-        raise KeyboardInterrupt(f"the report so far is {_write(folder, machine, results)}") from None
-    console.say(f"the report, to read and to attach to a bug: {_write(folder, machine, results)}")
+        raise KeyboardInterrupt(f"the report so far is {_write_report(folder, machine, results)}") from None
+    console.say(f"the report, to read and to attach to a bug: {_write_report(folder, machine, results)}")
     return int(any(result.is_wrong for result in results))
 
 
-def _write(folder: Path, machine: Machine, results: Sequence[Result]) -> Path:
+def _write_report(folder: Path, machine: Machine, results: Sequence[Result]) -> Path:
     with explain_unwritable(folder / "report.md"):
         replace_text(folder / "report.md", report(machine, results))
     return folder / "report.md"
 
 
-def _machine(limit_s: float) -> Machine:
+def _query_machine(limit_s: float) -> Machine:
     """Query the GPUs in another process, so that this process does not initialise CUDA."""
     with TemporaryDirectory(prefix="twinclock-") as folder:
         answer = Path(folder, "machine")
 
-        def look() -> None:
+        def write_answer() -> None:
             try:
                 outcome: Machine | UserError = Machine.here()
             except UserError as error:
                 outcome = error
             answer.write_bytes(pickle.dumps(outcome))
 
-        ended = isolated(look, Path(folder, "log"), limit_s)
+        ended = isolated(write_answer, Path(folder, "log"), limit_s)
         if ended.status != 0:
             raise UserError(f"torch cannot list the GPUs ({ended.reason}): see whether nvidia-smi can")
         outcome: Machine | UserError = pickle.loads(answer.read_bytes())

@@ -53,7 +53,7 @@ class Machine:
         facts |= {"processor": f"{processor()}, {len(allowed_cpus())} usable CPUs"}
         prefixes = ("NCCL_", "TORCH_NCCL_", "NVIDIA_TF32_OVERRIDE", "PYTORCH_CUDA_ALLOC_CONF", "CUDA_LAUNCH_BLOCKING")
         facts |= {name: value for name, value in sorted(os.environ.items()) if name.startswith(prefixes)}
-        return cls(cuda.devices(), facts, _topology())
+        return cls(cuda.devices(), facts, _read_topology())
 
     def twin(self) -> list[str]:
         """Return the overrides of the simulated twin."""
@@ -89,7 +89,7 @@ class Machine:
         ]
 
 
-def _topology() -> str:
+def _read_topology() -> str:
     try:
         table = subprocess.run(["nvidia-smi", "topo", "-m"], capture_output=True, text=True, check=True, timeout=30)
     except (OSError, subprocess.SubprocessError):

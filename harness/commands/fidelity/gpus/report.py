@@ -51,13 +51,13 @@ def report(machine: Machine, results: Sequence[Result]) -> str:
     lines += [f"- GPUs: {count} x {kind}" for kind, count in kinds.items()]
     lines += [f"- {name}: {value}" for name, value in machine.facts.items()]
     lines += [f"- simulated twin: `{' '.join(machine.twin())}`", *(f"- note: {doubt}" for doubt in machine.doubts())]
-    lines += ["", *_block(machine.topology)] if machine.topology else []
-    lines += [line for result in results if not result.skipped for line in _details(result)]
+    lines += ["", *_format_code_block(machine.topology)] if machine.topology else []
+    lines += [line for result in results if not result.skipped for line in _format_details(result)]
     return anonymous("\n".join([*lines, ""]))
 
 
-def _details(result: Result) -> Iterator[str]:
-    yield from ("", f"## {result.case.family}", *_block("\n".join(result.commands)))
+def _format_details(result: Result) -> Iterator[str]:
+    yield from ("", f"## {result.case.family}", *_format_code_block("\n".join(result.commands)))
     if result.losses is not None:
         yield f"- train/loss: {result.losses[0]!r} on GPUs, {result.losses[1]!r} on the CPU"
         yield f"- largest difference of a weight: {result.difference:.3g}"
@@ -65,10 +65,12 @@ def _details(result: Result) -> Iterator[str]:
         yield f"- {clock}: {written(rate)} samples/s; of the whole run {time_fractions(result.shares[clock])}"
     for sentence, ended in result.failures:
         yield from ("", f"{sentence}")
-        yield from _block("\n".join(ended.output.splitlines()[-LINES:])) if ended and ended.output.strip() else ()
+        yield from (
+            _format_code_block("\n".join(ended.output.splitlines()[-LINES:])) if ended and ended.output.strip() else ()
+        )
 
 
-def _block(text: str) -> list[str]:
+def _format_code_block(text: str) -> list[str]:
     return ["````text", text, "````"]
 
 
