@@ -131,11 +131,7 @@ class RealMachine(Hardware):
         """
         check_stragglers(self.stragglers, self.workers_offered)
         check_memory_policy("hardware.memory_policy", self.memory_policy, self._numa_nodes)
-        possible = (
-            self._note_virtual_sockets(),
-            self._note_oversubscription(num_servers),
-            self._note_unpinned_workers(),
-        )
+        possible = self._note_virtual_sockets(), self._note_oversubscription(num_servers), self._note_unpinned_workers()
         notices = self._refuse_if_strict([notice for notice in possible if notice])
         if self.memory_policy != "first_touch":
             notices += self.check_placement(f"hardware.memory_policy={self.memory_policy}")
@@ -181,6 +177,7 @@ class RealMachine(Hardware):
 
     @cached_property
     def _pins(self) -> bool:
+        """Whether workers are pinned: the settings ask for it, and the system allows it."""
         return self.pinning and may_pin()
 
     @property
@@ -189,6 +186,7 @@ class RealMachine(Hardware):
 
     @cached_property
     def _seats(self) -> list[Seat]:
+        """The hardware threads and the socket of each worker. Pinned workers prefer idle cores."""
         topology = put_idle_cores_first(self.topology) if self._pins else self.topology
         if self._pins and self.workers_offered == 1:
             keeps_node = self.memory_policy.startswith("bind")  # the user has chosen between local and remote memory
@@ -197,17 +195,23 @@ class RealMachine(Hardware):
 
     @property
     def _crew(self) -> Crew:
-        all_cpus = tuple(sorted({cpu for core in self.topology.cores for cpu in core.cpus}))
-        sockets = sorted({seat.socket for seat in self._seats})  # sockets with workers
-        node_by_socket = {socket: node for node, socket in enumerate(sockets)}
-        num_workers = self.workers_offered
-        numa_nodes = self._numa_nodes
+        """The workers of a run. Their nodes are the sockets that have workers, numbered from 0."""
+        sockets = sorted({seat.socket for seat in self._seats})
+        if self._pins:
+            cpus = [seat.cpus for seat in self._seats]
+            nodes = [sockets.index(seat.socket) for seat in self._seats]
+            beneath = list(map(self.topology.nodes_beneath, sockets))
+        else:  # every worker may run on every CPU, so the machine counts as one node
+            all_cpus = tuple(sorted({cpu for core in self.topology.cores for cpu in core.cpus}))
+            cpus = [all_cpus] * self.workers_offered
+            nodes = [0] * self.workers_offered
+            beneath = [tuple(self._numa_nodes)]
         return Crew(
-            cpus=[seat.cpus for seat in self._seats] if self._pins else [all_cpus] * num_workers,
-            nodes=[node_by_socket[seat.socket] for seat in self._seats] if self._pins else [0] * num_workers,
-            beneath=list(map(self.topology.nodes_beneath, sockets)) if self._pins else [tuple(numa_nodes)],
+            cpus=cpus,
+            nodes=nodes,
+            beneath=beneath,
             virtual=self.topology.virtual,
-            numa_nodes=numa_nodes,
+            numa_nodes=self._numa_nodes,
             memory_policy=self.memory_policy,
             intra_op_threads=self.intra_op_threads,
             simd=self.simd,
@@ -251,6 +255,7 @@ class RealMachine(Hardware):
         return f"hardware.pin_policy={self.pin_policy} has no effect: hardware.pinning=false binds no worker to a core"
 
     def _note_oversubscription(self, num_servers: int = 0) -> str:
+        """Return a notice if the workers have more threads than the cores or the CPU quota allow; otherwise ""."""
         workers = self.workers_offered
         threads = self.intra_op_threads
         places = self.topology.num_places(self.pin_policy)
@@ -263,19 +268,18 @@ class RealMachine(Hardware):
         return f"{crowd(workers, num_servers)}{with_threads} share {capacity}"
 
     def _facts(self) -> dict[str, Any]:
+        """Describe the machine and where its workers run, for the run's record."""
         crew = self._crew
+        nodes = []
+        for node, numa_nodes in enumerate(crew.beneath):
+            ranks = [rank for rank in range(crew.num_workers) if crew.nodes[rank] == node]
+            nodes.append({"numa_nodes": list(numa_nodes), "workers": ranks})
         return {
             "topology": self.topology.describe(),
             "virtual_sockets": self.topology.virtual,
             "oversubscribed": bool(self._note_oversubscription()),
             "pinning": [list(cpus) for cpus in crew.cpus] if self._pins else None,
-            "nodes": [
-                {
-                    "numa_nodes": list(beneath),
-                    "workers": [rank for rank, its_node in enumerate(crew.nodes) if its_node == node],
-                }
-                for node, beneath in enumerate(crew.beneath)
-            ],
+            "nodes": nodes,
         }
 
 

@@ -1,7 +1,8 @@
 """A `torch.distributed` backend that records the times and the payload of operations, over gloo or NCCL.
 
 Unmodified code (`dist.all_reduce`, DistributedDataParallel, FSDP) runs on it. The calls below are timed, and all others
-pass through untimed. `breakdown.py` matches the records of all ranks.
+pass through untimed. Nearly all timed calls lead to `_start_collective` or `_start_message`. Each operation gets a
+`place` in a log of the `Meter`, and `breakdown.py` matches the logs of all ranks.
 
 Workers on the CPUs of one host may pass most operations through shared memory instead (`hardware/real/transport`).
 An NCCL group also has a gloo group, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
@@ -100,6 +101,8 @@ class MeteredGroup(dist.ProcessGroup):
         self._device = device
         self._on_gpu = device.type != "cpu"
         self._routes = routes.Routes(connections.pairs if name == "nccl" else (), ranks, options.group_rank)
+
+        # Connect the ranks: always over gloo, and also over NCCL or shared memory if the group uses them.
         self.nccl: Nccl | None = None
         with connections.untimed() if name == "nccl" else nullcontext():
             self._gloo = Gloo(options, timeout, address)
@@ -108,6 +111,8 @@ class MeteredGroup(dist.ProcessGroup):
                 self.nccl.connect(self._routes.direct_peers)
         gloo_threads.arrange_new()
         self._shared = SharedGroup(progress, self._gloo.backend, timeout.total_seconds()) if progress else None
+
+        # Torch passes the calls that this class lacks to the registered backend.
         library = self.nccl or self._gloo
         self._register_backend(torch.device(device.type), library.kind, library.backend)
         self._set_default_backend(library.kind)
@@ -233,14 +238,12 @@ class MeteredGroup(dist.ProcessGroup):
         # Receives begin first. Otherwise gloo's notice of a receive waits behind the data of a send to the same peer.
         receives_first = sorted(operations, key=lambda operation: operation.op is dist.isend)
         works = {operation: routes.begin(operation) for operation in receives_first if operation not in direct}
-        if direct:
+        if direct:  # NCCL starts these messages in one call, and returns one handle for all of them
             assert self.nccl is not None
-            messages = [
-                (operation.op is dist.irecv, _on_gpu(operation.tensor), operation.group_peer) for operation in direct
-            ]
-            places = [
-                self._start("recv" if receives else "send", [tensor], peer, 0) for receives, tensor, peer in messages
-            ]
+            messages = [(p2p.op is dist.irecv, _require_gpu(p2p.tensor), p2p.group_peer) for p2p in direct]
+            places = []
+            for receives, tensor, peer in messages:
+                places.append(self._start("recv" if receives else "send", [tensor], peer, 0))
             work = self.nccl.batch(messages)
             for operation, place in zip(direct, places, strict=True):
                 works[operation] = MeteredWork(work, self._meter, self._meter.messages, place)
@@ -250,14 +253,13 @@ class MeteredGroup(dist.ProcessGroup):
         """Start a batch in shared memory, so that the peers can copy this rank's messages while it copies theirs."""
         works = {}
         for name, function in (("send", dist.isend), ("recv", dist.irecv)):
-            for operation in operations:
-                if operation.op is function:
-                    works[operation] = self._start_message(
-                        name, [operation.tensor], operation.group_peer, operation.tag
-                    )
+            for p2p in operations:
+                if p2p.op is function:
+                    works[p2p] = self._start_message(name, [p2p.tensor], p2p.group_peer, p2p.tag)
         return [works[operation] for operation in operations]
 
     def _start_message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
+        """Begin a send or a receive: in shared memory if possible, and otherwise over gloo or NCCL."""
         tensors = unwrap_tensors(tensors)
         place = self._start(name, tensors, peer, tag)
         receives = name != "send"
@@ -267,14 +269,15 @@ class MeteredGroup(dist.ProcessGroup):
             if handle.is_done:  # this call has done all the copying, so no wait would count it as communication
                 self._meter.finish(log, place)
             return MeteredWork(handle, self._meter, log, place)
+
         call = getattr(self._gloo.backend, name)
         arguments = (tag,) if peer is None else (peer, tag)
         if not self._on_gpu:
             work = call(tensors, *arguments)
         elif self._routes.is_direct(peer, tag):
             assert self.nccl is not None and peer is not None
-            work = self.nccl.message(receives, _on_gpu(tensors[0]), peer)
-        else:
+            work = self.nccl.message(receives, _require_gpu(tensors[0]), peer)
+        else:  # gloo carries a copy in the host's memory
             self._meter.count_host_bytes(0 if receives else count_bytes(tensors))
             work = staging.message(call, receives, tensors, *arguments)
         return MeteredWork(work, self._meter, self._meter.messages, place)
@@ -286,27 +289,36 @@ class MeteredGroup(dist.ProcessGroup):
         size_bytes = count_bytes(tensors)
         peer_rank = ANYONE if peer is None else peer
         sends = name == "send"
-        route = (self._own_rank, peer_rank) if sends else (peer_rank, self._own_rank)
-        call = name, size_bytes, self._group, tag, *route
+        source, target = (self._own_rank, peer_rank) if sends else (peer_rank, self._own_rank)
+        call = name, size_bytes, self._group, tag, source, target
         return self._meter.start(self._meter.messages, size_bytes if sends else 0, call)
 
     def _start_collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
+        """Run and record the backend's method `name`, or only begin it if it is asynchronous. `sent` is the payload."""
         meter = self._meter
         log = self._log
         arguments = tuple(map(unwrap_tensors, arguments))
-        if (block := meter.get_untimed_block()) is not None:
+        if (block := meter.get_untimed_block()) is not None:  # the caller is in `worker.off_the_clock()`
             block.join_group(self._group, self._find_maximum)
             return self._run_unmetered(name, opts, arguments)
+
+        # Record the start, and try shared memory.
         size_bytes = count_bytes(sent)
-        place = meter.start(log, 0 if self._alone else size_bytes, (name, size_bytes))
+        payload_bytes = 0 if self._alone else size_bytes
+        place = meter.start(log, payload_bytes, (name, size_bytes))
         work = self._run_shared(self._shared, name, place, opts, arguments) if self._shared else None
         if work is not None:
             return work
+
+        # Otherwise call the library. Gloo gets a GPU's tensors as copies in the host's memory: they are "staged".
         library = self._gloo if self.nccl is None or is_on_cpu(arguments) else self.nccl
-        if is_staged := self._on_gpu and library is self._gloo:
-            meter.count_host_bytes(0 if self._alone else size_bytes)
+        is_staged = self._on_gpu and library is self._gloo
+        if is_staged:
+            meter.count_host_bytes(payload_bytes)
         call = library.collective(name)
         work = staging.collective(call, *arguments, opts) if is_staged else call(*arguments, opts)
+
+        # Record the end, now or when it comes.
         if opts.asyncOp and not is_staged:
             meter.leave_running(log, place, name)
             self._watch_end(work, place)
@@ -318,7 +330,7 @@ class MeteredGroup(dist.ProcessGroup):
 
     def _run_unmetered(self, name: str, opts: Any, arguments: Any) -> dist.Work:
         """Run a collective to its end, by its usual route, and record nothing."""
-        handle = self._shared.start_collective(name, opts, arguments, True) if self._shared else None
+        handle = self._shared.start_collective(name, opts, arguments, blocks=True) if self._shared else None
         if handle is not None:
             return staging.DoneWork(handle.result())
         library = self._gloo if self.nccl is None or is_on_cpu(arguments) else self.nccl
@@ -408,7 +420,7 @@ def init_metered_group(
     return meter
 
 
-def _on_gpu(tensor: Tensor) -> Tensor:
+def _require_gpu(tensor: Tensor) -> Tensor:
     if tensor.is_cpu:
         raise UserError(
             "a message between ranks of Preflight.direct_pairs goes over NCCL, and this tensor is on the CPU: move it "

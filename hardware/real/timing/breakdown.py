@@ -124,25 +124,30 @@ def break_down(
         shares: see `shares_of`.
         stops: the host times (begin, end) between which the whole run stood still.
     """
+    # Put the events of all ranks on the run's clock. The stops count as pauses that delay the whole run.
     clock = RunClock(start_s, [*(ledger.pauses for ledger in ledgers), stops], [*shares, 1.0])
     periods_s = [ledger.thinned.period_s for ledger in ledgers if ledger.thinned]
     end_s = max(ledger.finish_s for ledger in ledgers)
     windows = clock.at(list_windows(max(periods_s), start_s, end_s)) if periods_s else None
     recordings = [Recorded(ledger, clock, windows) for ledger in ledgers]
-    arrivals_by_group = {
-        name: _find_last_arrivals(recordings, name)
-        for name in {key for recorded in recordings for key in recorded.collectives}
-    }
+
+    # Find when the last rank called each collective, and when the other side of each message was called.
+    groups = {name for recorded in recordings for name in recorded.collectives}
+    arrivals_by_group = {name: _find_last_arrivals(recordings, name) for name in groups}
     calls_s = [recorded.messages[:, STARTED] for recorded in recordings]
     partners_s = find_partner_calls([ledger.routes for ledger in ledgers], calls_s)
+
+    # Report each rank. Communication in collectives is "exposed" while it blocks the rank, and otherwise hidden.
     exposed_s = total_s = 0.0
     reports = []
     for rank, recorded in enumerate(recordings):
         arrivals = {name: arrivals_by_group[name][rank] for name in recorded.collectives}
-        exposed_s += recorded.split(arrivals)[1]
+        _, comm_s = recorded.split(arrivals)
+        exposed_s += comm_s
         total_s += recorded.communication_s(arrivals)
         reports.append(recorded.report(rank, arrivals, partners_s[rank]))
-    return Breakdown(reports, float(np.clip(1 - exposed_s / total_s, 0.0, 1.0)) if total_s > 0 else None, clock)
+    overlap_frac = float(np.clip(1 - exposed_s / total_s, 0.0, 1.0)) if total_s > 0 else None
+    return Breakdown(reports, overlap_frac, clock)
 
 
 def shares_of(program: Program, num_ranks: int) -> list[float]:
@@ -161,6 +166,10 @@ def shares_of(program: Program, num_ranks: int) -> list[float]:
 class Recorded:
     """One worker's recorded events on the run's own clock.
 
+    A table has a row for each operation, and the columns STARTED, BLOCKED, RELEASED and COMPLETED. A time is nan if it
+    was not recorded. BLOCKED is infinite, and so after RELEASED, if computing went on meanwhile (`meter.ASIDE`).
+    `arrivals` has, by group, the times at which the last rank called each collective.
+
     Args:
         windows: the intervals in which the events of all ranks are complete; None if they are at all times.
     """
@@ -178,9 +187,8 @@ class Recorded:
         self.collectives = {name: clock.at(table) for name, table in ledger.collectives.items()}
         self.stalls = self.collectives.pop(STALLS, np.zeros((0, 4)))[:, [BLOCKED, RELEASED]]
         tables = [*self.collectives.values(), self.messages]
-        self.events = np.unique(
-            np.concatenate([[0.0], *(table[:, [STARTED, RELEASED, COMPLETED]].ravel() for table in tables)])
-        )
+        times_s = [table[:, [STARTED, RELEASED, COMPLETED]].ravel() for table in tables]
+        self.events = np.unique(np.concatenate([[0.0], *times_s]))  # all recorded moments, sorted
 
     def report(self, rank: int, arrivals: dict[str, np.ndarray], partners_s: np.ndarray | None = None) -> WorkerReport:
         """Return a rank's seconds in each activity; in the remaining time the rank was neither busy nor blocked.
@@ -189,15 +197,21 @@ class Recorded:
             partners_s: when the other side of each message was called; None if that is unknown.
         """
         idle_s, comm_s = self.split(arrivals)
+
+        # Waits for data have a share of their own. Waits for a barrier or a lock are idleness.
         waits_s = self._measure_lengths_s(self.waits)
         is_for_data = self.ledger.is_for_data
         data_s = 0.0 if is_for_data is None else float(waits_s[is_for_data].sum())
         idle_s += max(0.0, float(waits_s.sum()) - data_s)
+
+        # A wait for a message is idleness until its other side is called, and communication afterwards.
         in_transfers = self.in_operations if partners_s is None else self._find_transfers(partners_s)
         messages_s = self._sum_lengths_s(in_transfers) - self._sum_lengths_s(self._in_collectives)
         blocked_s = self._sum_lengths_s(_unite([self.in_operations, self.waits]))
         idle_s += max(0.0, blocked_s - self._sum_lengths_s(_unite([in_transfers, self.waits])))
         comm_s = min(comm_s + max(0.0, messages_s), self.finish_s - idle_s - data_s)
+
+        # Of the remaining time, only as much counts as computing as the worker was busy.
         compute_s = min(self.ledger.busy_s, max(0.0, self.finish_s - idle_s - data_s - comm_s - self.paused_s))
         return WorkerReport(
             rank, self.finish_s, compute_s, comm_s, idle_s,
@@ -224,15 +238,13 @@ class Recorded:
         If an operation was neither waited for in Python nor left running, C++ waited for it (DDP's broadcasts): from
         the worker's last recorded event before the end of the operation.
         """
+        # Without a recorded release, the block ends when the operation has completed, or else at its start.
+        completed_s = np.where(np.isnan(table[:, COMPLETED]), table[:, STARTED], table[:, COMPLETED])
+        end_s = np.where(np.isnan(table[:, RELEASED]), completed_s, table[:, RELEASED])
         begin_s = table[:, BLOCKED].copy()
-        end_s = table[:, RELEASED].copy()
-        is_unseen = np.isnan(end_s)
-        end_s[is_unseen] = np.where(
-            np.isnan(table[is_unseen, COMPLETED]), table[is_unseen, STARTED], table[is_unseen, COMPLETED]
-        )
         is_unseen = np.isnan(begin_s)
-        before = np.maximum(np.searchsorted(self.events, end_s[is_unseen]) - 1, 0)
-        begin_s[is_unseen] = np.maximum(self.events[before], table[is_unseen, STARTED])
+        last_event = np.maximum(np.searchsorted(self.events, end_s[is_unseen]) - 1, 0)
+        begin_s[is_unseen] = np.maximum(self.events[last_event], table[is_unseen, STARTED])
         return np.minimum(begin_s, end_s), end_s
 
     @cached_property
@@ -244,7 +256,9 @@ class Recorded:
     @cached_property
     def _in_collectives(self) -> np.ndarray:
         tables = self.collectives.values()
-        return _unite([*(np.column_stack(self.blocked(table)) for table in tables), *map(self._find_stalls, tables)])
+        waited_for = [np.column_stack(self.blocked(table)) for table in tables]
+        stalled = [self._find_stalls(table) for table in tables]
+        return _unite(waited_for + stalled)
 
     def _find_transfers(self, partners_s: np.ndarray) -> np.ndarray:
         """Return `in_operations` without the waits for a message whose other side had not been called."""
@@ -262,8 +276,9 @@ class Recorded:
         return float(self._measure_lengths_s(intervals).sum())
 
     def _measure_lengths_s(self, intervals: np.ndarray) -> np.ndarray:
-        """Return the length of each interval, or the part of the worker's time that it has of the windows."""
+        """Return the length of each interval. With windows, only the time in them counts, scaled to the whole run."""
         if self._windows is not None and len(self._windows):
+            # Convert to a clock that stands still between the windows, and goes from 0 to `finish_s` within them.
             covered_s = np.append(0.0, np.cumsum(np.diff(self._windows)))
             at_edges_s = np.repeat(covered_s, 2)[1:-1] * (self.finish_s / covered_s[-1])
             intervals = np.interp(intervals, self._windows.ravel(), at_edges_s)
@@ -271,13 +286,15 @@ class Recorded:
 
     def _find_stalls(self, table: np.ndarray) -> np.ndarray:
         """Return the parts of the worker's stalls in which an operation of this table was pending."""
-        return _intersect(_unite([self.stalls]), _unite([np.column_stack([table[:, STARTED], self._find_ends(table)])]))
+        pending = np.column_stack([table[:, STARTED], self._find_ends(table)])
+        return _intersect(_unite([self.stalls]), _unite([pending]))
 
     def _find_ends(self, table: np.ndarray) -> np.ndarray:
         """Return when each operation completed. One without a future that was left running ends with the next stall."""
-        stalls_end_s = np.append(np.sort(self.stalls[:, 1]), np.nan)
-        next_s = stalls_end_s[np.searchsorted(stalls_end_s[:-1], table[:, STARTED])]
-        return np.where(np.isnan(table[:, COMPLETED]) & ~np.isnan(table[:, BLOCKED]), next_s, table[:, COMPLETED])
+        stalls_end_s = np.append(np.sort(self.stalls[:, 1]), np.nan)  # nan is for operations after the last stall
+        next_stall_end_s = stalls_end_s[np.searchsorted(stalls_end_s[:-1], table[:, STARTED])]
+        has_no_end = np.isnan(table[:, COMPLETED]) & ~np.isnan(table[:, BLOCKED])
+        return np.where(has_no_end, next_stall_end_s, table[:, COMPLETED])
 
     def _find_communication(self, arrivals: dict[str, np.ndarray]) -> np.ndarray:
         """Return the intervals after the last rank's call in which a collective was in flight or was waited for."""
@@ -302,6 +319,7 @@ def _intersect(first: np.ndarray, second: np.ndarray) -> np.ndarray:
     >>> _intersect(np.array([[0.0, 2.0], [3.0, 6.0]]), np.array([[1.0, 4.0]])).tolist()
     [[1.0, 2.0], [3.0, 4.0]]
     """
+    # With begins and ends sorted apart, two intervals overlap wherever begin n + 1 comes before end n.
     begins_s, ends_s = np.sort(np.concatenate([first, second]), axis=0).T
     return _unite([np.column_stack([begins_s[1:], ends_s[:-1]])])
 
@@ -311,12 +329,12 @@ def _find_last_arrivals(recordings: Sequence[Recorded], group: str) -> dict[int,
 
     A rank that has dropped a collective called it in the same gap as the next one that it has kept.
     """
-    numbers = {
-        rank: recorded.list_numbers(group) for rank, recorded in enumerate(recordings) if group in recorded.collectives
-    }
+    members = [rank for rank, recorded in enumerate(recordings) if group in recorded.collectives]
+    numbers = {rank: recordings[rank].list_numbers(group) for rank in members}
     all_numbers = np.unique(np.concatenate(list(numbers.values())))
     arrivals = np.full(len(all_numbers), -np.inf)
     for rank, rank_numbers in numbers.items():
+        # The appended -inf is for the collectives after the last one that this rank has recorded.
         starts = np.append(recordings[rank].collectives[group][:, STARTED], -np.inf)
         arrivals = np.maximum(arrivals, starts[np.searchsorted(rank_numbers, all_numbers)])
     return {rank: arrivals[np.searchsorted(all_numbers, rank_numbers)] for rank, rank_numbers in numbers.items()}

@@ -1,9 +1,11 @@
 """The algorithms of the collectives, as generators that yield whenever they must wait for other ranks.
 
-Data that is larger than a slot takes several rounds. Every element is reduced in the order of the ranks, whatever the
-size of its tensor, so all ranks get equal bits.
+In a round, each rank fills its slot of the `Board`, waits for the others, and reads their slots. Data that is larger
+than a slot takes several rounds. Empty data takes one too, in which the ranks compare their labels. Every element is
+reduced in the order of the ranks, whatever the size of its tensor, so all ranks get equal bits.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 
 from hardware.real.cores.segment import round_up
@@ -12,12 +14,12 @@ from hardware.real.transport.buffers import MANY_TERMS, Reduction
 from hardware.real.transport.messages import Channel, Message, Messages
 
 Steps = Iterator[Wait]
-ROUND_BYTES = 128 << 10  # reading so much takes about as long as a further round
+ROUND_BYTES = 128 << 10  # reading this many bytes takes about as long as a further round
 _ALIGNMENT = 64  # a cache line, which is a multiple of every element's size
 
 
 def takes_one_round(num_ranks: int, size_bytes: int) -> bool:
-    """Return whether each rank reduces all of this data itself in an all-reduce, and at once."""
+    """Return whether an all-reduce is so small that each rank reduces all of the data itself, in one round."""
     return size_bytes <= SLOT_BYTES and (num_ranks - 2) * size_bytes <= ROUND_BYTES
 
 
@@ -43,23 +45,24 @@ def all_reduce(board: Board, data: memoryview, reduction: Reduction) -> Steps:
         side = board.next_side
         slots = yield from board.exchange(label)
         if not takes_one_round(board.size, length):
-            part_bytes = round_up(-(-length // board.size), _ALIGNMENT)
+            # Reduce this rank's part into rank 0's next slot. After a second round, that slot has all parts.
+            part_bytes = round_up(math.ceil(length / board.size), _ALIGNMENT)
             part = slice(board.rank * part_bytes, min((board.rank + 1) * part_bytes, length))
             total = board.slots[board.next_side][0]
             reduction.reduce_rows(board.tables[side, :, part], total[part])
             yield from board.exchange(label)
             chunk[:] = total[:length]
-        elif board.size >= MANY_TERMS:
+        elif board.size >= MANY_TERMS:  # one call for all ranks is faster than a call for each
             reduction.reduce_rows(board.tables[side, :, :length], chunk)
         else:
             terms = [slot[:length] for slot in slots]
-            if board.rank < 2:
+            if board.rank < 2:  # only the first two terms may be the result's own memory
                 terms[board.rank] = chunk  # an update in place touches less memory
             reduction.reduce(terms, chunk)
 
 
 def all_gather(board: Board, results: Sequence[memoryview], data: memoryview) -> Steps:
-    """Copy each rank's data into the result of that rank's index."""
+    """Copy the data of every rank r into `results[r]`."""
     label = make_label(f"all_gather ({len(data)} bytes)")
     for begin in range(0, len(data) or 1, SLOT_BYTES):
         chunk = data[begin : begin + SLOT_BYTES]
@@ -71,9 +74,9 @@ def all_gather(board: Board, results: Sequence[memoryview], data: memoryview) ->
 
 
 def reduce_scatter(board: Board, result: memoryview, parts: Sequence[memoryview], reduction: Reduction) -> Steps:
-    """Reduce all ranks' parts of this rank's index into the result. The parts have equal sizes."""
+    """Reduce `parts[r]` of all ranks into the `result` of rank r. The parts have equal sizes."""
     label = make_label(f"reduce_scatter ({reduction.name}, {len(result)} bytes)")
-    chunk_bytes = SLOT_BYTES // board.size // _ALIGNMENT * _ALIGNMENT
+    chunk_bytes = SLOT_BYTES // board.size // _ALIGNMENT * _ALIGNMENT  # a slot holds one aligned chunk of every part
     for begin in range(0, len(result) or 1, chunk_bytes):
         chunk = result[begin : begin + chunk_bytes]
         length = len(chunk)
@@ -92,8 +95,9 @@ def broadcast(messages: Messages, channel: Channel, ranks: Sequence[int], place:
         ranks: the group's ranks in the run, from the root on.
         place: this rank's index among them.
     """
+    # A rank's parent has its index without the highest bit. So rank 1 gets the data from 0, and sends it to 3, 5, 9...
     level = place.bit_length()
-    if place:
+    if place > 0:
         receive = Message(data, ranks[place - 2 ** (level - 1)], channel)
         messages.receive(receive)
         yield receive.list_awaited

@@ -43,20 +43,22 @@ class SharedGroup:
         self._timeout_s = timeout_s
         self._rank = gloo.rank()
         self._size = gloo.size()
+
+        # Rank 0 allocates the group's board. All ranks learn its offset, and each other's ranks in the run.
         size_bytes = count_board_bytes(self._size)
         offset = _allocate_board(progress, size_bytes) if self._rank == 0 else 0
-        table = torch.zeros(self._size, 2, dtype=torch.int64, device="cpu")
+        table = torch.zeros(self._size, 2, dtype=torch.int64, device="cpu")  # (ranks, rank in the run and offset)
         gloo.allgather([list(table)], [torch.tensor([progress.bells.rank, offset], device="cpu")]).wait()
         self._members, offsets = table.T.tolist()
-        self._number = offsets[0]  # no other group of the run has this offset
+        self._number = offsets[0]  # identifies the group, since no other group of the run has this offset
         self._board = Board(progress.segment.map(size_bytes, offsets[0]), progress.bells, self._members)
         self._find_short_sum = lru_cache(64)(partial(_prepare_short_sum, self._board))
         self._in_gloo: set[object] = set()  # a token for each of the group's collectives that gloo is running
 
     def start_message(self, sends: bool, tensors: list[Tensor], peer: int | None, tag: int) -> Handle | None:
         """Begin a send or a receive, and return its handle; None if it is left to gloo."""
-        is_peer = peer is None or (0 <= peer < self._size and peer != self._rank)
-        if not (is_peer and tag >= 0 and _is_one_block(tensors)):
+        is_valid_peer = peer is None or (0 <= peer < self._size and peer != self._rank)
+        if not (is_valid_peer and tag >= 0 and _is_one_block(tensors)):
             return None
         data = view_address(tensors[0].data_ptr(), tensors[0].nbytes, tensors[0])
         message = Message(data, None if peer is None else self._members[peer], (self._number, tag))
@@ -96,7 +98,7 @@ class SharedGroup:
         future.add_done_callback(release)
 
     def _start_short_sum(self, tensors: list[Tensor], opts: Any, blocks: bool) -> Collective | None:
-        """Begin an all-reduce by the shortcut; return None if that does not apply."""
+        """Begin an all-reduce by the shortcut of `short_sum.py`; return None if that does not apply."""
         if not _is_one_block(tensors):
             return None
         tensor = tensors[0]
@@ -112,7 +114,10 @@ class SharedGroup:
     def _start_steps(self, steps: Steps, opts: Any, blocks: bool) -> Collective:
         """Put a collective into its group's queue. The caller holds the lock."""
         collective = Collective(self._number, steps, self._choose_timeout_s(opts))
-        (self._progress.run_locked if blocks else self._progress.start_locked)(collective)
+        if blocks:
+            self._progress.run_locked(collective)
+        else:
+            self._progress.start_locked(collective)
         return collective
 
     def _choose_timeout_s(self, opts: Any) -> float:
@@ -120,9 +125,10 @@ class SharedGroup:
         return caller_s if caller_s > 0 else self._timeout_s
 
     def _plan_barrier(self, buffers: Buffers, opts: Any) -> Plan:
+        """Plan a wait for the collectives that gloo is running now (see `hold_barriers`), and then an empty round."""
         earlier = self._in_gloo.copy()
 
-        def list_awaited() -> Sequence[int]:
+        def list_awaited() -> Sequence[int]:  # until these have ended, the rank waits for itself
             return [self._members[self._rank]] if earlier & self._in_gloo else ()
 
         return chain([list_awaited], self._board.exchange(make_label("barrier"))), []
@@ -131,7 +137,7 @@ class SharedGroup:
         root = opts.rootRank
         if len(tensors) != 1 or not _are_alike(tensors) or not 0 <= root < self._size:
             return None
-        ranks = self._members[root:] + self._members[:root]
+        ranks = self._members[root:] + self._members[:root]  # rotated, so that the root comes first
         position = (self._rank - root) % self._size
         data = buffers.open(tensors[0], is_written=position > 0)
         channel = (self._number, BROADCAST_TAG)
@@ -188,7 +194,7 @@ class SharedGroup:
         return _join([self._plan_reduce_scatter_single(buffers, opts, *pair) for pair in pairs])
 
     def _is_one_per_rank(self, lists: list[list[Tensor]], single: list[Tensor]) -> bool:
-        """Return whether there is one own tensor, and one list that has a tensor like it for each rank."""
+        """Return whether `single` has one tensor, and `lists` has one list with a tensor like it for each rank."""
         if len(lists) != 1 or len(single) != 1 or len(lists[0]) != self._size:
             return False
         return _are_alike([*single, *lists[0]]) and all(tensor.shape == single[0].shape for tensor in lists[0])
@@ -201,6 +207,7 @@ class SharedGroup:
         return [whole[rank * length : (rank + 1) * length] for rank in range(self._size)]
 
 
+# The keys are the methods of gloo's backend. A planner returns None for arguments that it leaves to gloo.
 _PLANNERS: dict[str, Callable[..., Plan]] = {
     "barrier": SharedGroup._plan_barrier,
     "broadcast": SharedGroup._plan_broadcast,
@@ -218,9 +225,12 @@ _PLANNERS: dict[str, Callable[..., Plan]] = {
 def _prepare_short_sum(
     board: Board, address: int, size_bytes: int, dtype: torch.dtype, operator: Any
 ) -> ShortSum | None:
+    """Return the shortcut for the memory at an address; None unless one round and numpy can do its all-reduce."""
     reduction = find_reduction(operator, dtype)
     is_short = board.size > 1 and size_bytes > 0 and collectives.takes_one_round(board.size, size_bytes)
-    return ShortSum(board, address, size_bytes, reduction) if is_short and reduction and DTYPES[dtype] else None
+    if is_short and reduction and DTYPES[dtype]:
+        return ShortSum(board, address, size_bytes, reduction)
+    return None
 
 
 def _allocate_board(progress: Progress, size_bytes: int) -> int:
@@ -252,9 +262,9 @@ def _join(plans: list[Plan]) -> Plan:
     shared_plans = [plan for plan in plans if plan is not None]
     if not shared_plans or len(shared_plans) < len(plans):
         return None
-    return chain.from_iterable(steps for steps, _ in shared_plans), [
-        output for _, outputs in shared_plans for output in outputs
-    ]
+    all_steps = chain.from_iterable(steps for steps, _ in shared_plans)
+    all_outputs = [output for _, outputs in shared_plans for output in outputs]
+    return all_steps, all_outputs
 
 
 def _write_back_after(steps: Steps, buffers: Buffers) -> Steps:

@@ -3,6 +3,8 @@
 Its time is nearly all Python's. Training reduces the same memory at every step, so all views are made once, and it
 enters no queue unless another rank is late. On the board it does what `collectives.all_reduce` does, so each rank may
 take either way. An asynchronous call also spins briefly, which costs less than waking the progress thread would.
+
+Rounds alternate between the board's two sets of slots (`board.py`), so there are views for each of these "sides".
 """
 
 from collections.abc import Callable
@@ -25,7 +27,9 @@ class ShortSum:
         self._data = view_address(address, size_bytes)
         self._result = np.frombuffer(self._data, dtype)
         self._own_slots = [slots[board.rank][:size_bytes] for slots in board.slots]
-        tables = board.tables[:, :, :size_bytes].view(dtype)
+        tables = board.tables[:, :, :size_bytes].view(dtype)  # (sides, ranks, elements)
+
+        # `_fold` takes the result and the `_terms` of a side: one table of all ranks, or one array for each rank.
         self._fold: Callable[..., None]
         if board.size >= MANY_TERMS:
             self._fold = reduction.fold_rows
@@ -33,14 +37,14 @@ class ShortSum:
         else:
             self._fold = reduction.fold
             self._terms = [list(rows) for rows in tables]
-            if board.rank < 2:
+            if board.rank < 2:  # an update in place touches less memory, but only the first two terms allow it
                 for terms in self._terms:
                     terms[board.rank] = self._result
 
     def begin(self, progress: Progress, owner: object) -> Steps | None:
-        """Reduce the memory and return None; or return the remaining steps, which keep `owner` alive.
+        """Reduce the memory at once and return None. If a rank is late, return the remaining steps instead.
 
-        The caller holds the lock, and the group has no pending collective.
+        The steps keep `owner` alive. The caller holds the lock, and the group has no pending collective.
         """
         board = self._board
         side = board.next_side
@@ -52,5 +56,5 @@ class ShortSum:
         return None
 
     def _finish(self, side: int, owner: object) -> Steps:
-        yield from self._board.wait_for_round()
+        yield from self._board.wait_for_round()  # this raises an error if the ranks have called different collectives
         self._fold(self._result, *self._terms[side])

@@ -81,11 +81,13 @@ class _Parent:
 
     def __init__(self, crew: Crew, program: Program, parcel: Parcel, monitor: Monitor, transport: Transport) -> None:
         self._crew = crew
-        self._program = parcel
+        self._program = parcel  # the program, packed for the workers
         self._monitor = monitor
         self._saves = program.attempt.folder is not None  # workers that save checkpoints ignore SIGTERM
         self._shares = shares_of(program, crew.num_workers)
         self._names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
+
+        # These objects are in memory that the parent shares with the workers, or read that memory.
         self._common = {name: Segment() for name in ("locks", "shared", "values")}
         self._common["counters"] = Segment(8 * len(COUNTERS))
         self._common["sent"] = Segment(8 * SENT_STRIDE * crew.num_workers)
@@ -99,18 +101,21 @@ class _Parent:
         self._pauses = Pauses(
             self._flag, self._counters, monitor, workers, crew.timeout_s, self._has_snapshots, self._take_snapshots
         )
+
         classes = [*type(program.algorithm).__mro__, *type(program.problem).__mro__]
         self._context = start_fork_server([cls.__module__ for cls in classes])
         self._rendezvous = Rendezvous()
         self._processes: list[Any] = []
         self._pipes: list[Connection] = []
         self._open: dict[Connection, int] = {}  # the rank of each pipe that may still deliver messages
-        self._arrived: dict[int, Arrived] = {}
+
+        # These record what the workers have reported, and how they have ended. The dicts have ranks as keys.
+        self._arrived: dict[int, Arrived] = {}  # the ranks that wait at a barrier
         self._observations: list[Observation] = []
         self._measured: dict[int, Measures] = {}
         self._finished: dict[int, Finished] = {}
         self._failures: list[Failed] = []
-        self._ended: set[int] = set()
+        self._ended: set[int] = set()  # the ranks that have passed the last barrier
         self._stopped: dict[int, int] = {}  # how many checks in a row have found each rank's process stopped
         self._start_s = 0.0
 
@@ -138,8 +143,11 @@ class _Parent:
                     next_pause_s = self._pauses.look() + time.perf_counter()
                 if time.perf_counter() >= next_progress_s:
                     progress(processed(self._counters))
-                    self._fail_if_stopped(STOPPED_LOOKS, {*islice(ranks_in_turn, RANKS_PER_LOOK), *self._stopped})
+                    ranks_to_check = {*islice(ranks_in_turn, RANKS_PER_LOOK), *self._stopped}
+                    self._fail_if_stopped(STOPPED_LOOKS, ranks_to_check)
                     next_progress_s = time.perf_counter() + PROGRESS_S
+
+        # After a failure, look for its cause: another failure, or a stopped process for which the others have waited.
         settled_s = time.perf_counter() + SETTLE_S
         while self._failures and self._open and time.perf_counter() < settled_s:
             self._serve_workers(settled_s - time.perf_counter())
@@ -188,6 +196,7 @@ class _Parent:
         self._open[parent_end] = rank
 
     def _serve_workers(self, timeout_s: float) -> None:
+        """Wait for messages and for the ends of processes, handle them, and release a barrier that all have reached."""
         sentinels = {self._processes[rank].sentinel: pipe for pipe, rank in self._open.items()}
         for ready in wait([*self._open, *sentinels], max(timeout_s, 0.0)):
             if isinstance(ready, Connection):
@@ -242,17 +251,20 @@ class _Parent:
 
     def _fail_if_stopped(self, min_looks: int, ranks: Container[int]) -> None:
         """Fail the run if `min_looks` checks in a row have found the process of one of these ranks stopped."""
-        stopped = [rank for rank in self._open.values() if rank in ranks and is_stopped(self._processes[rank].pid)]
+        checked = [rank for rank in self._open.values() if rank in ranks]
+        stopped = [rank for rank in checked if is_stopped(self._processes[rank].pid)]
         self._stopped = {rank: self._stopped.get(rank, 0) + 1 for rank in stopped}
-        for rank in [rank for rank, seen in self._stopped.items() if seen >= min_looks][:1]:
-            who = f"{self._names[rank]} (pid {self._processes[rank].pid})"
-            self.fail(WorkerFailed(f"{who} was stopped by a signal (SIGSTOP), and the others wait for it"))
+        for rank, num_looks in self._stopped.items():
+            if num_looks >= min_looks:
+                who = f"{self._names[rank]} (pid {self._processes[rank].pid})"
+                self.fail(WorkerFailed(f"{who} was stopped by a signal (SIGSTOP), and the others wait for it"))
+                return
 
     def _describe_exit(self, rank: int) -> str:
         process = self._processes[rank]
         who = f"{self._names[rank]} (pid {process.pid})"
         code = process.exitcode
-        if code >= 0:
+        if code >= 0:  # a negative code is the number of a signal
             return f"{who} ended with exit code {code} in mid-run: see what it printed"
         if -code == signal.SIGABRT and self._crew.backend == "nccl":
             return (
@@ -263,10 +275,8 @@ class _Parent:
 
     def _release_barrier(self) -> None:
         """Answer the workers once all have reached the same barrier; a server may have finished already."""
-        num_ranks = min(
-            (arrival.num_ranks for arrival in self._arrived.values() if arrival.num_ranks),
-            default=self._crew.num_workers,
-        )
+        barrier_sizes = (arrival.num_ranks for arrival in self._arrived.values() if arrival.num_ranks)
+        num_ranks = min(barrier_sizes, default=self._crew.num_workers)
         if any(rank not in self._arrived for rank in range(num_ranks)):
             return
         arrived = {rank: self._arrived.pop(rank) for rank in range(num_ranks)}
@@ -280,6 +290,7 @@ class _Parent:
                 pipe.send(answer)
 
     def _answer_barrier(self, arrived: Arrived) -> float | int | None:
+        """Do the parent's part of a barrier, and return the answer for the workers; `messages.py` lists them."""
         if arrived.place == "start":
             self._start_s = time.perf_counter() + LEAD_S
             self._monitor.began(self._start_s)
@@ -291,6 +302,7 @@ class _Parent:
         return None
 
     def _choose_failure(self) -> BaseException | None:
+        """Return why the run has failed: a planned fault, or else the earliest error. Return None after a success."""
         if not self._failures:
             return None
         is_interrupted = any(isinstance(failed.error, KeyboardInterrupt) for failed in self._failures)
@@ -309,26 +321,39 @@ class _Parent:
     def _stop_workers(self) -> None:
         """End every process and release all resources, whatever state they are in."""
         with deaf():
-            started = [process for process in self._processes if process.pid is not None]
-            if len(self._ended) == self._crew.num_workers and not self._failures:
-                _join_processes(started)
-            for rank in self._stopped:
-                self._processes[rank].kill()  # a stopped process reacts to no other signal
-            for method_name in ("kill",) if self._saves else ("terminate", "kill"):
-                for process in started:
-                    getattr(process, method_name)()
-                _join_processes(started)
+            self._end_processes()
+            self._release_resources()
+
+    def _end_processes(self) -> None:
+        """Let the processes of a successful run end by themselves. End all that remain by signals."""
+        started = [process for process in self._processes if process.pid is not None]
+        if len(self._ended) == self._crew.num_workers and not self._failures:
+            _join_processes(started)
+        for rank in self._stopped:
+            self._processes[rank].kill()  # a stopped process reacts to no other signal
+        if not self._saves:  # workers that save checkpoints ignore SIGTERM
             for process in started:
-                if process.exitcode is not None:  # on a busy machine, a killed process may not have ended yet
-                    process.close()
-            for pipe in self._pipes:
-                pipe.close()
-            untaken = [message for log in self._snapshots for message in log.take() if isinstance(message, Observed)]
-            for file in (file for message in untaken for file in message.files):
-                os.unlink(file.path)
-            segments: list[Any] = [self._program, *self._common.values(), self._flag, *self._snapshots]
-            for segment in (*segments, self._rendezvous):
-                segment.close()
+                process.terminate()
+            _join_processes(started)
+        for process in started:
+            process.kill()
+        _join_processes(started)
+        for process in started:
+            if process.exitcode is not None:  # on a busy machine, a killed process may not have ended yet
+                process.close()
+
+    def _release_resources(self) -> None:
+        """Close the pipes and the shared memory, and delete the files of snapshots that were never taken."""
+        for pipe in self._pipes:
+            pipe.close()
+        untaken = [message for log in self._snapshots for message in log.take()]
+        for message in untaken:
+            if isinstance(message, Observed):
+                for file in message.files:
+                    os.unlink(file.path)
+        segments: list[Any] = [self._program, *self._common.values(), self._flag, *self._snapshots]
+        for segment in (*segments, self._rendezvous):
+            segment.close()
 
 
 def _join_processes(processes: list[Any]) -> None:

@@ -1,4 +1,7 @@
-"""Runs a worker in its own process: the child's side."""
+"""Runs a worker in its own process: the child's side. `processes.py` is the parent's side.
+
+The process begins in `main`. `_run_worker` prepares it, and then calls `connect` and `train`.
+"""
 
 import contextlib
 import ctypes
@@ -113,9 +116,8 @@ def warm_up_model(program: Program, trains_on_cpu: bool = False) -> None:
     cause page faults. A model that is split may have no room for that. On a GPU, `move_program` does it.
     """
     if trains_on_cpu:
-        program.touch(
-            torch.device("cpu"), samples=1 if program.algorithm.splits_model else _find_micro_batch_size(program)
-        )
+        samples = 1 if program.algorithm.splits_model else _find_micro_batch_size(program)
+        program.touch(torch.device("cpu"), samples=samples)
     program.warm_up()
 
 
@@ -127,7 +129,7 @@ def move_program(program: Program, device: torch.device) -> Program:
     torch.cuda.reset_peak_memory_stats(device)  # the peak includes the warm-up, but not the dry runs of rank 0
     program = replace(program, problem=program.problem.without_kernel().to(device))
     ranks_per_batch = math.prod(axis.size for axis in program.preflight.axes if not axis.own_batches)
-    program.touch(device, samples=-(-_find_micro_batch_size(program) // ranks_per_batch))
+    program.touch(device, samples=math.ceil(_find_micro_batch_size(program) / ranks_per_batch))
     torch.cuda.empty_cache()  # NCCL allocates outside of torch's cache
     return program
 
@@ -136,7 +138,8 @@ def _find_micro_batch_size(program: Program) -> int:
     """Return the size of a micro-batch, which is the batch size if gradients are not accumulated."""
     algorithm = program.algorithm
     passes = algorithm.known_settings.accumulate * algorithm.known_settings.micro_batches
-    return max(1, -(-min(algorithm.batch_size, program.problem.num_samples) // passes))
+    batch_size = min(algorithm.batch_size, program.problem.num_samples)
+    return max(1, math.ceil(batch_size / passes))
 
 
 def warm_up(meter: Meter, device: torch.device) -> None:
@@ -146,6 +149,7 @@ def warm_up(meter: Meter, device: torch.device) -> None:
 
 
 def _run_worker(launch: Launch, line: Line) -> None:
+    # Set up the process: its environment, output, memory, network and cores.
     os.environ.clear()
     os.environ.update(launch.environment)
     if launch.crew.device(launch.rank).type == "cpu":
@@ -160,6 +164,8 @@ def _run_worker(launch: Launch, line: Line) -> None:
     simd.confirm(launch.crew.simd)
     if not is_linux():  # on Linux the fork server has done this
         import_optimizers()
+
+    # Load the program and warm it up. Then join the other ranks, and train.
     with send_calls_to(EARLY):  # this imports the user's modules
         program = launch.program.open()
     if program.algorithm.splits_model and program.problem.is_large:
@@ -173,6 +179,8 @@ def _run_worker(launch: Launch, line: Line) -> None:
         store = dist.FileStore(launch.rendezvous.path, launch.crew.num_workers)
         meter = connect(store, program, place, launch.open_transport())
         ledger = train(program, place, meter, data_warning)
+
+    # Report to the parent, and keep the process group until all ranks have finished.
     sys.stdout.flush()  # flush now, because the parent may kill a worker that has finished
     sys.stderr.flush()
     line.say(Finished(ledger, place.prove_placement(), place.interleaving, place.measures))
@@ -196,6 +204,8 @@ def connect(store: dist.Store, program: Program, place: RankPlace, progress: Pro
     num_ranks = place.crew.num_workers
     if crew.backend == "nccl" and crew.is_on_loopback:
         os.environ.setdefault("NCCL_SOCKET_IFNAME", "=lo")  # otherwise NCCL listens on the host's external interface
+
+    # Make the default group. The data servers have the last ranks, and each is alone in its default group.
     num_algorithm_ranks = num_ranks - program.data.servers()
     group_settings = (crew.timeout_s, place.device, crew.backend, crew.address(rank))
     if rank >= num_algorithm_ranks:
@@ -204,14 +214,10 @@ def connect(store: dist.Store, program: Program, place: RankPlace, progress: Pro
         # Torch keeps a backend's factory until the process ends. A strong reference to `place` would keep its store's
         # port open.
         untimed = partial(RankPlace.untimed, weakref.proxy(place))
-        meter = init_metered_group(
-            store,
-            rank,
-            num_algorithm_ranks,
-            *group_settings,
-            Connections(program.preflight.direct_pairs, untimed, crew.on_cpus),
-            progress,
-        )
+        connections = Connections(program.preflight.direct_pairs, untimed, crew.on_cpus)
+        meter = init_metered_group(store, rank, num_algorithm_ranks, *group_settings, connections, progress)
+
+    # Make the harness's own groups, for the rows from data servers and for evaluations on the workers.
     if num_algorithm_ranks < num_ranks:
         timeout = timedelta(seconds=crew.timeout_s)
         store = dist.PrefixStore("streams", store)
@@ -219,12 +225,15 @@ def connect(store: dist.Store, program: Program, place: RankPlace, progress: Pro
         place.everybody = MeteredGroup(options, meter, *group_settings, progress=progress)
     if program.evaluates_on_workers:
         place.aside = AsideGroup(store, rank, num_ranks, crew.address(rank))
+
+    # Warm up the default group, schedule gloo's threads, and link the meter and the place.
     warm_up(meter, place.device)
-    all_cpus, worker_cpus = allowed_cpus(os.getppid()), crew.cpus[rank]  # the parent is not pinned
-    gloo_threads.keep_quiet(
-        all_cpus, shared=crew.cpus.count(worker_cpus) > len(worker_cpus), num_peers=crew.cpus.count(worker_cpus) - 1
-    )
-    meter.calls_left, place.stopwatch, place.meter = crew.events_kept, meter.stopwatch, meter
+    all_cpus = allowed_cpus(os.getppid())  # the parent is not pinned
+    num_sharing = crew.cpus.count(crew.cpus[rank])  # the workers on this rank's CPUs, itself included
+    gloo_threads.keep_quiet(all_cpus, shared=num_sharing > len(crew.cpus[rank]), num_peers=num_sharing - 1)
+    meter.calls_left = crew.events_kept
+    place.stopwatch = meter.stopwatch
+    place.meter = meter
     meter.shown_bytes = place.shown_bytes
     place.host_memory = MeteredHostMemory(meter, rank) if place.device.type == "cuda" else None
     return meter
@@ -236,11 +245,12 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     worker = Worker(place, program)
     if data_warning:
         worker.conclude(f"{DATA_WARNING}{place.rank}", data_warning)
-    on_gpu = place.device.type == "cuda"
     RandomStream.of_rank(program.seed, place.rank).resume()
     if place.loaders is not None:
         place.loaders.wait_until_ready()
     place.settle()
+
+    # Once all ranks have arrived, the parent names a moment just ahead, at which all clocks start.
     start_s = place.ask(Arrived("start"))
     watch = CoreWatch(place.crew.cpus[place.rank], loaders=place.loader_pids)
     time.sleep(max(0.0, start_s - time.perf_counter()))
@@ -250,6 +260,8 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     if (factor := place.crew.stragglers.get(place.rank, 1)) > 1:
         place.straggler = Straggler(factor, clock, partial(RankPlace.spend, weakref.proxy(place), idle=False))
         meter.before_start = place.straggler.lag
+
+    # Run the algorithm. `mortal` kills this process if the run has a fault planned for this rank.
     begin_cpu_s = read_cpu_time()
     with mortal(program.attempt, place.rank, clock, partial(_kill_worker, place)):
         program.run(worker)
@@ -259,6 +271,9 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     place.finish()
     if exchange_s is not None and place.rank == 0:
         place.measures[EXCHANGE] = Conclusion(exchange_s)
+
+    # Collect the records, which `break_down` matches with those of the other ranks.
+    on_gpu = place.device.type == "cuda"
     to_seconds = meter.stopwatch.seconds
     return Ledger(
         finish_s=finish_s,
@@ -290,6 +305,7 @@ def _time_averaging(program: Program, place: RankPlace, meter: Meter) -> float |
 
 
 def _kill_worker(place: RankPlace) -> None:
+    """Kill this process for a planned fault, and leave the time of its death in a counter that the parent reads."""
     place.swap("killed_ns", 0, time.perf_counter_ns())
     os.kill(os.getpid(), signal.SIGKILL)
 
