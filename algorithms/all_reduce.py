@@ -42,7 +42,7 @@ class AllReduce(DataParallel):
         worker.state.track(averaging=averaging)
         for batch in replica.batches():
             replica.backward(batch)
-            gradient, _ = replica.gradient()
+            gradient, _ = replica.gradient()  # one flat vector, which is averaged in place
             if self.compression.is_off and self.combining.is_mean:
                 dist.all_reduce(gradient)
                 gradient /= replica.count

@@ -57,7 +57,7 @@ class FlatModel:
 
     Attributes:
         weights: the trainable parameters, shape (parameters,).
-        gradient: the flat gradient, shape (parameters,). With `tables`, `sparse` takes its place.
+        gradient: the flat gradient, shape (parameters,). With `tables` it is the same object as `sparse`.
         sparse: the gradient of a model with `tables`; otherwise None.
         layout: where each parameter lies in both vectors.
         unused: finds the parameters that have got no gradient since the last step.
@@ -84,6 +84,8 @@ class FlatModel:
         self._problem = problem
         self._is_guarded = guard
         self._tables = tables
+
+        # Flatten the parameters. `_dense` is the gradient of all parameters but the sparse tables.
         self.sparse: SparseGradient | None = None
         if tables:
             self.weights, self.sparse = flatten_sparsely_(module, tables, weights)
@@ -96,17 +98,20 @@ class FlatModel:
             self.layout = self._dense_layout = layout_behind(self.gradient)
             self._dense = self.gradient
         self.unused = UnusedParameters(module)
+
         self._loss = algorithm.loss_of(problem, module)
         self._is_data_parallel = bool(worker) or _has_one_model(algorithm)
         mesh = mesh or (WorkerMesh.of_all_ranks() if self._is_data_parallel else None)
         self._weighing = weighing_of(problem, module, mesh)
         self.marked: Collection[str] | None = None
+        # Torch counts the writes to a tensor in `_version`. Another count than this shows a write by the algorithm.
         self._zeroed = self._dense._version
+
         self._footprint = Footprint(worker) if worker else None
         self.first_forward: Block = partial(self._footprint.forward, [self.weights]) if self._footprint else nullcontext
         is_weighed = self._weighing is not None and self._weighing.affects_single_pass
         self._is_pass_plain = not (is_weighed or problem.is_fake)
-        self._never_used = None
+        self._never_used = None  # compression loses the marks, so the workers tell each other what they have used
         if worker and is_compressed:
             self._never_used = NeverUsed(problem.traits.unused, worker.device)
             worker.state.track(never_used=self._never_used)
@@ -115,19 +120,22 @@ class FlatModel:
     def backward(self, batch: Samples, first_forward: Block | None = None, before_last: Block = nullcontext) -> None:
         """Accumulate the gradient of a batch's loss, weighted so that the workers' mean is the global gradient."""
         passes = self._algorithm.micro_batches_of(self._problem, batch)
-        if not (passes == 1 and self._add_gradient_natively(batch)):
+        is_done_natively = passes == 1 and self._add_gradient_natively(batch)
+        if not is_done_natively:
             is_measured = first_forward is not None or (self._footprint and not self._footprint.is_recorded)
             if passes == 1 and self._is_pass_plain and not is_measured:  # nothing to weigh, measure or replay
                 self._loss(batch).backward()
             else:
                 backward(self._loss, batch, passes, before_last, first_forward or self.first_forward, self._weighing)
-        if self._is_data_parallel:  # the -0.0 marks must not overwrite what the algorithm has written into the gradient
+        if self._is_data_parallel:
+            # Mark unused parameters with -0.0, unless that would overwrite what the algorithm has written there.
             self.marked = self.unused.mark() if self._dense._version == self._zeroed else self.unused.names()
 
     def guard_gradients(self) -> None:
         """Begin to guard a model that was made with `guard=False`."""
         self._is_guarded = True
-        if self._dense._version == self._zeroed and len(self.unused.names()) == len(self._dense_layout):
+        is_gradient_empty = self._dense._version == self._zeroed and len(self.unused.names()) == len(self._dense_layout)
+        if is_gradient_empty:
             self.unused.mark()  # a guarded gradient begins with marks, so that torch's optimizers skip what is unused
         parameters = [parameter for name, parameter in self._parameters.items() if name not in self._tables]
         guard_parameters_(self.module, parameters, self._dense, self._dense_layout)
@@ -165,7 +173,7 @@ class FlatModel:
     def stepping(self, optimizer: BoundOptimizer) -> Iterator[None]:
         """Like `step`, but the body of the `with` block takes the optimizer step on the module's own parameters."""
         hidden = [(self._parameters[name], self._parameters[name].grad) for name in self.skipped()]
-        for parameter, _ in hidden:
+        for parameter, _ in hidden:  # torch's optimizers skip a parameter whose `grad` is None
             parameter.grad = None
         self.clip()
         yield
@@ -194,7 +202,9 @@ class FlatModel:
             return self.unused.names()
         if self._never_used is not None:
             return self._never_used.after_step(self.marked)
-        return still_marked(self.marked, *((self._dense, self._dense_layout) if shard is None else (shard, layout)))
+        if shard is not None:
+            return still_marked(self.marked, shard, layout)
+        return still_marked(self.marked, self._dense, self._dense_layout)
 
     def record_memory(self, optimizer: FlatOptimizer | BoundOptimizer) -> None:
         """Report the memory of the first step, if the model was given a worker. `step` calls it."""

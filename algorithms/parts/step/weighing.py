@@ -43,6 +43,8 @@ Loss = Callable[[Samples], torch.Tensor]
 class Weighing:
     """Computes the loss weights of one worker's micro-batches, batch by batch.
 
+    For each batch, call `begin`, and then `loss` with the `number` of each micro-batch. `weighted` combines the two.
+
     Args:
         mesh: the workers, if their gradients may be averaged; see `WorkerMesh.averaging_ranks`.
     """
@@ -52,10 +54,11 @@ class Weighing:
         self._model = model
         self.terms = problem.loss_terms
         self._ranks = len(mesh.averaging_ranks()) if mesh else 1
-        self._group = mesh.averaging_group() if mesh and self._ranks > 1 and self.terms.counted else None
-        self._sizes: Sequence[int] = ()
+        shares_counts = self._ranks > 1 and bool(self.terms.counted)
+        self._group = mesh.averaging_group() if mesh and shares_counts else None  # the ranks that sum their counts
+        self._sizes: Sequence[int] = ()  # the samples in each micro-batch of the current batch
         self._counts: Sequence[Counts] | None = None  # None for a single forward pass, which counts its own labels
-        self._totals: Counts = {}
+        self._totals: Counts = {}  # D of each term
         self._watch = None if self.terms.unweighted is None else ReductionWatch(self.terms.unweighted)
 
     @property
@@ -78,20 +81,22 @@ class Weighing:
         self.begin_uncounted(list(map(len, micro_batches)))
         if len(micro_batches) < 2 or not self.terms.counted:
             return micro_batches
+
+        # Read the rows. If the loss will read them again, this is only a preview, with the same augmentation.
         with nullcontext() if self.terms.takes_rows else previewing():
-            rows = [problem.rows_of(batch) if problem.has_rows else () for batch in micro_batches]
+            all_rows = [problem.rows_of(batch) if problem.has_rows else () for batch in micro_batches]
         if self.terms.takes_rows:
-            micro_batches = [problem.as_batch(*each) for each in zip(rows, self._sizes, strict=True)]
+            micro_batches = [problem.as_batch(rows, size) for rows, size in zip(all_rows, self._sizes, strict=True)]
+
+        # Count. Without rules that takes an extra forward pass, which must leave generators and buffers unchanged.
         with ExitStack() as unchanged:
             if not self.terms.has_rules:
                 unchanged.enter_context(forked_generators())
                 unchanged.enter_context(previewing())
                 unchanged.enter_context(keep_rank_loss())
                 unchanged.enter_context(kept_buffers(self._model, problem.traits.rewritten))
-            counts = [
-                self.counts(its_rows, partial(loss_of, batch))
-                for its_rows, batch in zip(rows, micro_batches, strict=True)
-            ]
+            pairs = zip(all_rows, micro_batches, strict=True)
+            counts = [self.counts(rows, partial(loss_of, batch)) for rows, batch in pairs]
         self.add_up(counts, next(self._model.parameters()).device)
         return micro_batches
 
@@ -112,7 +117,7 @@ class Weighing:
     def add_up(self, counts: Sequence[Counts], device: torch.device) -> None:
         """Sum the counts of all micro-batches of all ranks."""
         totals = [sum(batch_counts[site] for batch_counts in counts) for site in self.terms.counted]
-        if self._group is not None and device.type == "cuda":
+        if self._group is not None and device.type == "cuda":  # the totals stay tensors, so that the host does not wait
             zero = torch.zeros((), dtype=torch.float64, device=device)
             summed = torch.stack([zero + total for total in totals])
             dist.all_reduce(summed, group=self._group)
@@ -136,19 +141,21 @@ class Weighing:
             return loss
         with Reductions(self.terms.in_model, leaves_on_gpu=True).watching() as watcher:
             loss = compute()
-        if self._counts is None:
+        if self._counts is None:  # nothing was counted in advance, so this pass's counts stand for every micro-batch
             self.add_up([self._read_counts(watcher.found)] * len(self._sizes), loss.device)
         self._check_terms(number, watcher.found, loss)
         self._check_graph(number, loss, watcher.found)
         self._weigh_(number, watcher.found, is_scaled)
-        return loss * (self._ranks * sum(self._sizes) / self._sizes[number]) if self.terms.is_sum else loss
+        if self.terms.is_sum:  # undo the caller's scaling and the mean over ranks, so that the parts add up
+            return loss * (self._ranks * sum(self._sizes) / self._sizes[number])
+        return loss
 
     @contextmanager
     def layers(self, number: int) -> Iterator[None]:
         """Watch the forward pass of some layers, and weight the loss terms that the model computes in them."""
         with Reductions().watching() as watcher:
             yield
-        self._weigh_(number, watcher.found, True)
+        self._weigh_(number, watcher.found, is_scaled=True)
 
     def _weigh_(self, number: int, reductions: Mapping[Site, Reduction], is_scaled: bool) -> None:
         fraction = self._sizes[number] / sum(self._sizes)
@@ -162,39 +169,41 @@ class Weighing:
         assert self._counts is not None
         for site, count in self._read_counts(reductions).items():
             check_later(partial(self._refuse_other_count, site, loss.dtype), count, self._counts[number][site])
-        for site, reduction in reductions.items() if self._ranks * len(self._sizes) > 1 else ():
-            term = self.terms.terms.get(site)
-            size = self._sizes[number]
+        if self._ranks * len(self._sizes) <= 1:  # the batch is not divided, so a missing weight does no harm
+            return
+        for site, reduction in reductions.items():
+            # Refuse a new term that needs a weight. `site[:3]` is the call's file, line and function.
             is_new = site not in self.terms.sites and site[:3] not in self.terms.loops and not self.terms.site_of(site)
-            if is_new and reduction.node is not None and _needs_weight(reduction, size):
+            if is_new and reduction.node is not None and _needs_weight(reduction, self._sizes[number]):
+                unseen = f"the term of the loss in {_describe_site(site)} was not computed in the dry runs"
                 fix = "compute it without an `if`, since the mean of an empty tensor is 0 here"
-                unseen = f"the term of the loss in {_describe_site(site)} was not computed in the dry runs, so it has no weight"
-                raise UserError(
-                    f"{unseen}: {fix}; or, to weight all terms by samples, {self._advise_counting('never')}"
-                )
-            if term and term.kind == "mean" and not term.is_counted and reduction.labelled:
-                check_later(
-                    partial(self._refuse_ignored_labels, torch.float64),
-                    reduction.count,
-                    reduction.labelled.labels.numel(),
-                )
+                other_fix = f"to weight all terms by samples, {self._advise_counting('never')}"
+                raise UserError(f"{unseen}, so it has no weight: {fix}; or, {other_fix}")
+
+            # Refuse ignored labels in a mean whose labels are not counted.
+            term = self.terms.terms.get(site)
+            is_uncounted_mean = term and term.kind == "mean" and not term.is_counted
+            if is_uncounted_mean and reduction.labelled:
+                num_labels = reduction.labelled.labels.numel()
+                check_later(partial(self._refuse_ignored_labels, torch.float64), reduction.count, num_labels)
 
     def _refuse_other_count(self, site: Site, dtype: torch.dtype, count: float, expected: float) -> None:
         if not agree(count, expected, dtype):
             fix = self._advise_counting("forward") if self.terms.has_rules else "use no micro-batches"
-            raise UserError(
-                f"the loss in {_describe_site(site)} divides by {count:g}, where {expected:g} was counted: {fix}"
-            )
+            location = _describe_site(site)
+            raise UserError(f"the loss in {location} divides by {count:g}, where {expected:g} was counted: {fix}")
 
     def _check_graph(self, number: int, loss: torch.Tensor, watched: Mapping[Site, Reduction]) -> None:
         """Check the reductions that get no factor. Inspecting the autograd graph is cheaper than watching the loss."""
         if self._ranks * len(self._sizes) == 1:
             return
         reductions = find_reductions(loss, self.terms.list_weighted_nodes(watched))
-        for node, kind, *_ in reductions if self.terms.may_ignore and not self.terms.is_weighted else ():
-            if kind == "mean" and hasattr(node, "_saved_total_weight"):
-                total = node._saved_total_weight
-                check_later(partial(self._refuse_ignored_labels, total.dtype), total, node._saved_target.numel())
+        if self.terms.may_ignore and not self.terms.is_weighted:
+            for node, kind, *_ in reductions:
+                # The node of a classification loss has saved its denominator and its labels for the backward pass.
+                if kind == "mean" and hasattr(node, "_saved_total_weight"):
+                    total = node._saved_total_weight
+                    check_later(partial(self._refuse_ignored_labels, total.dtype), total, node._saved_target.numel())
         if self._watch is not None:
             self._watch.check(reductions, self._sizes[number])
 

@@ -104,6 +104,7 @@ class Worker:
             with send_calls_to(EARLY):
                 self._loss = program.problem._build_rank_loss(place.device) if program.problem.runs_user_code else None
 
+        # Build the parts that sample, observe and save.
         parts = build_parts(place, program) if self.sees_values else build_prediction_parts(place, program)
         self.watch = parts.watch
         self._observer = parts.observer
@@ -113,6 +114,7 @@ class Worker:
         if self.sampler._stream is not None:
             self._observer.sent.include_stream(self.sampler._stream)
 
+        # Build the rarer members. `Decisions` record what timing has decided, so that the run can be replayed.
         recording = self.rank, place.interleaving, program.replay
         sources = Decisions("sources", "receives", *recording)
         turns = Decisions("turns", "takes turns", *recording)
@@ -301,7 +303,7 @@ class Worker:
         algorithm = program.algorithm
         self.state._start.begin_setup()
         saves = program.attempt.folder is not None
-        models = BuiltModels(self.clock.paused, not algorithm.splits_model, saves)
+        models = BuiltModels(self.clock.paused, frozen_too=not algorithm.splits_model, attributes_too=saves)
         self.state._runtime[MODELS] = models
         with (
             models.watching(),
@@ -314,6 +316,7 @@ class Worker:
             collect_warnings() as loss_warnings,
             note_passes() as passes,
         ):
+            # The workers have the first ranks. The algorithm's servers follow, and then the data servers.
             if self.rank < self.num_workers:
                 algorithm.train(self, self.sampler._weigh(program.problem))
                 self._finish()
@@ -322,6 +325,8 @@ class Worker:
                 self._finish_serving()
             else:
                 self._serve_rows(program.problem)
+
+        # Report what is known only after training.
         self._observer.curves.finish()
         stream_samples = self.sampler._finish_stream()
         if stream_samples:
@@ -339,18 +344,18 @@ class Worker:
             self.conclude("run/skips_autograd", False)
 
     def _serve_rows(self, problem: Problem) -> None:
-        """Send rows to the workers, as a data server, until all of them have finished. The harness calls this."""
+        """Send rows to the workers, as a data server, until all of them have finished."""
         self.state._start.end_setup()
         self.sampler._serve(problem, self.num_workers, self.seed)
 
     def _finish(self) -> None:
-        """Take the final model as the snapshot for the remaining evaluation points. The harness calls this."""
+        """End a worker's training, and report its final model for the evaluation points that remain."""
         self.state._start.skip_setup()
         self._compile_pauses.catch_up()
         self.state._finish()
         self.sampler._close()
         self._observer.send_last_note()
-        if not self.state.has_ended:
+        if not self.state.has_ended:  # the run has spent its budget, and has not ended early
             self._observer.finish()
         elif self.presence._is_left_out():
             self._observer.skip_early_end()

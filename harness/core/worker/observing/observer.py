@@ -2,6 +2,9 @@
 
 A snapshot has the trainable parameters and the buffers that have changed, so frozen weights take no memory. The harness
 watches the models that a rank builds, so an algorithm that knows only a flat vector still gets the right buffers.
+
+A "milestone" is an evaluation point of the history, and a "probe" one that only serves to locate the target. The run's
+counts are atomic counters, which `place.add(name, 0)` reads.
 """
 
 import math
@@ -32,7 +35,7 @@ NO_PARAMETERS = torch.empty(0)  # created at import, since a simulated run would
 
 
 class Observer:
-    """Counts one worker's samples and updates, and takes a snapshot at each evaluation point (a "milestone").
+    """Counts one worker's samples and updates, and takes a snapshot at each milestone and probe.
 
     In a synchronous algorithm rank 0 reports the model; in an asynchronous one, the worker that reaches the milestone
     does. In a decentralised algorithm every worker reports its own model, and in a split model its shard. In
@@ -51,9 +54,9 @@ class Observer:
     def __init__(self, place: Place, program: Program, curves: MeasuredCurves | None = None) -> None:
         self._place = place
         self._program = program
-        _, self._shares = program.share(place)
+        _, self._shares = program.share(place)  # the number of batches in one step of all workers
         self._synchronous = program.algorithm.synchronous
-        self._own = program.observes_own
+        self._own = program.observes_own  # whether each worker reports a model or a shard of its own
         # Rank 0 counts for all synchronous workers. The others keep a private count if they must know the points too.
         self._follows_rank_0 = self._synchronous and place.rank > 0
         self._needs_points = self._own or program.evaluates_on_workers or bool(program.steering_metrics)
@@ -63,7 +66,7 @@ class Observer:
         self._milestones = Points(program.milestones, reports_all=self._own)
         self._probes = Points(program.probes, reports_all=self._own)
         self._finite_check = FiniteCheck(program)
-        self._chunks = None if self._synchronous else program.in_flight
+        self._chunks = None if self._synchronous else program.in_flight  # the running calls of native kernels
         self.point = EvaluationPoint()
         self.sent = SentBytes(place, program)
         self._note_sender = build_note_sender(place, program, self.sent)
@@ -79,16 +82,17 @@ class Observer:
     def observe(self, model: Observed, samples: int, updates: int, part: Part | None) -> None:
         """Count `samples` processed in `updates` updates of `model`; see `Worker.observe`."""
         if self._synchronous:
-            samples *= self._shares
+            samples *= self._shares  # this worker's step stands for that of all workers
             if self._note_sender is not None:
                 self._note_sender.count_step(samples)
             self.curves.count_step(self.curves.samples, self.curves.samples + samples)
             if self._follows_rank_0 and not self._needs_points:
-                return
+                return  # rank 0 does the rest for all
             before = self._count_step(model, samples, updates, part)
         else:
             before = self._count_step(model, samples, updates, part)
             self.curves.count_step(before, self.samples)
+
         self.point.keep()
         if self._chunks is not None:
             self._chunks.count(self._place.rank, samples, self._place.clock.now)
@@ -124,7 +128,7 @@ class Observer:
         is_reported = self._reported == self.samples
         if self._own:
             is_due = not (self._synchronous and is_reported)
-        else:
+        else:  # the common model is reported by the worker that has counted the run's last step
             is_due = not is_reported and self.samples == self._place.add("samples", 0)
         if is_due:
             self._report(self._early_end)
@@ -161,17 +165,21 @@ class Observer:
     def for_checkpoint(self) -> tuple[torch.Tensor, torch.Tensor | None] | None:
         """Return this rank's flat model on the CPU and its `part`; None if the checkpoint does not need this rank's."""
         is_current = self.samples == self._place.add("samples", 0) and not self._follows_rank_0
-        if self._model is None or callable(self._part) or not (self._own or is_current):
+        is_needed = self._own or is_current
+        if self._model is None or callable(self._part) or not is_needed:
             return None
         with torch.no_grad(), self.point.entered():
             values, part = values_and_part(self._model, self._part, self._program)
-            must_copy = self.point.moves_weights or values.untyped_storage().nbytes() > 2 * values.nbytes
+            is_small_view = values.untyped_storage().nbytes() > 2 * values.nbytes
+            must_copy = self.point.moves_weights or is_small_view  # moved weights are moved back after this block
             return values.detach().to("cpu", copy=must_copy), None if part is None else part.cpu()
 
     def state_dict(self) -> dict[str, Any]:
         """Return the counts, and the evaluations that steer the run, for a checkpoint."""
-        evaluations = self.feedback.evaluations
-        return {"seen": (self.samples, self.updates)} | ({"evaluations": evaluations} if evaluations else {})
+        state: dict[str, Any] = {"seen": (self.samples, self.updates)}
+        if evaluations := self.feedback.evaluations:
+            state["evaluations"] = evaluations
+        return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Resume from a checkpoint. Earlier milestones count as reported, since other workers will not report them."""
@@ -224,6 +232,7 @@ class Observer:
         return self._probes.count_before(self._place.probes_from)
 
     def _estimate_in_flight(self, time_s: float) -> int:
+        """Estimate the samples that other workers have processed in native kernels, and have not counted yet."""
         in_flight = 0 if self._chunks is None else self._chunks.samples(self._place.rank, time_s)
         return max(0, min(in_flight, self._program.budget_samples - self.samples))
 
@@ -235,6 +244,7 @@ class Observer:
             self._report(self._milestones.count_until(self.samples))
 
     def _report_no_model(self, time_s: float, milestones: Sequence[int], probes: Sequence[int]) -> None:
+        """Report an observation without parameters for each of these points, so that none waits for this worker."""
         if not (milestones or probes):
             return
         rank = self._place.rank
@@ -259,7 +269,7 @@ class Observer:
         with self._place.clock.paused(), torch.no_grad():
             sent_bytes = self.sent.read_bytes(member)
             assert not callable(self._part)
-            is_copy = isinstance(self._model, nn.Module)
+            is_copy = isinstance(self._model, nn.Module)  # joining a module's parameters copies them
             with self.point.entered():
                 values, part = values_and_part(self._model, self._part, self._program)
                 parameters = values.detach().to("cpu", copy=not is_copy)
@@ -277,6 +287,7 @@ class Observer:
                 of_replica=self._program.algorithm.decentralised,
                 sent_bytes=sent_bytes,
             )
+            # One report serves a milestone and a probe together. Probes that are left over get reports of their own.
             for milestone, probe in zip_longest(milestones, probes):
                 if milestone is None:
                     self._place.report(replace(snapshot, milestone=probe, is_probe=True))

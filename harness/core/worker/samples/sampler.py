@@ -60,6 +60,7 @@ class Sampler:
         self.total_epochs = program.budget_samples / program.problem.num_samples
         self._batch_size = program.algorithm.count_batch_samples(program.problem)
         self.step_samples = self._batch_size * program.preflight.batches_of_update(num_workers, synchronous)
+        # This function says whether an interval of `worker.state` ends before the next batch, as for a checkpoint.
         self._is_due = state._is_due_for_all if synchronous else lambda epochs: state.is_due()
 
         self.elapsed_epochs = 0.0
@@ -67,6 +68,7 @@ class Sampler:
         self.position = 0
         self._awaits_replica = program.preflight.replica_size > 1  # until `claim_together` is called
 
+        # Checkpoints save a worker's position in the order of the samples, and in its share of a stream.
         is_worker = place.rank < num_workers
         if is_worker:
             state._runtime[ORDER] = self._indices
@@ -94,7 +96,7 @@ class Sampler:
         self._indices.check_at_hand()
         order = self._indices.order(problem.num_samples)
 
-        def of_epoch(epoch: int) -> Iterator[torch.Tensor]:
+        def iterate_epoch(epoch: int) -> Iterator[torch.Tensor]:
             for span in self._indices.of_epoch(epoch, problem.num_samples, batch_size):
                 self.elapsed_epochs = epoch + span.offset / problem.num_samples
                 self.epoch = epoch
@@ -104,7 +106,7 @@ class Sampler:
         is_due = partial(self._state._is_due_for_all, step_samples=problem.num_samples)
         for _ in self._state._intervals_of_batches():
             for epoch in self._indices.epochs(problem.num_samples, is_due):
-                yield epoch, self._watch.around(of_epoch(epoch))
+                yield epoch, self._watch.around(iterate_epoch(epoch))
 
     def batches_of(self, samples: torch.Tensor, batch_size: int) -> Iterator[torch.Tensor]:
         """Cut samples that the algorithm has chosen itself into batches, ignoring the budget and the data policy.
@@ -117,7 +119,7 @@ class Sampler:
         """
         self._indices.check_at_hand()
         self._indices.check_everywhere()
-        self._state._start.end_setup()
+        self._state._start.end_setup()  # the first batch starts the clock
         device = self._place.device
         is_on_host = samples.device.type == "cpu"
         batches = move_to_device(samples, device).split(batch_size)
@@ -147,6 +149,7 @@ class Sampler:
         return weigh_gradients(problem, lambda: self._indices.find_size_weight(self.elapsed_epochs, batch_size))
 
     def _batches(self, problem: Problem, batch_size: int) -> Iterator[Samples]:
+        """Yield the batches of `Worker.batches`: indices of samples, or the rows that a data server sends."""
         self._indices.check_unmoved()
         if self._awaits_replica:
             fix = "call self.replica(worker, problem) in `train`, or set algorithm/inner=none"
@@ -163,12 +166,14 @@ class Sampler:
                 yield batch
 
     def _make_batch(self, order: Order, num_samples: int, batch_size: int, position: int, size: int) -> torch.Tensor:
+        """Return the `size` samples at a position of the order. The reader learns of them, and of the next batches."""
         samples = order.rows(position, position + size)
         if self._reader.is_on:
             self._reader.note(samples, position, self._indices.following(num_samples, batch_size, position, size))
         return samples
 
     def _serve(self, problem: Problem, num_workers: int, seed: int) -> None:
+        """Send rows to the workers, as a data server."""
         policy = self._program.data
         assert isinstance(policy, Streamed)
         serve(policy, self._place.all_ranks(), problem, self._indices.order(problem.num_samples), num_workers, seed)
