@@ -96,13 +96,15 @@ class SteadyRates:
     def until(self, seen: Observation) -> Row:
         """Return the rates for the row of the next observation."""
         least_s = seen.time_s / max(1, len(self._marks)) / 2
-        earlier = (mark for mark in reversed(self._marks) if seen.time_s - mark[0] > least_s and mark[1] < seen.samples)
-        found = next(earlier, None)
+        row: Row = {}
+        for time_s, samples, updates in reversed(self._marks):
+            seconds = seen.time_s - time_s
+            if seconds > least_s and samples < seen.samples:
+                row["perf/samples_per_s"] = (seen.samples - samples) / seconds
+                row["perf/updates_per_s"] = (seen.updates - updates) / seconds
+                break
         self._marks.append((seen.time_s, seen.samples, seen.updates))
-        if found is None:
-            return {}
-        seconds, samples, updates = (now - then for now, then in zip(self._marks[-1], found, strict=True))
-        return {"perf/samples_per_s": samples / seconds, "perf/updates_per_s": updates / seconds}
+        return row
 
 
 def first_divergence(
@@ -161,7 +163,8 @@ def worker_metrics(workers: Sequence[WorkerReport], run_s: float, updates: int) 
 
 def to_target(rows: Sequence[Row], target_loss: Target | float | None, probes: Sequence[Row] = ()) -> Summary:
     """Return when a target, or a value of `train/loss`, was first reached; see `Target.summary`."""
-    return (target_loss if isinstance(target_loss, Target) else Target(target_loss)).summary(rows, probes)
+    target = target_loss if isinstance(target_loss, Target) else Target(target_loss)
+    return target.summary(rows, probes)
 
 
 def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float | None) -> Summary:
@@ -171,14 +174,10 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
         rows: all evaluations of the run. They are not needed if the summary already has this target.
     """
     target_entries = to_target(rows, target_loss)
-    has_this_target = bool(target_entries) and all(
-        summary.get(key) == target_entries[key] for key in ("target/value", "target/metric", "target/mode")
-    )
-    return (
-        summary
-        if has_this_target
-        else {key: value for key, value in summary.items() if key not in KEYS} | target_entries
-    )
+    defining_keys = ("target/value", "target/metric", "target/mode")
+    if target_entries and all(summary.get(key) == target_entries[key] for key in defining_keys):
+        return summary
+    return {key: value for key, value in summary.items() if key not in KEYS} | target_entries
 
 
 def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
@@ -187,8 +186,9 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
     Args:
         self_baseline: summary of the same algorithm on one worker, or None.
     """
-    timed = scale_times(summary, find_median_factor(summary))
-    entries = compare_at_target(timed, scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0))
+    scaled = scale_times(summary, find_median_factor(summary))
+    scaled_baseline = scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0)
+    entries = compare_at_target(scaled, scaled_baseline)
     if self_baseline is not None:
         over, ratio = _compare_throughput(summary, self_baseline)
         if ratio is not None:
@@ -232,7 +232,7 @@ def _estimate_intervals(speedups: Summary, summary: Mapping[str, Any], baseline:
     """Return the ends of the intervals of a speedup to the target and of its statistical efficiency."""
     noise = Noise.of_target(summary)
     baseline_noise = Noise.of_target(baseline)
-    if summary.get("run/id") == baseline["run/id"]:
+    if summary.get("run/id") == baseline["run/id"]:  # the run is its own baseline
         noise = baseline_noise = Noise()
     margins = {
         "speedup/time_to_target": estimate_margin(noise, baseline_noise),
@@ -256,26 +256,29 @@ def compare_at_common_value(
         rows, baseline: all evaluations of each run, in the order of their samples.
         target: names the metric, and whether it should rise or fall. Its level is ignored.
     """
-    curves = [[row[target.metric] for row in each if target.metric in row] for each in (rows, baseline)]
-    if not all(curves):
+    curve = [row[target.metric] for row in rows if target.metric in row]
+    baseline_curve = [row[target.metric] for row in baseline if target.metric in row]
+    if not curve or not baseline_curve:
         return {}
-    sign = -1 if target.rises else 1
-    best = max(min(sign * each for each in curve) for curve in curves)
-    initial = min(sign * curve[0] for curve in curves)
-    values = sorted({each for curve in curves for each in curve if best <= sign * each < initial})[::sign]
-    for value, worse in pairwise([*values, math.inf]):
+
+    # Find the values that both runs reach, and that are better than both initial ones.
+    sign = -1 if target.rises else 1  # with this sign, lower is better
+    best = max(min(sign * value for value in curve), min(sign * value for value in baseline_curve))
+    initial = min(sign * curve[0], sign * baseline_curve[0])
+    candidates = {value for value in curve + baseline_curve if best <= sign * value < initial}
+
+    # Take the best of them that gives both runs a time to it, as a target would.
+    best_first = sorted(candidates, reverse=target.rises)
+    for value, worse in pairwise([*best_first, math.inf]):
         if math.isclose(value, worse, rel_tol=1e-6):
             continue  # float32's rounding would decide which of two equal evaluations meets it
-        at_value, baseline_at_value = map(replace(target, value=value).summary, (rows, baseline))
-        if "target/samples_per_s" in at_value and "target/samples_per_s" in baseline_at_value:
+        run, base = map(replace(target, value=value).summary, (rows, baseline))
+        if "target/samples_per_s" in run and "target/samples_per_s" in base:
             return {
-                "speedup/time_to_common_value": baseline_at_value["target/time_s"] / at_value["target/time_s"],
-                "stat/efficiency_at_common_value": baseline_at_value["stat/epochs_to_target"]
-                / at_value["stat/epochs_to_target"],
+                "speedup/time_to_common_value": base["target/time_s"] / run["target/time_s"],
+                "stat/efficiency_at_common_value": base["stat/epochs_to_target"] / run["stat/epochs_to_target"],
                 "target/common_value": value,
-                "target/common_uncertainty_frac": max(
-                    each["target/uncertainty_frac"] for each in (at_value, baseline_at_value)
-                ),
+                "target/common_uncertainty_frac": max(run["target/uncertainty_frac"], base["target/uncertainty_frac"]),
             }
     return {}
 
@@ -295,17 +298,18 @@ def time_to_best(rows: Sequence[Row], baseline: Sequence[Row]) -> Summary:
 
     Rows are not interpolated: between two rows, the earlier row's loss counts.
     """
-    seen = [
-        [(row["train/loss"], row["time/run_s"]) for row in each if "train/loss" in row] for each in (rows, baseline)
-    ]
-    if not all(seen):
+    curve = [(row["train/loss"], row["time/run_s"]) for row in rows if "train/loss" in row]
+    baseline_curve = [(row["train/loss"], row["time/run_s"]) for row in baseline if "train/loss" in row]
+    if not curve or not baseline_curve:
         return {}
-    loss = max(min(each)[0] for each in seen)
-    own_s, baseline_s = (next(time_s for found, time_s in each if found <= loss) for each in seen)
-    return {"speedup/time_to_best": baseline_s / own_s, "speedup/best_loss": loss} if own_s > 0 else {}
+    best_loss = max(min(loss for loss, _ in curve), min(loss for loss, _ in baseline_curve))
+    run_s = next(time_s for loss, time_s in curve if loss <= best_loss)
+    baseline_s = next(time_s for loss, time_s in baseline_curve if loss <= best_loss)
+    return {"speedup/time_to_best": baseline_s / run_s, "speedup/best_loss": best_loss} if run_s > 0 else {}
 
 
 def _compare_throughput(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> tuple[str, float | None]:
+    """Return the span over which both throughputs are known, "target" or else "run", and their ratio; or "", None."""
     require(
         summary.get("target/value") == baseline.get("target/value"),
         "target.loss",
@@ -352,6 +356,7 @@ def _fractions(workers: Sequence[WorkerReport], run_s: float, prefix: str = "per
     seconds = {
         "compute_frac": sum(worker.compute_s for worker in workers),
         "comm_frac": sum(worker.comm_s for worker in workers),
+        # A worker that has finished is idle until the run ends.
         "idle_frac": sum(worker.idle_s + max(0.0, run_s - worker.finish_s) for worker in workers),
     }
     if data_s := sum(worker.data_s for worker in workers):
@@ -376,5 +381,6 @@ def _memory(workers: Sequence[WorkerReport]) -> Summary:
     entries: Summary = {}
     for key, field in (("mem/worker_peak_bytes_max", "peak_bytes"), ("mem/device_peak_bytes_max", "device_peak_bytes")):
         peaks = [getattr(worker, field) for worker in workers if getattr(worker, field) is not None]
-        entries |= {key: max(peaks)} if peaks else {}
+        if peaks:
+            entries[key] = max(peaks)
     return entries

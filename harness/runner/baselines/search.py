@@ -6,6 +6,9 @@ is measured over a few steps, as is the run on one worker, which gives only a th
 
 A baseline that fails or cannot fit in memory is left out, and the run goes on. An algorithm may make no sense on one
 worker, and a fault in the user's model is reported by the run itself.
+
+The two have the roles "baseline" and "alone". For each, `_Search` looks among the baselines that a resumed run has kept
+(`_find_once`), decides what to run (`_find_for_role`), looks for that in the index, and else runs it (`_find_or_run`).
 """
 
 import math
@@ -72,21 +75,23 @@ def find_references(
         UserError: if there is no such run id, or that run is not comparable.
     """
     choice = setup.settings.baseline
-    kept = kept or KeptBaselines(setup)
+    kept_baselines = kept or KeptBaselines(setup)
     if choice == "none" or setup.algorithm.compared_with == "nothing":
         return None
-    if reason := kept.why_incomparable:
+    if reason := kept_baselines.why_incomparable:
         return References(Reference.left_out(reason), Reference([], {}))
-    if choice not in (*FOUND, "tuned") and kept.get("baseline") is None:
-        kept.keep("baseline", replace(_load_named_baseline(choice, setup, index), is_reused=False))
-    return _Search(setup, index, progress, kept, ended, is_fresh=choice == "fresh", tuned=tuned).find_both()
+    is_run_id = choice not in (*FOUND, "tuned")
+    if is_run_id and kept_baselines.get("baseline") is None:
+        kept_baselines.keep("baseline", replace(_load_named_baseline(choice, setup, index), is_reused=False))
+    return _Search(setup, index, progress, kept_baselines, ended, is_fresh=choice == "fresh", tuned=tuned).find_both()
 
 
 def find_stored_references(setup: Setup, index: RunIndex, tuned: Setup | None) -> References:
     """Return the baselines of `setup` that the index has, without training any."""
     quiet = Progress(Console(quiet=True))
     is_fresh = setup.settings.baseline == "fresh"
-    return _Search(setup, index, quiet, KeptBaselines(setup), None, is_fresh, tuned, may_train=False).find_both()
+    search = _Search(setup, index, quiet, KeptBaselines(setup), None, is_fresh, tuned, may_train=False)
+    return search.find_both()
 
 
 @dataclass(frozen=True)
@@ -109,10 +114,9 @@ class _Search:
 
     def find_both(self) -> References:
         """Return both references: the sequential baseline, and the run with one worker."""
-        sequential = self.tuned or self._choose_sequential_run()
-        return References(
-            self._find_once("baseline", sequential), self._find_once("alone", keep_one_worker(self.setup))
-        )
+        baseline = self._find_once("baseline", self.tuned or self._choose_sequential_run())
+        alone = self._find_once("alone", keep_one_worker(self.setup))
+        return References(baseline, alone)
 
     def _choose_sequential_run(self) -> Setup:
         """Return the setup of the sequential baseline, which may be the run itself."""
@@ -125,6 +129,7 @@ class _Search:
         return sequential if run_key(sequential) == run_key(setup) else size.thin_history(sequential)
 
     def _find_once(self, role: str, baseline: Setup) -> Reference | None:
+        """Return the baseline that the run has kept for a role, or else find it and keep it for later resumes."""
         reference = self.kept.get(role)
         if reference is None:
             reference = self._find_for_role(role, baseline)
@@ -139,22 +144,25 @@ class _Search:
 
     def _find_for_role(self, role: str, baseline: Setup) -> Reference | None:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
-        kept = self.kept
         if refusal := _explain_refusal(baseline):
             return Reference.left_out(f"the algorithm refuses it: {refusal}")
         needs_all_ranks = baseline.hardware.joins_world and self.setup.num_workers == 1
         # The ranks that a launcher has started can run only one program.
         if run_key(baseline) == run_key(self.setup) or needs_all_ranks:
             return None
-        if kept.predates and (found := _find_by_name(baseline, self.index)):
-            return found
+        if self.kept.predates and (earlier := _find_by_name(baseline, self.index)):
+            return earlier
+
+        # The run on one worker gives only a throughput, for which its first steps suffice.
         if role == "alone" and (first_steps := size.keep_first_steps(baseline)):
-            found = self._find_or_measure(role, first_steps)
-            return found if found.limit else found.extrapolated_to(baseline.epochs * baseline.problem.num_samples)
+            short = self._find_or_measure(role, first_steps)
+            return short if short.limit else short.extrapolated_to(baseline.epochs * baseline.problem.num_samples)
+
+        # A sequential baseline is trained again for longer if its time to the target is still undecided.
         reference = self._find_or_measure(role, baseline)
         if role == "baseline" and self._may_lengthen(baseline) and has_ended_too_soon(reference.summary):
             longer = self._find_or_measure(role, lengthen_baseline(baseline))
-            return reference if longer.extent != "full" else longer
+            return longer if longer.extent == "full" else reference
         return reference
 
     def _may_lengthen(self, baseline: Setup) -> bool:
@@ -170,26 +178,30 @@ class _Search:
 
     def _find_or_run(self, role: str, baseline: Setup) -> Reference:
         """Find a baseline in the index, or run as much of it as there is memory and time for."""
-        kept = self.kept
         if recorded := self._find_in_index(baseline):
             return recorded
         if not self.may_train:
             return Reference([], {})
-        if kept.tries(role) > 1:
+        if self.kept.tries(role) > 1:
             return Reference.left_out(f"a resume trains no baseline again ({ASK})")
         if reason := size.why_no_room(baseline):
             return Reference.without_room(reason)
-        kept.begin(role)
+        self.kept.begin(role)
+
+        # Measure only the first steps of a large model, or if an earlier job has ended during a baseline.
         may_shorten = size.may_be_shortened(self.setup)
         samples = baseline.epochs * baseline.problem.num_samples
         if may_shorten and baseline.problem.is_large and (short := size.shorten_run(baseline)):
             return self._measure_briefly(short, f"the model is large ({ASK})")
-        if kept.were_cut and (short := size.shorten_run(baseline, size.CUT_FRACTION * samples)):
+        if self.kept.were_cut and (short := size.shorten_run(baseline, size.CUT_FRACTION * samples)):
             return self._measure_briefly(short, "an earlier job ended during a baseline")
-        ended = self.ended.summary if self.ended else {}
-        pace = size.Pace(min(samples, ended.get("progress/sample", samples)), ended.get("time/run_s", 0.0))
-        delays_run = self.setup.invocation.part != BASELINE_PART
-        watch = pace if may_shorten and delays_run and size.shorten_run(baseline) is not None else None
+
+        # Otherwise run it. A `Pace` raises `TooLong` if the baseline turns out to be too slow.
+        run_summary = self.ended.summary if self.ended else {}
+        expected_samples = min(samples, run_summary.get("progress/sample", samples))
+        delays_run = self.setup.invocation.part != BASELINE_PART  # on Slurm, a baseline may be a job of its own
+        may_cut = may_shorten and delays_run and size.shorten_run(baseline) is not None
+        watch = size.Pace(expected_samples, run_summary.get("time/run_s", 0.0)) if may_cut else None
         # The problem's learning rate may diverge where the run's own optimizer does not.
         may_diverge = role == "alone" or _has_other_defaults(baseline, self.setup)
         try:
@@ -197,11 +209,13 @@ class _Search:
         except size.TooLong as too_long:
             short = size.shorten_run(baseline, too_long.samples_per_s * size.PILOT_S) or baseline
             return self._measure_briefly(short, f"it would take {written(too_long.total_s / 60)} minutes ({ASK})")
-        if role == "baseline" and may_diverge and not reference.rows and not reference.limit:
+        has_diverged = may_diverge and not reference.rows and not reference.limit
+        if role == "baseline" and has_diverged:
             return Reference.left_out(DIVERGED)
         return reference
 
     def _find_in_index(self, baseline: Setup) -> Reference | None:
+        """Return a recorded baseline. One without a limit of epochs serves too, if it ended far below this limit."""
         if self.is_fresh:
             return None
         unlimited = lift_limit(baseline)
@@ -211,9 +225,9 @@ class _Search:
         return _find_recorded(baseline, self.index, self.progress)
 
     def _measure_briefly(self, short: Setup, reason: str) -> Reference:
+        """Find or run a shortened baseline, and note in its `limit` why it is short."""
         try:
-            reference = self._find_in_index(short)
-            reference = reference or _run_reference(short, self.index, self.progress, False)
+            reference = self._find_in_index(short) or _run_reference(short, self.index, self.progress, False)
         except TwinclockError as error:
             return Reference.left_out(f"{reason}, and its first steps cannot be measured: {error}")
         if not reference.rows:
@@ -236,18 +250,17 @@ def confirm_references(
     """
     if found is None or outcome.failure is not None or setup.settings.baseline not in ("auto", "full"):
         return found
-    reused = [
-        reference
-        for reference in (found.baseline, found.alone)
-        if reference and reference.is_reused and not reference.limit
-    ]
-    own, *others = (each.rows[0].get("train/loss", 0.0) for each in (Reference(outcome.rows, {}), *reused))
-    if all(math.isclose(own, other, rel_tol=ROUNDING) for other in others):
+    references = [reference for reference in (found.baseline, found.alone) if reference]
+    reused = [reference for reference in references if reference.is_reused and not reference.limit]
+    initial_loss = outcome.rows[0].get("train/loss", 0.0)
+    reused_losses = [reference.rows[0].get("train/loss", 0.0) for reference in reused]
+    if all(math.isclose(initial_loss, loss, rel_tol=ROUNDING) for loss in reused_losses):
         return found
     if kept is not None and kept.is_resumed:
         return References(Reference.left_out("the loss of the initial model has changed"), Reference([], {}))
     progress.say("note: the baseline is measured again, since the loss of the initial model has changed")
-    return _Search(setup, index, progress, (kept or KeptBaselines(setup)).emptied(), None, is_fresh=True).find_both()
+    emptied = (kept or KeptBaselines(setup)).emptied()
+    return _Search(setup, index, progress, emptied, ended=None, is_fresh=True).find_both()
 
 
 def _explain_refusal(baseline: Setup) -> str:
@@ -268,6 +281,7 @@ def _has_other_defaults(baseline: Setup, run: Setup) -> bool:
 
 
 def _find_recorded(baseline: Setup, index: RunIndex, progress: Progress) -> Reference | None:
+    """Return a baseline from the index; None if it is missing, out of date, damaged or was disturbed."""
     origin = Origin(baseline)
     record = index.find(origin.key)
     if record and (changed := origin.dependencies.changed(record)):
@@ -299,7 +313,7 @@ def _read_if_intact(record: Record, target: Target) -> Reference | None:
     try:
         reference = _read_reference(record)
         summary = retarget(reference.summary, reference.rows, target)
-        compare(summary, summary)
+        compare(summary, summary)  # this fails if a value that comparisons need is missing or damaged
     except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
         return None
     return reference
@@ -312,6 +326,7 @@ def _run_reference(
     may_diverge: bool,
     watch: Callable[[int], None] | None = None,
 ) -> Reference:
+    """Train a baseline. One that fails is left out, and one that diverges, if it may, has neither rows nor a limit."""
     outcome, _ = measure_baseline(setup, index, progress, watch)
     if size.is_out_of_memory(outcome.failure):
         return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")
@@ -320,12 +335,13 @@ def _run_reference(
         return Reference([], outcome.summary)
     if isinstance(outcome.failure, Exception):
         return Reference.left_out(f"it ended with an error ({outcome.failure})")
-    if outcome.failure is not None:
+    if outcome.failure is not None:  # Ctrl-C or `TooLong`
         raise outcome.failure
     return replace(Reference.of(outcome), setup=setup)
 
 
 def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Reference:
+    """Return the run of `baseline=<run id>`, and refuse it unless it can be compared with this run."""
     record = index.get(run_id)
     if record is None:
         rule = "there is no such run in"

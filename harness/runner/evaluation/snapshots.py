@@ -1,4 +1,8 @@
-"""Joins the snapshots of workers into models, and evaluates these off the clock."""
+"""Joins the snapshots of workers into models, and evaluates these off the clock.
+
+The snapshots of one evaluation point are a `Point`. `join_snapshots` makes the run's model of them, and `Evaluator`
+computes its metrics. Large snapshots are mapped from files, so they are read in chunks whose pages are then released.
+"""
 
 import math
 from collections.abc import Callable, Iterator, Sequence
@@ -54,7 +58,7 @@ class Evaluator:
         self._device = device
         self._cancellable = cancellable
         self.folder: Path | None = None
-        self._built: dict[tuple[int, int], tuple[nn.Module, dict[str, torch.Tensor]]] = {}
+        self._built: dict[tuple[int, int], tuple[nn.Module, dict[str, torch.Tensor]]] = {}  # see `_get_model`
         self._begun: dict[tuple, Callable[[], dict[str, float]]] = {}  # the evaluations that `look_ahead` has begun
 
     def models(self, seen: Observation) -> list[nn.Module]:
@@ -63,15 +67,12 @@ class Evaluator:
         seeds = list(seen.buffers) if len(seen.buffers) == len(rows) else [self._seed] * len(rows)
         models = []
         for row, seed in enumerate(seeds):
-            model, initial = self._get_model(seed, seeds[:row].count(seed))
+            model, initial = self._get_model(seed, copy_number=seeds[:row].count(seed))
             load_parameters_(model, rows[row].to(self._device))
             changed = {name: buffer.to(self._device) for name, buffer in seen.buffers.get(seed, {}).items()}
-            if (
-                new_names := changed.keys() - initial.keys()
-            ):  # frozen parameters have changed: keep their initial values
-                initial |= {
-                    name: tensor.detach().clone() for name, tensor in model.named_parameters() if name in new_names
-                }
+            # Frozen parameters may have changed too. Keep their initial values, for snapshots in which they have not.
+            if frozen := changed.keys() - initial.keys():
+                initial |= {name: value.detach().clone() for name, value in model.named_parameters() if name in frozen}
             load_buffers_(model, {**initial, **changed})
             models.append(model)
         return models
@@ -82,7 +83,7 @@ class Evaluator:
         if finish is not None:
             with _use_one_thread(), self._cancellable():
                 return finish()
-        if seen.metrics is not None:
+        if seen.metrics is not None:  # the workers have evaluated the model
             return dict(seen.metrics)
         with catch_logs(self.folder, None if seen.is_probe else seen.samples):
             return self._evaluate_models(self.models(seen))
@@ -92,7 +93,8 @@ class Evaluator:
         coming = coming[: self._problem.models_per_pass]
         if len(coming) < FEWEST_AHEAD or _identify_point(stamp_point(coming[0])) in self._begun:
             return
-        if any(snapshot.metrics is not None or snapshot.parameters.dim() > 1 for point in coming for snapshot in point):
+        snapshots = [snapshot for point in coming for snapshot in point]
+        if any(snapshot.metrics is not None or snapshot.parameters.dim() > 1 for snapshot in snapshots):
             return  # the workers have evaluated these models, or they are ensembles
         flat_shape = (sum(shape.numel() for shape in self._problem.traits.shapes.values()),)
         dtype = getattr(torch, self._problem.dtype)
@@ -112,7 +114,10 @@ class Evaluator:
         return values
 
     def _get_model(self, seed: int, copy_number: int) -> tuple[nn.Module, dict[str, torch.Tensor]]:
-        """Return a model and its initial buffers. The seed decides frozen parameters and constant buffers."""
+        """Return a model and its initial buffers. The seed decides frozen parameters and constant buffers.
+
+        Members of an ensemble may share a seed. Each then gets a module of its own, by its `copy_number`.
+        """
         if (seed, copy_number) not in self._built:
             model = self._problem.build_model(self._device, seed)
             model.eval()
@@ -131,8 +136,10 @@ class Evaluator:
             self._cancellable(),  # entered last, so that cancelling never interrupts the other contexts' exits
         ):
             values = problem.evaluate(models[0]) if len(models) == 1 else _evaluate_ensemble(problem, models)
-        for parameter in (each for model in models for each in trainable(model).values()):
-            parameter.data = parameter.new_zeros(()).expand(parameter.shape)
+        # Free the parameters until the next snapshot is loaded. An expanded scalar keeps the shape, without the memory.
+        for model in models:
+            for parameter in trainable(model).values():
+                parameter.data = parameter.new_zeros(()).expand(parameter.shape)
         return values
 
 
@@ -173,10 +180,9 @@ def _evaluate_ensemble(problem: Problem, models: Sequence[nn.Module]) -> dict[st
         member_metrics = [finish() for finish in begun]
     else:
         member_metrics = [problem.evaluate(model) for model in models]
-    means = {
-        f"ensemble/member_{key.replace('/', '_')}": fmean(metrics[key] for metrics in member_metrics)
-        for key in member_metrics[0]
-    }
+    means = {}
+    for key in member_metrics[0]:
+        means[f"ensemble/member_{key.replace('/', '_')}"] = fmean(metrics[key] for metrics in member_metrics)
     return problem.evaluate_ensemble(models) | means
 
 
@@ -186,9 +192,8 @@ def average_snapshots(
     """Return the snapshots of the run's model, and the consensus distance of the workers' models at each.
 
     If every worker observes its own model, the run's model is their average at each milestone. If every worker observes
-    its part of a split model, the parts are joined, and then averaged over replicas. If a
-    worker observes several models, in rows of one tensor, the
-    models of all workers form an ensemble.
+    its part of a split model, the parts are joined, and then averaged over replicas. If a worker observes several
+    models, in rows of one tensor, the models of all workers form an ensemble.
 
     Returns:
         the observations in the order of samples, where an average has the time of the last worker; and for each average
@@ -201,17 +206,19 @@ def average_snapshots(
 
 def group_by_point(observations: Sequence[Observation], num_workers: int) -> list[Point]:
     """Group snapshots by their evaluation point. Points that lack the snapshot of some worker are left out."""
-    members: dict[int, Point] = {}
+    common: list[Point] = []  # a snapshot of the run's common model is a point by itself
+    by_milestone: dict[int, Point] = {}
     for snapshot in observations:
-        if snapshot.member is not None:
-            members.setdefault(snapshot.milestone, []).append(snapshot)
-    complete = [point for _, point in sorted(members.items()) if len(point) == num_workers]
-    return [[snapshot] for snapshot in observations if snapshot.member is None] + complete
+        if snapshot.member is None:
+            common.append([snapshot])
+        else:
+            by_milestone.setdefault(snapshot.milestone, []).append(snapshot)
+    return common + [point for _, point in sorted(by_milestone.items()) if len(point) == num_workers]
 
 
 def stamp_point(point: Point) -> Observation:
     """Return one snapshot of a point, with the counts and times of the last worker and the bytes of all."""
-    last = max(point, key=lambda snapshot: (snapshot.samples, -(snapshot.member or 0)))
+    last = max(point, key=lambda snapshot: (snapshot.samples, -(snapshot.member or 0)))  # in a tie, the lowest rank
     time_s = max(snapshot.time_s for snapshot in point)
     host_s = max(snapshot.host_s for snapshot in point)
     sent_bytes = None if last.sent_bytes is None else sum(snapshot.sent_bytes or 0 for snapshot in point)
@@ -235,27 +242,30 @@ def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
 
 def _join_shards(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the flat parameters joined from shards. With replicas, return their mean and consensus distance."""
-    parts = [
-        (snapshot.part, snapshot.parameters)
-        for snapshot in snapshots
-        if snapshot.part is not None and len(snapshot.part)
-    ]
-    chunks = [pair for part, values in parts for pair in zip(part.split(CHUNK), values.split(CHUNK), strict=True)]
+    chunks: list[tuple[torch.Tensor, torch.Tensor]] = []  # indices in the flat model, and the values there
+    for snapshot in snapshots:
+        if snapshot.part is not None and len(snapshot.part):
+            chunks += zip(snapshot.part.split(CHUNK), snapshot.parameters.split(CHUNK), strict=True)
+
+    # Put all values in their places. Where shards overlap, the last one stays.
     length = 1 + max(int(_read_chunk(part).max()) for part, _ in chunks)
-    whole = parts[0][1].new_full((length,), torch.nan)
+    _, first_values = chunks[0]
+    whole = first_values.new_full((length,), torch.nan)
     for part, values in chunks:
         whole[_read_chunk(part)] = _read_chunk(values)
     if not snapshots[0].of_replica:
         return whole, {}
-    # Differences from one replica are summed, so that the mean of equal replicas is exact, also in 16 bits.
+
+    # Average the replicas. Differences from one are summed, so that the mean of equal ones is exact, also in 16 bits.
     counts = torch.zeros(length, dtype=torch.int32)
     shift = torch.zeros(length, dtype=torch.promote_types(whole.dtype, torch.float32))
-    distance = 0.0
     for part, values in chunks:
         indices = _read_chunk(part)
         shift[indices] += _read_chunk(values).to(shift.dtype) - whole[indices]
         counts[indices] += 1
     mean = shift.div_(counts).add_(whole)
+
+    distance = 0.0
     for part, values in chunks:
         indices = _read_chunk(part)
         distance += float(((_read_chunk(values) - mean[indices]).abs().double().square() / counts[indices]).sum())
@@ -271,11 +281,10 @@ def _read_chunk(chunk: torch.Tensor) -> torch.Tensor:
 
 def _read_columns(snapshots: Sequence[Observation], width: int) -> Iterator[torch.Tensor]:
     """Yield consecutive slices of the workers' parameters, shape (workers, <= width)."""
-    step = width * math.ceil(SHORTEST_READ / width)
+    step = width * math.ceil(SHORTEST_READ / width)  # one read may serve several slices
     for start in range(0, len(snapshots[0].parameters), step):
-        yield from torch.stack(
-            [_read_chunk(snapshot.parameters[start : start + step]) for snapshot in snapshots]
-        ).split(width, dim=1)
+        chunks = (_read_chunk(snapshot.parameters[start : start + step]) for snapshot in snapshots)
+        yield from torch.stack(list(chunks)).split(width, dim=1)
 
 
 def _combine_models(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
@@ -284,15 +293,20 @@ def _combine_models(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dic
         return _join_shards(snapshots)
     if snapshots[0].parameters.dim() == 2:
         return torch.cat([snapshot.parameters for snapshot in snapshots]), {}
+
     average = torch.empty_like(snapshots[0].parameters)
     distances = torch.zeros(len(snapshots), dtype=torch.float64)
     width = max(1, CHUNK // len(snapshots))
     for mean, models in zip(average.split(width), _read_columns(snapshots, width), strict=False):
         mean.copy_(models.mean(dim=0))
         distances += (models - mean).double().square().sum(dim=1)
-    rounding = ROUNDINGS * min(torch.finfo(average.dtype).eps, torch.finfo(torch.float32).eps) * float(average.norm())
+
+    # Rounding gives even equal models a small distance from their average, which is reported as 0.
+    epsilon = min(torch.finfo(average.dtype).eps, torch.finfo(torch.float32).eps)
+    rounding = ROUNDINGS * epsilon * float(average.norm())
     distance = float(distances.mean())
-    return average, {"stat/consensus_distance": 0.0 if distance**0.5 <= rounding < math.inf else distance}
+    are_equal = distance**0.5 <= rounding < math.inf
+    return average, {"stat/consensus_distance": 0.0 if are_equal else distance}
 
 
 def _combine_buffers(snapshots: Sequence[Observation]) -> dict[int, Buffers]:
@@ -301,11 +315,12 @@ def _combine_buffers(snapshots: Sequence[Observation]) -> dict[int, Buffers]:
     for snapshot in snapshots:
         for seed, buffers in snapshot.buffers.items():
             by_seed.setdefault(seed, []).append(buffers)
-    if snapshots[0].part is not None and not snapshots[0].of_replica:
+    if snapshots[0].part is not None and not snapshots[0].of_replica:  # one split model
         return {seed: joined_buffers(ranks, are_averaged=False) for seed, ranks in by_seed.items()}
-    if snapshots[0].parameters.dim() == 1 and by_seed:  # workers may have begun with different seeds
-        return {next(iter(by_seed)): mean_buffers([buffers for ranks in by_seed.values() for buffers in ranks])}
-    return {seed: mean_buffers(ranks) for seed, ranks in by_seed.items()}
+    if snapshots[0].parameters.dim() == 1 and by_seed:  # one average, though workers may have different seeds
+        all_buffers = [buffers for ranks in by_seed.values() for buffers in ranks]
+        return {next(iter(by_seed)): mean_buffers(all_buffers)}
+    return {seed: mean_buffers(ranks) for seed, ranks in by_seed.items()}  # an ensemble
 
 
 def _get_rank(snapshot: Observation) -> int:
