@@ -161,10 +161,10 @@ def _users_attribute(package: str, name: str) -> Any:
 
 def _join(package: str) -> ModuleType:
     """Import the user's package in place of Twinclock's empty one, once, and return it."""
-    ours = sys.modules[package]
-    if _is_ours(ours) and (spec := users_package(package)):
+    our_package = sys.modules[package]
+    if _is_ours(our_package) and (spec := users_package(package)):
         _refuse_clashes(spec, whole=False)
-        loaded = {name: vars(ours)[name] for name in our_modules(package) & vars(ours).keys()}
+        loaded = {name: vars(our_package)[name] for name in our_modules(package) & vars(our_package).keys()}
         _load(spec, {"__path__": spec.submodule_search_locations or [], **loaded})
     return sys.modules[package]
 

@@ -45,7 +45,7 @@ def _read_interface(source: Path) -> ast.Module:
     needless = used - set(_list_names(tree))
     for node in ast.walk(tree):
         if isinstance(node, ast.Module | ast.If):
-            node.body = [each for each in node.body if _prune_import(each, needless)] or [ast.Pass()]
+            node.body = [statement for statement in node.body if _prune_import(statement, needless)] or [ast.Pass()]
     return tree
 
 
@@ -60,14 +60,14 @@ def _list_names(tree: ast.AST) -> Iterator[str]:
         if isinstance(node, ast.Name):
             yield node.id
         elif isinstance(node, ast.Constant) and isinstance(node.value, str) and not node.value.rstrip().endswith("."):
-            yield from "".join(each if each.isalnum() or each == "_" else " " for each in node.value).split()
+            yield from "".join(char if char.isalnum() or char == "_" else " " for char in node.value).split()
 
 
 def _prune_import(statement: ast.stmt, needless: set[str]) -> bool:
     """Remove the needless names from an import, and return whether the statement is still needed."""
     if not isinstance(statement, ast.Import | ast.ImportFrom) or getattr(statement, "module", "") == "__future__":
         return True
-    statement.names = [each for each in statement.names if (each.asname or each.name).split(".")[0] not in needless]
+    statement.names = [alias for alias in statement.names if (alias.asname or alias.name).split(".")[0] not in needless]
     for alias in statement.names if isinstance(statement, ast.ImportFrom) else ():
         alias.asname = alias.asname or alias.name  # in a stub, only this form lets others import the name
     return bool(statement.names)
@@ -87,4 +87,4 @@ def _find_source(module: str, root: Path) -> list[Path]:
     """Return the file of one of Twinclock's modules in a list, which is empty for any other name."""
     path = root.joinpath(*module.split("."))
     candidates = (path.with_suffix(".py"), path / "__init__.py")
-    return [each for each in candidates if path.name.islower() and each.is_file()]  # macOS ignores the case of names
+    return [file for file in candidates if path.name.islower() and file.is_file()]  # macOS ignores the case of names

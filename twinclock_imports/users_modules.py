@@ -29,11 +29,11 @@ class NameClash(ImportError):
 
 def users_package(package: str) -> ModuleSpec | None:
     """Return the package or module of this name on `sys.path` that is not Twinclock's, or None."""
-    folders = [each for each in sys.path if not os.path.isfile(os.path.join(each, "harness/deprecated/moved.py"))]
+    folders = [folder for folder in sys.path if not os.path.isfile(os.path.join(folder, "harness/deprecated/moved.py"))]
     spec = PathFinder.find_spec(package, folders)
     if spec and spec.origin is None:  # a namespace package would look for its folders again, on all of `sys.path`
-        found = (os.path.abspath(os.path.join(each, package)) for each in folders)
-        spec.submodule_search_locations = list(dict.fromkeys(filter(os.path.isdir, found)))
+        candidates = (os.path.abspath(os.path.join(folder, package)) for folder in folders)
+        spec.submodule_search_locations = list(dict.fromkeys(filter(os.path.isdir, candidates)))
     return spec
 
 

@@ -81,7 +81,7 @@ class Order:
         numpy concatenates the blocks, since the simulator would charge for torch's operators.
         """
         span = self._epochs * self._epoch_rows
-        blocks = [self._block(each) for each in range(number, number + max(1, -(-end // span)))]
+        blocks = [self._block(index) for index in range(number, number + max(1, -(-end // span)))]
         if len(blocks) == 1:
             return blocks[0]
         return torch.from_numpy(np.concatenate([block.numpy(force=True) for block in blocks])).to(self._device)

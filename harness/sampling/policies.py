@@ -124,11 +124,11 @@ class DataPolicy(Component, ABC):
             not write to it: it may be shared.
         """
         find_sequence = _long_sequence if share.rows > LONG_EPOCH else _sequence
-        drawn = length + -length % share.rows  # whole epochs, so that a run and its baselines share one copy
+        drawn_length = length + -length % share.rows  # whole epochs, so that a run and its baselines share one copy
         with _cache_lock:  # so that two threads share one sequence
-            sequence = find_sequence(share.rows, drawn, (seed, *share.stream), self.order != "storage", epoch)
+            sequence = find_sequence(share.rows, drawn_length, (seed, *share.stream), self.order != "storage", epoch)
         visits = sequence.visits()
-        if drawn > length:
+        if drawn_length > length:
             visits = torch.from_numpy(visits.numpy()[:length])
         return (
             visits if share.own is None else torch.from_numpy(share.own[visits.numpy()])
@@ -175,22 +175,22 @@ class ShardedPerNode(DataPolicy):
         node = nodes[rank]
         rule = f"must leave a row to each of {workers} workers with data=sharded_per_node"
         require(num_samples >= workers, "the training set", rule, num_samples)
-        before = sum(other < node for other in nodes)
-        own = nodes.count(node)
+        workers_before = sum(other < node for other in nodes)
+        node_workers = nodes.count(node)
 
         def of_node(amount: int) -> tuple[int, int]:
-            return amount * before // workers, amount * (before + own) // workers
+            return amount * workers_before // workers, amount * (workers_before + node_workers) // workers
 
         first, stop = of_node(num_samples)
-        taken, end = of_node(budget % num_samples)
+        rest_start, rest_stop = of_node(budget % num_samples)
         return Share(
             first,
             stop,
-            workers=own,
+            workers=node_workers,
             index=nodes[:rank].count(node),
             pool=node,
-            budget=budget // num_samples * (stop - first) + end - taken,
-            stream=(node,) if own < workers else (),
+            budget=budget // num_samples * (stop - first) + rest_stop - rest_start,
+            stream=(node,) if node_workers < workers else (),
             node=node,
         )
 

@@ -68,7 +68,7 @@ class Split(Component, ABC):
             parts = [np.asarray(part) for part in copy_part(self).split(problem, num_parts, seed)]
         name = f"{type(self).__name__}.split"
         require(len(parts) == num_parts, name, f"must return {num_parts} parts", len(parts))
-        for part in (each for each in parts if each.size):
+        for part in (part for part in parts if part.size):
             are_indices = (
                 part.ndim == 1 and part.dtype.kind in "iu" and 0 <= part.min() <= part.max() < problem.num_samples
             )
@@ -96,8 +96,8 @@ class Labelled(Split, ABC):
     @override
     def check_labels(self, problem: Problem, group: str, instead: str) -> None:
         if problem.labels is None:
-            chosen = f"{group}={self.option}"
-            raise UserError(f"{chosen} needs a label of every sample, which this problem lacks: use {instead}")
+            override_text = f"{group}={self.option}"
+            raise UserError(f"{override_text} needs a label of every sample, which this problem lacks: use {instead}")
 
     def _labels(self, problem: Problem) -> np.ndarray:
         assert problem.labels is not None
@@ -119,9 +119,9 @@ class ByLabel(Labelled):
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
         order = np.argsort(self._labels(problem), kind="stable").astype(np.int32)
-        cut = np.array_split(order, num_parts * self.shards)
-        assigned = _random(seed).permutation(len(cut)).reshape(num_parts, self.shards)
-        return [np.concatenate([cut[shard] for shard in own]) for own in assigned]
+        shards = np.array_split(order, num_parts * self.shards)
+        assigned = _random(seed).permutation(len(shards)).reshape(num_parts, self.shards)
+        return [np.concatenate([shards[shard] for shard in shard_numbers]) for shard_numbers in assigned]
 
 
 @dataclass(frozen=True)
@@ -142,9 +142,9 @@ class Dirichlet(Labelled):
         random = _random(seed)
         parts: list[list[np.ndarray]] = [[] for _ in range(num_parts)]
         for label in np.unique(labels):
-            own = random.permutation(np.flatnonzero(labels == label).astype(np.int32))
-            ends = np.cumsum(random.dirichlet([self.alpha] * num_parts))[:-1] * len(own)
-            for part, samples in zip(parts, np.split(own, np.round(ends).astype(int)), strict=True):
+            labelled = random.permutation(np.flatnonzero(labels == label).astype(np.int32))
+            ends = np.cumsum(random.dirichlet([self.alpha] * num_parts))[:-1] * len(labelled)
+            for part, samples in zip(parts, np.split(labelled, np.round(ends).astype(int)), strict=True):
                 part.append(samples)
         return [np.concatenate(part) for part in parts]
 

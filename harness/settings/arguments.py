@@ -42,17 +42,21 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "budget.steps=1"])
     ['-m', 'algorithm=ddp,fsdp', 'budget.steps=1']
     """
-    overrides = {each: parsed([each])[0] for each in arguments if is_override(each) and not of_hydra(each)}
-    varied = {_place(each) for each in overrides.values() if each.is_sweep_override()}
+    overrides = {
+        argument: parsed([argument])[0] for argument in arguments if is_override(argument) and not of_hydra(argument)
+    }
+    varied = {_place(override) for override in overrides.values() if override.is_sweep_override()}
     if "algorithm" in varied:
         varied.add("problem")  # the default problem depends on the algorithm
-    varies_any = any(each.key_or_group in ("experiment", "sweep") for each in overrides.values())  # a file may sweep
+    varies_any = any(
+        override.key_or_group in ("experiment", "sweep") for override in overrides.values()
+    )  # a file may sweep
 
     def depends(override: Override) -> bool:
         place = override.key_or_group.replace("/", ".")
         return "." in place and (varies_any or any(place.startswith(f"{choice}.") for choice in varied))
 
-    return [each for each in arguments if each not in overrides or not depends(overrides[each])]
+    return [argument for argument in arguments if argument not in overrides or not depends(overrides[argument])]
 
 
 def leave_presets_to_jobs() -> None:
@@ -68,8 +72,8 @@ def _defaults_without_unused(
 ) -> Any:
     defaults = _create_defaults_list(repo, config_name, overrides, prepend_hydra, skip_missing)
     if skip_missing:  # Hydra sets this for a sweep, and not for its jobs
-        for each in overrides.override_metadata.values():
-            each.used = each.used or not each.external_override
+        for metadata in overrides.override_metadata.values():
+            metadata.used = metadata.used or not metadata.external_override
     return defaults
 
 

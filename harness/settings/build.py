@@ -76,7 +76,7 @@ def torch_part(name: str, arguments: Mapping[str, Any]) -> tuple[type, dict[str,
 
 def setting_names(cls: type) -> dict[str, str]:
     """Map each YAML key of a dataclass to its field. If `loss` is a method, the key `loss` maps to `loss_`."""
-    names = [each.name for each in fields(cls)]
+    names = [setting.name for setting in fields(cls)]
     return {name[:-1] if name.endswith("_") and callable(getattr(cls, name[:-1], 0)) else name: name for name in names}
 
 
@@ -88,21 +88,21 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
     """
     names = setting_names(cls)
     hints = hints_of(cls)
-    given = {}
+    arguments = {}
     for key, value in values.items():
         if key not in names:
             path = _join(field, key)
             raise UnknownSetting(_no_field(cls, key, field) or unknown_key(path, key, list(names)), path)
         if value != "???":
             name = names[key]
-            given[name] = converted(value, hints[name], _join(field, key))
-            check(given[name], hints[name], _join(field, key))
-            check_setting(_join(field, key), given[name])
-    for each in fields(cls):
-        if each.name not in given and each.default is MISSING and each.default_factory is MISSING:
-            raise UserError(f"{_join(field, each.name)} is missing: give it a value")
+            arguments[name] = converted(value, hints[name], _join(field, key))
+            check(arguments[name], hints[name], _join(field, key))
+            check_setting(_join(field, key), arguments[name])
+    for setting in fields(cls):
+        if setting.name not in arguments and setting.default is MISSING and setting.default_factory is MISSING:
+            raise UserError(f"{_join(field, setting.name)} is missing: give it a value")
     try:
-        return cls(**given)
+        return cls(**arguments)
     except UserError as error:
         place, _, name = error.field.rpartition(".")
         # Prefix the error with the full path, which a nested component does not know.
@@ -122,24 +122,27 @@ def converted(value: Any, hint: Any, field: str) -> Any:
         UserError: naming the field, if the value is of another type.
     """
     kind = get_origin(hint) or hint
-    parts = get_args(hint)
-    if kind is Any or (value is None and NoneType in parts):
+    type_arguments = get_args(hint)
+    if kind is Any or (value is None and NoneType in type_arguments):
         return value
     require(value is not None, field, "must have a value", value)
     if kind is Annotated:
-        return converted(value, parts[0], field)
+        return converted(value, type_arguments[0], field)
     if kind is Literal:
-        return converted(value, type(parts[0]), field)
+        return converted(value, type(type_arguments[0]), field)
     if kind in (Union, UnionType):
-        kinds = [part for part in parts if part is not NoneType]
+        kinds = [part for part in type_arguments if part is not NoneType]
         return converted(value, type(value) if type(value) in kinds else kinds[0], field)
     if kind in (list, tuple):
         if not isinstance(value, list | tuple):
             raise UserError(f"{field} must be a list, such as [{value}], got {value}", field)
-        return kind(converted(item, parts[0] if parts else Any, f"{field}[{i}]") for i, item in enumerate(value))
+        return kind(
+            converted(item, type_arguments[0] if type_arguments else Any, f"{field}[{i}]")
+            for i, item in enumerate(value)
+        )
     if kind is dict:
         require(isinstance(value, dict), field, "must be a mapping, such as {10.0: 4.0}", value)
-        key_type, value_type = parts or (Any, Any)
+        key_type, value_type = type_arguments or (Any, Any)
         plain_type = getattr(key_type, "__origin__", key_type)  # the type without its `Annotated` rule
         keys = [_scalar(key, plain_type, field, "must have {} as its key") for key in value]
         return {key: converted(value[old], value_type, f"{field}.{key}") for key, old in zip(keys, value, strict=True)}
@@ -150,21 +153,21 @@ def _scalar(value: Any, kind: Any, field: str, rule: str = "must be {}") -> Any:
     """Convert a scalar, such as a number, a bool or a string, to the type `kind`."""
     truths = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
     # for each type, the types that may be converted to it
-    kinds = {int: (int, str), float: (int, float, str), str: (str, int, float, bool)}
-    words = {int: "a whole number", float: "a number", bool: "true or false", str: "a text"}
+    convertible = {int: (int, str), float: (int, float, str), str: (str, int, float, bool)}
+    type_names = {int: "a whole number", float: "a number", bool: "true or false", str: "a text"}
     try:
         if kind is Any or (type(value) is kind and kind is not float):
             return value
         if kind is bool:
             return truths[str(value).lower()]
-        if type(value) not in kinds.get(kind, (type(value),)):
+        if type(value) not in convertible.get(kind, (type(value),)):
             raise TypeError
-        found = kind[value] if issubclass(kind, Enum) else kind(value)
+        scalar = kind[value] if issubclass(kind, Enum) else kind(value)
     except (KeyError, TypeError, ValueError):
-        require(False, field, rule.format(words.get(kind, f"a {kind.__name__}")), value)
+        require(False, field, rule.format(type_names.get(kind, f"a {kind.__name__}")), value)
     if kind is float:
-        require(isfinite(found), field, "must be finite", found)
-    return found
+        require(isfinite(scalar), field, "must be finite", scalar)
+    return scalar
 
 
 def _part(value: Any, kind: Any, field: str) -> Any:
@@ -174,7 +177,9 @@ def _part(value: Any, kind: Any, field: str) -> Any:
     if isinstance(value, dict) and not isabstract(kind):
         return instantiate(kind, value, field)
     if isinstance(value, str | int):
-        raise UserError(f"{field} {_part_rule(field, kind.__name__, str(value), [each.name for each in fields(kind)])}")
+        raise UserError(
+            f"{field} {_part_rule(field, kind.__name__, str(value), [setting.name for setting in fields(kind)])}"
+        )
     require(isinstance(value, kind), field, f"must be a {kind.__name__}", value)
     return value
 
@@ -209,8 +214,8 @@ def target_class(node: DictConfig, field: str) -> type:
         raise UserError(f"{field}._target_={path} is no schedule: name {kinds} (docs/guides/optimizers.md)")
     if not (isinstance(cls, type) and is_dataclass(cls)):
         raise UserError(f"{field}._target_={path} is not a dataclass: decorate it with @dataclass(frozen=True)")
-    if lacks := [*sorted(getattr(cls, "__abstractmethods__", ())), *_unset(cls)]:
-        raise UserError(f"{field}._target_={path} lacks {' and '.join(lacks)}: define it in the class")
+    if missing := [*sorted(getattr(cls, "__abstractmethods__", ())), *_unset(cls)]:
+        raise UserError(f"{field}._target_={path} lacks {' and '.join(missing)}: define it in the class")
     return cls
 
 
@@ -238,8 +243,8 @@ def _no_field(cls: type, key: str, field: str) -> str:
     files = [file for file, text in texts.items() if f"_target_: {path}\n" in text and f"\n{key}: " in text]
     if not files:
         return ""
-    is_there = key in annotated_in(cls)
-    remedy = "decorate the class with @dataclass(frozen=True)" if is_there else f"add one, such as `{key}: float`"
+    is_annotated = key in annotated_in(cls)
+    remedy = "decorate the class with @dataclass(frozen=True)" if is_annotated else f"add one, such as `{key}: float`"
     return f"{files[-1]} sets {key}, and {path} has no such field: {remedy}"
 
 
@@ -250,10 +255,10 @@ def _require_own_name(module: str, field: str) -> None:
         UserError: if the module is shadowed; the message names both files.
     """
     name = module.partition(".")[0]
-    own = found(f"{name}.py") + found(f"{name}/__init__.py")
-    other = getattr(sys.modules.get(name), "__file__", None)
-    if own and other and not own[-1].samefile(other):
-        hidden = f"{own[-1]} is hidden by another module of that name, {other}"
+    users_files = found(f"{name}.py") + found(f"{name}/__init__.py")
+    imported_file = getattr(sys.modules.get(name), "__file__", None)
+    if users_files and imported_file and not users_files[-1].samefile(imported_file):
+        hidden = f"{users_files[-1]} is hidden by another module of that name, {imported_file}"
         raise UserError(f"{field}._target_={module}...: {hidden}: rename yours")
 
 
@@ -271,7 +276,7 @@ def _value(node: DictConfig, key: str, field: str, hint: Any) -> Any:
     except OmegaConfBaseException as error:
         reason = str(error).splitlines()[0].removeprefix("UserError raised while resolving interpolation: ")
         raise UserError(f"{field}: {reason}") from error
-    stays_plain = hint is None or any(get_origin(each) is dict for each in (hint, *get_args(hint)))
+    stays_plain = hint is None or any(get_origin(member) is dict for member in (hint, *get_args(hint)))
     if isinstance(value, DictConfig) and "_target_" in value and not stays_plain:
         return build(value, field)
     return OmegaConf.to_container(value, resolve=True) if OmegaConf.is_config(value) else value
@@ -288,8 +293,8 @@ def _part_rule(field: str, kind: str, option: str, settings: Sequence[str] = ())
     parent, _, name = field.partition(".")
     group = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", kind).lower()
     if found(f"{parent}/{name}/"):
-        able = group_with(parent, name, option)
-        return f"has settings of its own, and is chosen with a slash: {parent}/{able}={option}"
+        owning_group = group_with(parent, name, option)
+        return f"has settings of its own, and is chosen with a slash: {parent}/{owning_group}={option}"
     if found(f"{parent}/{group}/"):
         return f"has settings of its own, and is chosen with a slash: {parent}/{group}@{field}={option}"
     return f"has settings of its own, which are set one by one: {', '.join(f'{field}.{name}' for name in settings)}"
@@ -315,8 +320,8 @@ def unknown_key(path: str, key: str, names: list[str]) -> str:
     hints = (
         [f"did you mean {close}? ({', '.join(names)})" if close else f"use one of {', '.join(names)}"] if names else []
     )
-    if able := _options_with(path):
-        hints.insert(0, f"it belongs to {able}")
+    if owners := _options_with(path):
+        hints.insert(0, f"it belongs to {owners}")
     return f"{path} is not a setting" + (f": {'; here, '.join(hints)}" if hints else "")
 
 
@@ -327,8 +332,8 @@ def nearest(word: str, names: Sequence[str]) -> str:
     >>> nearest("dealy", names), nearest("lr", names), nearest("colour", names)
     ('delay', 'learning_rate', '')
     """
-    short = (name for name in names if word == "".join(part[:1] for part in name.split("_")))
-    return next(iter(difflib.get_close_matches(word, names, n=1)), next(short, ""))
+    abbreviated = (name for name in names if word == "".join(part[:1] for part in name.split("_")))
+    return next(iter(difflib.get_close_matches(word, names, n=1)), next(abbreviated, ""))
 
 
 def _options_with(path: str) -> str:
@@ -340,8 +345,8 @@ def _options_with(path: str) -> str:
     place, _, key = path.rpartition(".")
     group = place.replace(".", "/")
     files = found(f"{group}/*.yaml") if group else ()
-    able = {file.stem for file in files if f"\n{key}: " in file.read_text("utf-8", "replace")}
-    return f"{group}={'|'.join(sorted(able))}" if able else ""
+    owners = {file.stem for file in files if f"\n{key}: " in file.read_text("utf-8", "replace")}
+    return f"{group}={'|'.join(sorted(owners))}" if owners else ""
 
 
 def _join(field: str, key: str) -> str:

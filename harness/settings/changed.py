@@ -18,18 +18,20 @@ def changed_settings(algorithm: Algorithm, problem: Problem, option: str, source
     """Return the algorithm's settings that differ from the YAML file of its option."""
     files = option_files(sources, "algorithm")
     node = next(with_parts(file, "algorithm") for file in files if file.stem == option)
-    usual = OmegaConf.create({"algorithm": node, "problem": asdict(problem)}).algorithm
+    defaults = OmegaConf.create({"algorithm": node, "problem": asdict(problem)}).algorithm
     changed: dict[str, Any] = {}
-    given = given_settings(algorithm)
-    for key, value in (asdict(algorithm) | given).items():
+    explicit = given_settings(algorithm)
+    for key, value in (asdict(algorithm) | explicit).items():
         part = getattr(algorithm, key)
-        if key not in given and key not in usual:  # an optional setting that the YAML file leaves out
+        if key not in explicit and key not in defaults:  # an optional setting that the YAML file leaves out
             continue
         if is_dataclass(part):
-            changed |= _changed_part(sources, key, {"_target_": class_path(part), **value}, _usual(usual, key))
+            changed |= _changed_part(sources, key, {"_target_": class_path(part), **value}, _usual(defaults, key))
         elif isinstance(value, dict):
-            changed |= {f"{key}.{name}": each for name, each in _differing(value, _usual(usual, key) or {}).items()}
-        elif _usual(usual, key) != value:
+            changed |= {
+                f"{key}.{name}": member for name, member in _differing(value, _usual(defaults, key) or {}).items()
+            }
+        elif _usual(defaults, key) != value:
             changed[key] = value
     _name_wrapped_rules_(find_combining(algorithm), "combining", changed)
     return _changed_inner(sources, algorithm.known_settings.inner, changed)
@@ -60,28 +62,30 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
             options[name] = {"_target_": part["_target_"], **settings}  # the file names a class of torch.optim
 
     def nearest(wanted: dict[str, Any]) -> str:
-        kin = [name for name, option in options.items() if option.get("_target_") == wanted["_target_"]]
-        return min(kin, key=lambda name: len(_differing(wanted, options[name])), default=wanted["_target_"])
+        same_class = [name for name, option in options.items() if option.get("_target_") == wanted["_target_"]]
+        return min(same_class, key=lambda name: len(_differing(wanted, options[name])), default=wanted["_target_"])
 
     name = nearest(part)
     if name not in options:  # a component without an option group, such as a mesh
         return {f"{key}.{field}": value for field, value in _differing(part, {**part, **(usual or {})}).items()}
-    usual_name = nearest(usual) if usual is not None else ""
-    chosen = {} if usual_name == name else {key: name}
+    default_name = nearest(usual) if usual is not None else ""
+    choice = {} if default_name == name else {key: name}
     # Overrides in the algorithm's own file do not count as changes.
-    own = _differing(usual, options[usual_name]) if usual and usual_name in options else {}
-    return chosen | {f"{key}.{field}": value for field, value in _differing(part, {**options[name], **own}).items()}
+    file_overrides = _differing(usual, options[default_name]) if usual and default_name in options else {}
+    return choice | {
+        f"{key}.{field}": value for field, value in _differing(part, {**options[name], **file_overrides}).items()
+    }
 
 
 def _changed_inner(sources: Any, inner: Any, found: dict[str, Any]) -> dict[str, Any]:
     """Return `found`, with each component of the inner step replaced by its own changed settings."""
-    files = [each for each in option_files(sources, "algorithm/inner") if each.stem == found.get("inner")]
-    usual = with_parts(files[0], "algorithm/inner") if files and is_dataclass(inner) else OmegaConf.create()
-    for key in map(str, usual):
+    files = [file for file in option_files(sources, "algorithm/inner") if file.stem == found.get("inner")]
+    defaults = with_parts(files[0], "algorithm/inner") if files and is_dataclass(inner) else OmegaConf.create()
+    for key in map(str, defaults):
         if is_dataclass(part := getattr(inner, key, None)) and not isinstance(part, type):
             found.pop(f"inner.{key}", None)
-            own = _changed_part(sources, key, {"_target_": class_path(part), **asdict(part)}, _usual(usual, key))
-            found |= {f"inner.{each}": value for each, value in own.items()}
+            of_part = _changed_part(sources, key, {"_target_": class_path(part), **asdict(part)}, _usual(defaults, key))
+            found |= {f"inner.{name}": value for name, value in of_part.items()}
     return found
 
 

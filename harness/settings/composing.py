@@ -39,14 +39,14 @@ def composed(overrides: Sequence[str], config_dir: Path | None = None, as_hydra:
         UserError: if there is no such folder.
         HydraException, OmegaConfBaseException: for a mistake in the overrides; `mistakes.sentence` explains it.
     """
-    chosen = [quoted(override) for override in overrides]
+    quoted_overrides = [quoted(override) for override in overrides]
     if config_dir is not None:
         require(config_dir.is_dir(), "--config-dir", "must be a folder", str(config_dir))
         if str(config_dir.resolve()) not in sys.path:
             sys.path.append(str(config_dir.resolve()))
-        chosen.append(f"hydra.searchpath=['file://{config_dir.resolve()}']")
+        quoted_overrides.append(f"hydra.searchpath=['file://{config_dir.resolve()}']")
     with initialize_config_dir(str(CONF), version_base="1.3"):
-        config = compose("config", chosen, return_hydra_config=as_hydra)
+        config = compose("config", quoted_overrides, return_hydra_config=as_hydra)
     if as_hydra:
         make_current(config)
     return config
@@ -73,10 +73,10 @@ def quoted(override: str) -> str:
         return f"++{override}"
     if re.search(rf"[=,]\s*({HYDRA_FUNCTIONS})\(", override):
         return override
-    named = re.sub(r"(?<=[=,])([a-z_]+\([^()'\"]*\))", r"'\1'", override)
-    if not re.match(r"\+*[\w./@]+=(?![\[{])", named) or re.search(r"[=,]\s*['\"]", named):
-        return named
-    return _UNUSUAL.sub(lambda value: _in_quotes(os.path.expanduser(value[0])), named)
+    calls_quoted = re.sub(r"(?<=[=,])([a-z_]+\([^()'\"]*\))", r"'\1'", override)
+    if not re.match(r"\+*[\w./@]+=(?![\[{])", calls_quoted) or re.search(r"[=,]\s*['\"]", calls_quoted):
+        return calls_quoted
+    return _UNUSUAL.sub(lambda value: _in_quotes(os.path.expanduser(value[0])), calls_quoted)
 
 
 def _in_quotes(text: str) -> str:

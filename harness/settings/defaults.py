@@ -67,13 +67,13 @@ class Defaults:
 
     def has_usual_optimizer(self) -> bool:
         """Return whether the algorithm has the kind of optimizer that our file chooses, or takes none."""
-        usual = written(self._usual_algorithm, "optimizer._target_")
-        return bool(written(self.config, "algorithm.optimizer._target_") == usual)
+        our_optimizer = written(self._usual_algorithm, "optimizer._target_")
+        return bool(written(self.config, "algorithm.optimizer._target_") == our_optimizer)
 
     def has_usual(self, name: str) -> bool:
         """Return whether a setting or a whole part of the algorithm is as in our file, and is not chosen."""
         key = f"algorithm.{name}"
-        if self._usual_algorithm is None or any(f"{chosen}.".startswith(f"{key}.") for chosen in self._chosen):
+        if self._usual_algorithm is None or any(f"{chosen_key}.".startswith(f"{key}.") for chosen_key in self._chosen):
             return False
         algorithm = OmegaConf.to_container(self.config.algorithm)
         return bool(written(algorithm, name) == written(self._usual_algorithm, name))

@@ -51,8 +51,8 @@ def read_paragraphs(target: str | None) -> list[Paragraph]:
             docstring = _read_docstring(node)
             if is_built_in(path):
                 docstring = _ABOUT_SETTINGS.sub("", docstring)
-            named = f"`{name}`: {docstring}" if docstring.strip() else ""
-            return split_paragraphs(_read_docstring(module)) + split_paragraphs(named)
+            titled = f"`{name}`: {docstring}" if docstring.strip() else ""
+            return split_paragraphs(_read_docstring(module)) + split_paragraphs(titled)
     return []
 
 

@@ -39,4 +39,4 @@ def built_large_problem(node: Any) -> Problem:
 
 def _has_field(node: DictConfig) -> bool:
     kind = target_class(node, "problem")
-    return is_dataclass(kind) and any(each.name == "fake" for each in fields(kind))
+    return is_dataclass(kind) and any(field.name == "fake" for field in fields(kind))

@@ -23,7 +23,7 @@ def list_named_settings(config: DictConfig, folder: str) -> list[str]:
 
 def fill_in_settings_(config: DictConfig, folder: str, find_value: Callable[[str], Any]) -> None:
     """Replace those settings in the setting `folder` by values. Its other interpolations stay."""
-    name = _REFERENCE.sub(lambda found: str(find_value(found[1])), written(config, folder))
+    name = _REFERENCE.sub(lambda match: str(find_value(match[1])), written(config, folder))
     with read_write(config.hydra):
         OmegaConf.update(config, folder, name)
 

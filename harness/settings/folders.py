@@ -45,17 +45,17 @@ def folders(arguments: Sequence[str]) -> list[Path]:
     >>> folders(["--config-dir", "mine", "+hydra.searchpath=['file:///ours', pkg://theirs]"])[1:]
     [PosixPath('mine'), PosixPath('/ours')]
     """
-    own: list[str] = []
+    users_folders: list[str] = []
     for before, argument in zip(["", *arguments], arguments, strict=False):
         name, _, value = argument.partition("=")
         if before in CONFIG_DIR:
-            own.append(argument)
+            users_folders.append(argument)
         elif value and name in CONFIG_DIR:
-            own.append(value)
+            users_folders.append(value)
         elif name.lstrip("+") == "hydra.searchpath":
             paths = re.findall(r"[^\[\],\s'\"]+", value)
-            own += [path.removeprefix("file://") for path in paths if not path.startswith("pkg://")]
-    return [CONF, *map(Path, own)]
+            users_folders += [path.removeprefix("file://") for path in paths if not path.startswith("pkg://")]
+    return [CONF, *map(Path, users_folders)]
 
 
 def found(pattern: str) -> list[Path]:

@@ -51,15 +51,17 @@ def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
     written.pop("hydra", None)
     if not re.search(rf"oc\.env\s*:(?!{OF_WANDB.pattern})", str(written)):
         return []
-    found = []
-    with _noting() as read:
+    settings = []
+    with _noting() as variables:
         for key, text in leaves(written):
-            read.clear()
+            variables.clear()
             with suppress(OmegaConfBaseException, TypeError):  # a mistake is reported when the component is built
                 if isinstance(text, str) and "${" in text:
                     value = plain(_resolved(config, key))
-                    found += [FromEnvironment(key, value, f"{text} #{_hash(value)}", dict(read))] if read else []
-    return found
+                    settings += (
+                        [FromEnvironment(key, value, f"{text} #{_hash(value)}", dict(variables))] if variables else []
+                    )
+    return settings
 
 
 def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) -> list[FromEnvironment]:
@@ -68,22 +70,22 @@ def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) ->
     Args:
         built: the built components and top-level settings, by key. Their types show which values are strings.
     """
-    typed = [_with_type(each, built) for each in settings]
-    for each in (each for each in typed if is_hidden(each.recorded)):
-        for variable, value in each.variables.items():
+    typed = [_with_type(setting, built) for setting in settings]
+    for setting in (setting for setting in typed if is_hidden(setting.recorded)):
+        for variable, value in setting.variables.items():
             hide(value, variable)
-        for text in (text for _, text in leaves(each.value) if isinstance(text, str)):
-            if not any(value in text for value in each.variables.values()):  # a resolver changed the value
-                hide(text, next(iter(each.variables)))
+        for text in (text for _, text in leaves(setting.value) if isinstance(text, str)):
+            if not any(value in text for value in setting.variables.values()):  # a resolver changed the value
+                hide(text, next(iter(setting.variables)))
     return typed
 
 
 def recorded_config(config: Any, settings: Sequence[FromEnvironment], key: Key = ()) -> Any:
     """Return a resolved configuration as records store it. A hidden string is replaced under whichever key it has."""
-    for each in settings:
-        is_distinct = is_hidden(each.recorded) and isinstance(config, str) and len(config) >= SHORTEST
-        if (key == each.key or (is_distinct and not _is_naming(key))) and plain(config) == each.value:
-            return each.recorded
+    for setting in settings:
+        is_distinct = is_hidden(setting.recorded) and isinstance(config, str) and len(config) >= SHORTEST
+        if (key == setting.key or (is_distinct and not _is_naming(key))) and plain(config) == setting.value:
+            return setting.recorded
     if settings and isinstance(config, Mapping):
         return {name: recorded_config(value, settings, (*key, name)) for name, value in config.items()}
     if settings and isinstance(config, list | tuple):
@@ -101,7 +103,7 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
     """
 
     def written(_: Key, value: Any) -> Any:
-        return found[1] if isinstance(value, str) and (found := _HIDDEN.fullmatch(value)) else value
+        return match[1] if isinstance(value, str) and (match := _HIDDEN.fullmatch(value)) else value
 
     def read(key: Key, value: Any) -> Any:
         if key[-1] == "_target_" and isinstance(value, str) and not is_hidden(value):
@@ -122,12 +124,12 @@ def with_tracking(config: Mapping[str, Any]) -> dict[str, Any]:
 
 def unless_read(texts: Any) -> list[str]:
     """Resolve a list from the configuration, but leave the items that read an environment variable as written."""
-    found = as_written(texts)
-    for index in (index for index, text in enumerate(found) if "${" in text):
-        with _noting() as read, suppress(OmegaConfBaseException):
+    recorded = as_written(texts)
+    for index in (index for index, text in enumerate(recorded) if "${" in text):
+        with _noting() as variables, suppress(OmegaConfBaseException):
             resolved = texts[index]
-            found[index] = found[index] if read else resolved
-    return found
+            recorded[index] = recorded[index] if variables else resolved
+    return recorded
 
 
 def as_written(texts: Any) -> list[str]:
@@ -179,8 +181,8 @@ def _with_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromEnviro
     except (AttributeError, LookupError, TypeError):  # no component has the value under this key
         value = setting.value
         hint = None
-    is_choice = any(get_origin(each) is Literal for each in (hint, *get_args(hint)))
-    has_text = any(isinstance(each, str) for key, leaf in leaves(value) for each in (leaf, *key))
+    is_choice = any(get_origin(member) is Literal for member in (hint, *get_args(hint)))
+    has_text = any(isinstance(part, str) for key, leaf in leaves(value) for part in (leaf, *key))
     return setting if has_text and not (is_choice or _is_naming(setting.key)) else replace(setting, recorded=value)
 
 
@@ -201,15 +203,15 @@ def _hash(value: Any) -> str:
 @contextmanager
 def _noting() -> Iterator[dict[str, str]]:
     """Yield a dict to which `${oc.env:...}` adds the variables that it reads in this block, except those of W&B."""
-    read: dict[str, str] = {}
+    variables: dict[str, str] = {}
 
     def noted(name: str, *default: Any) -> str | None:
         if name in os.environ and not OF_WANDB.fullmatch(name):
-            read[name] = os.environ[name]
+            variables[name] = os.environ[name]
         return oc.env(name, *default)
 
     OmegaConf.register_new_resolver("oc.env", noted, replace=True)
     try:
-        yield read
+        yield variables
     finally:
         OmegaConf.register_new_resolver("oc.env", oc.env, replace=True)

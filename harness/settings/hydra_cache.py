@@ -71,11 +71,11 @@ def list_read_files(group: str) -> list[bytes]:
 
     An option comes before those that it extends. A cached composition is used only while these files are unchanged.
     """
-    found = []
+    files = []
     for (_, config_path), contents in (_read.get() or {}).items():
         if config_path.startswith(f"{group}/"):
-            found += [content for content in reversed(contents) if isinstance(content, bytes)]
-    return found
+            files += [content for content in reversed(contents) if isinstance(content, bytes)]
+    return files
 
 
 class _Repository(CachingConfigRepository):
@@ -90,7 +90,7 @@ class _Repository(CachingConfigRepository):
 
     @property
     def search_path(self) -> SearchPath:
-        return tuple((each.scheme(), each.path, each.provider) for each in self.get_sources())
+        return tuple((source.scheme(), source.path, source.provider) for source in self.get_sources())
 
     @override
     def config_exists(self, config_path: str) -> bool:
@@ -103,23 +103,23 @@ class _Repository(CachingConfigRepository):
         FILES.check(self.num_loads, f"the `defaults` list that leads to {config_path}", "include fewer options")
         if config_path not in self.loaded:
             lookup = self._note(config_path)
-            contents, result = _files.get(lookup, (None, None))
+            contents, file = _files.get(lookup, (None, None))
             if contents != self.contents[lookup]:
-                result = self._read_file(config_path)
-                _keep(_files, lookup, (self.contents[lookup], result))
-            self.loaded[config_path] = result and replace(result, config=copy.deepcopy(result.config))
+                file = self._read_file(config_path)
+                _keep(_files, lookup, (self.contents[lookup], file))
+            self.loaded[config_path] = file and replace(file, config=copy.deepcopy(file.config))
         return self.loaded[config_path]
 
     def _read_file(self, config_path: str) -> ConfigResult | None:
         """Load a file. In a configuration of ours, it gets the package that Hydra may have missed in its text."""
-        result = self.delegate.load_config(config_path)
-        if result is None or result.header["package"] is not None or not any(map(is_ours, self.get_sources())):
-            return result
-        scheme, _, path = result.path.partition("://")
+        file = self.delegate.load_config(config_path)
+        if file is None or file.header["package"] is not None or not any(map(is_ours, self.get_sources())):
+            return file
+        scheme, _, path = file.path.partition("://")
         content = _content(scheme, path, ConfigSource._normalize_file_name(config_path))
         if isinstance(content, bytes):
-            result.header["package"] = find_package(content.decode("utf-8"))
-        return result
+            file.header["package"] = find_package(content.decode("utf-8"))
+        return file
 
     def _note(self, config_path: str) -> Lookup:
         lookup = self.search_path, config_path
@@ -131,30 +131,34 @@ class _Repository(CachingConfigRepository):
 def _defaults_list(repo: _Repository, overrides_list: list[Override], **options: Any) -> DefaultsList:
     """Return the cached defaults list for the options that the overrides choose, with the remaining overrides."""
     values = Overrides(repo, overrides_list).config_overrides
-    choices = tuple(each.input_line for each in overrides_list if not any(each is value for value in values))
+    choices = tuple(
+        override.input_line for override in overrides_list if not any(override is value for value in values)
+    )
     key = repo.search_path, choices, *options.items()
-    found = _compositions.get(key)
-    if found is None or any(_contents(*lookup) != then for lookup, then in found.contents.items()):
+    composition = _compositions.get(key)
+    if composition is None or any(_contents(*lookup) != contents for lookup, contents in composition.contents.items()):
         token = _read.set(repo.contents)
         try:
-            found = _Composition(create_defaults_list(repo, overrides_list=overrides_list, **options), repo.contents)
+            composition = _Composition(
+                create_defaults_list(repo, overrides_list=overrides_list, **options), repo.contents
+            )
         finally:
             _read.reset(token)
-        lists = [each.defaults_list or () for each in repo.loaded.values() if each]
+        lists = [file.defaults_list or () for file in repo.loaded.values() if file]
         if not any(_RESOLVER.search(str(entry)) for entries in (choices, *lists) for entry in entries):
-            _keep(_compositions, key, found)
-    repo.composition = found
-    return replace(found.defaults, config_overrides=values)
+            _keep(_compositions, key, composition)
+    repo.composition = composition
+    return replace(composition.defaults, config_overrides=values)
 
 
 def _merged(loader: ConfigLoaderImpl, defaults: list[Any], repo: _Repository) -> DictConfig:
     """Return a new copy of the merged files of the repository's defaults list."""
-    found = repo.composition
-    assert found is not None and found.defaults.defaults is defaults
-    if found.merged is None:
-        found.merged = _merge(loader, defaults, repo)
-        OmegaConf.clear_cache(found.merged)  # merging has cached ${now:...}
-    return copy.deepcopy(found.merged)
+    composition = repo.composition
+    assert composition is not None and composition.defaults.defaults is defaults
+    if composition.merged is None:
+        composition.merged = _merge(loader, defaults, repo)
+        OmegaConf.clear_cache(composition.merged)  # merging has cached ${now:...}
+    return copy.deepcopy(composition.merged)
 
 
 def _parse_once(parser: OverridesParser, text: str, rule_name: str) -> Any:

@@ -46,7 +46,7 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
 
 def _list_known_names() -> list[str]:
     """Return the keys at the top of a configuration that a run reads."""
-    groups = [each for each in GROUPS if "/" not in each and each not in PRESETS]
+    groups = [group for group in GROUPS if "/" not in group and group not in PRESETS]
     return [*groups, *plain(CONF / "config.yaml"), "resume"]
 
 
@@ -79,7 +79,7 @@ def _describe_replaced_values(file: MergedFile, later_files: Sequence[MergedFile
 
 def _describe_misnamed_files(invocation: Invocation) -> Iterator[str]:
     """Yield a note for each chosen option that a user's folder has only under a name that Hydra does not read."""
-    folders = [Path(each.path) for each in invocation.sources if each.schema == "file" and not is_ours(each)]
+    folders = [Path(source.path) for source in invocation.sources if source.schema == "file" and not is_ours(source)]
     for folder in folders:
         for group, option in invocation.choices.items():
             path = folder / group.partition("@")[0] / f"{option}.yml"

@@ -38,27 +38,27 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
     Args:
         overrides: the overrides of a sweep's job; by default, the command line's.
     """
-    if told := explain_unknown_resolver(str(error)):
-        return told
+    if explanation := explain_unknown_resolver(str(error)):
+        return explanation
     if isinstance(error, TwinclockError):
         return str(error)
     if isinstance(error, UNREADABLE):
         return explain()
-    if "\xa0" in str(error) and (told := odd_blank()):
-        return told
+    if "\xa0" in str(error) and (explanation := odd_blank()):
+        return explanation
     if isinstance(error, MissingConfigException) and error.missing_cfg_file and error.options is not None:
         group, _, option = str(error.missing_cfg_file).rpartition("/")
-        if told := misnamed(group, option):
-            return told
+        if explanation := misnamed(group, option):
+            return explanation
         parent, _, name = group.rpartition("/")
-        other = group_with(parent, name, option) if parent else name
-        others = ", ".join(sorted(error.options))
-        if other != name:
-            return f"{group}={option} is unknown: did you mean {parent}/{other}={option}? It has {others}"
+        owning_group = group_with(parent, name, option) if parent else name
+        options = ", ".join(sorted(error.options))
+        if owning_group != name:
+            return f"{group}={option} is unknown: did you mean {parent}/{owning_group}={option}? It has {options}"
         close = nearest(option, error.options)
-        hint = f"did you mean {close}? ({others})" if close else f"use one of {others}"
-        own = "" if folders(sys.argv[1:])[1:] else "; options of your own need --config-dir DIR"
-        return f"{group}={option} is unknown: {hint}{own}"
+        hint = f"did you mean {close}? ({options})" if close else f"use one of {options}"
+        folder_hint = "" if folders(sys.argv[1:])[1:] else "; options of your own need --config-dir DIR"
+        return f"{group}={option} is unknown: {hint}{folder_hint}"
     text = str(error) or str(error.__cause__)  # Hydra's error for an unparsable interpolation has no text
     override = re.search(r"Could not override '([^']+)'", text)
     if override and "No match in the defaults list" in text:
@@ -82,15 +82,19 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
 def _of_its_kind(key: str, given: str, overrides: Sequence[str]) -> str:
     """Return how to write a mapping that the user gave as another type, using the given or the default values."""
     group, *names = key.split(".")
-    option = next((each.partition("=")[2] for each in overrides if each.startswith(f"{group}=")), "")
+    option = next((override.partition("=")[2] for override in overrides if override.startswith(f"{group}=")), "")
     files = found(f"{group}/{option}.yaml") if option and names else []
-    usual = OmegaConf.select(OmegaConf.load(files[0]), ".".join(names)) if files else None
-    if not isinstance(usual, DictConfig):
+    default = OmegaConf.select(OmegaConf.load(files[0]), ".".join(names)) if files else None
+    if not isinstance(default, DictConfig):
         return "give a value of the kind that its file has"
-    own = {str(name): value for name, value in usual.items() if name != "_target_"}
+    members = {str(name): value for name, value in default.items() if name != "_target_"}
     values = re.findall(r"[^\[\](),\s]+", given)
-    told = values if min(2, len(own)) <= len(values) <= len(own) else list(map(_as_typed, own.values()))
-    return f"write '{key}={{{', '.join(f'{name}: {value}' for name, value in zip(own, told, strict=False))}}}'"
+    shown_values = (
+        values if min(2, len(members)) <= len(values) <= len(members) else list(map(_as_typed, members.values()))
+    )
+    return (
+        f"write '{key}={{{', '.join(f'{name}: {value}' for name, value in zip(members, shown_values, strict=False))}}}'"
+    )
 
 
 def _as_typed(value: object) -> str:
@@ -102,23 +106,25 @@ def _missing_part(key: str, overrides: Sequence[str]) -> str:
     group, _, place = key.partition("@")  # such as "algorithm/optimizer@algorithm.server"
     parent, _, name = group.rpartition("/")
     part = f"{name}@{place.rpartition('.')[-1]}" if place else name
-    chosen = next((each for each in overrides if each.startswith(f"{parent}=")), f"this {parent}")
-    if reason := _why_not(parent, chosen.partition("=")[2], name):
-        return f"{chosen} has no {key}: {reason}"
-    able = {path.stem for path in found(f"{parent}/*.yaml") if f"\n  - {part}: " in path.read_text("utf-8", "replace")}
-    others = f", or use {parent}={'|'.join(sorted(able))}" if able else ""
-    return f"{chosen} has no {key}: leave it out{others}"
+    choice = next((override for override in overrides if override.startswith(f"{parent}=")), f"this {parent}")
+    if reason := _why_not(parent, choice.partition("=")[2], name):
+        return f"{choice} has no {key}: {reason}"
+    owners = {
+        path.stem for path in found(f"{parent}/*.yaml") if f"\n  - {part}: " in path.read_text("utf-8", "replace")
+    }
+    alternatives = f", or use {parent}={'|'.join(sorted(owners))}" if owners else ""
+    return f"{choice} has no {key}: leave it out{alternatives}"
 
 
 def _why_not(parent: str, option: str, part: str) -> str:
     """Return the reason why an option lacks a part, and what to use instead, from a comment in its file; "" if none."""
     files = found(f"{parent}/{option}.yaml") if option else []
-    said = (
+    comment = (
         re.search(rf"^# no {re.escape(part)}: (.+)$", files[0].read_text("utf-8", "replace"), re.MULTILINE)
         if files
         else None
     )
-    return said[1] if said else ""
+    return comment[1] if comment else ""
 
 
 def _unknown_override(key: str, cause: BaseException | None) -> str:

@@ -60,7 +60,7 @@ def check_yaml(text: str, name: str) -> None:
                 if "${" in event.value:
                     check_brackets(event.value, where)
             elif isinstance(event, yaml.AliasEvent):
-                if any(event.anchor == each[0] for each in opened):
+                if any(event.anchor == collection[0] for collection in opened):
                     raise UserError(f"{where} has the alias *{event.anchor} inside its own anchor: remove it")
                 values, levels = anchors.get(event.anchor, (0, 0))
                 REPEATED_VALUES.check(repeated := repeated + values, where, "use fewer aliases within aliases")
@@ -89,8 +89,8 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
             trail = (*trail, keys)
             parts = [size((*keys, key), trail) for key, _ in _children(node)]
             parts += [(size(other, trail)[0],) * 2 for other in _references(node, keys) if other in nodes]
-            own = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
-            counted[keys] = own + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
+            own_values = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
+            counted[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
         return counted[keys]
 
     repeated = 0
@@ -100,7 +100,7 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
 
 
 def _nodes(node: Any, keys: _Keys) -> list[tuple[_Keys, Any]]:
-    return [(keys, node), *(each for key, child in _children(node) for each in _nodes(child, (*keys, key)))]
+    return [(keys, node), *(descendant for key, child in _children(node) for descendant in _nodes(child, (*keys, key)))]
 
 
 def _children(node: Any) -> list[tuple[str, Any]]:
@@ -109,8 +109,8 @@ def _children(node: Any) -> list[tuple[str, Any]]:
 
 
 def _references(node: Any, keys: _Keys) -> list[_Keys]:
-    found = _REFERENCE.findall(node) if isinstance(node, str) else ()
-    return [(*(keys[: -len(dots)] if dots else ()), *re.findall(r"[\w-]+", path)) for dots, path in found]
+    references = _REFERENCE.findall(node) if isinstance(node, str) else ()
+    return [(*(keys[: -len(dots)] if dots else ()), *re.findall(r"[\w-]+", path)) for dots, path in references]
 
 
 def _checking_loader() -> type:

@@ -26,17 +26,17 @@ def list_settings(group: str, name: str, place: str) -> Rows:
     text = find_file(group, name).read_text("utf-8-sig")
     check_yaml(text, str(find_file(group, name)))
     prefix = "" if find_package(text) == "_global_" else f"{place}."
-    own: Rows = {f"{prefix}{each.name}": (each.value, each.comment) for each in settings(text)}
+    own_rows: Rows = {f"{prefix}{setting.name}": (setting.value, setting.comment) for setting in settings(text)}
     parts: Rows = {}
-    for part, chosen in read_defaults(text):
+    for part, option in read_defaults(text):
         if part.startswith("override "):  # drop the settings of the inherited choice
             replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
             parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
-        parts |= _part(group, part, chosen, place) if part else list_settings(group, str(chosen), place)
-    emptied = tuple(f"{key}." for key, (value, _) in own.items() if value == "null")
+        parts |= _part(group, part, option, place) if part else list_settings(group, str(option), place)
+    emptied = tuple(f"{key}." for key, (value, _) in own_rows.items() if value == "null")
     parts = {key: row for key, row in parts.items() if not key.startswith(emptied)}
-    rows = own | parts  # the option's own settings come first
-    for key, (value, comment) in own.items():
+    rows = own_rows | parts  # the option's own settings come first
+    for key, (value, comment) in own_rows.items():
         rows[key] = value, comment or rows[key][1]  # a value that overrides another one needs no comment of its own
     return rows
 
@@ -44,18 +44,18 @@ def list_settings(group: str, name: str, place: str) -> Rows:
 def _part(group: str, part: str, chosen: str | None, place: str) -> Rows:
     """Return the option that an entry of `defaults` chooses, such as `optimizer@outer: nesterov`, with its settings."""
     part = part.removeprefix("override ")
-    kind, _, key = part.partition("@")
-    kind = kind.removeprefix("/") if part.startswith("/") else f"{group}/{kind}"
+    part_group, _, key = part.partition("@")
+    part_group = part_group.removeprefix("/") if part.startswith("/") else f"{group}/{part_group}"
     if key == group and chosen is not None:  # the option comes from another group: timed_as, for one, takes a problem
-        return list_settings(kind, chosen, key)
-    typed = f"{kind}@{place}.{key}" if key else kind
+        return list_settings(part_group, chosen, key)
+    typed = f"{part_group}@{place}.{key}" if key else part_group
     if chosen is None:
         return {typed: ("null", "")}
-    others = ", ".join(name for name in list_files(kind) if name != chosen)
-    row = chosen, description(find_file(kind, chosen)).rstrip(".") + (f"; or {others}" if others else "")
-    is_within = kind.startswith(f"{group}/")  # settings of other groups are listed only on request
+    others = ", ".join(name for name in list_files(part_group) if name != chosen)
+    row = chosen, description(find_file(part_group, chosen)).rstrip(".") + (f"; or {others}" if others else "")
+    is_within = part_group.startswith(f"{group}/")  # settings of other groups are listed only on request
     return {typed: row} | (
-        list_settings(kind, chosen, f"{place}.{key or kind.rpartition('/')[2]}") if is_within else {}
+        list_settings(part_group, chosen, f"{place}.{key or part_group.rpartition('/')[2]}") if is_within else {}
     )
 
 
@@ -99,7 +99,7 @@ def description(path: Path) -> str:
 def list_bases(group: str, name: str) -> list[str]:
     """Return the options of the same group that an option extends, in the order of its `defaults`."""
     text = find_file(group, name).read_text("utf-8-sig")
-    return [str(chosen) for part, chosen in read_defaults(text) if not part]
+    return [str(option) for part, option in read_defaults(text) if not part]
 
 
 def find_target(group: str, name: str) -> str | None:

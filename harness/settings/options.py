@@ -52,8 +52,8 @@ def with_parts(path: Path, group: str) -> DictConfig:
     for name, option in parts.items():
         part_group, _, place = name.partition("@")  # such as "optimizer@outer"
         key = place or part_group
-        within = part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
-        loaded = with_parts(file, within) if (file := _file(within, option)) else None
+        full_group = part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
+        loaded = with_parts(file, full_group) if (file := _file(full_group, option)) else None
         # The option's own values win.
         node[key] = OmegaConf.merge(loaded, node[key]) if loaded and node.get(key) else loaded
     return node

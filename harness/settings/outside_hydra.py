@@ -37,13 +37,16 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
     setup_globals()
     with restored():
         _set([])
-        own = _set([f"{group}={_nearest_option(config[group], group)}" for group in GROUPS])
-        own.runs_dir = config.runs_dir
-        with read_write(own.hydra), open_dict(own.hydra):
-            own.hydra.runtime.choices = {group: own.hydra.runtime.choices[group] for group in GROUPS}
-            own.hydra.job.config_name = None  # the files and overrides are unknown, so no default gives way
-            own.hydra.mode, own.hydra.runtime.output_dir = RunMode.RUN, str(Path(own.hydra.run.dir).absolute())
-        make_current(own)
+        stand_in = _set([f"{group}={_nearest_option(config[group], group)}" for group in GROUPS])
+        stand_in.runs_dir = config.runs_dir
+        with read_write(stand_in.hydra), open_dict(stand_in.hydra):
+            stand_in.hydra.runtime.choices = {group: stand_in.hydra.runtime.choices[group] for group in GROUPS}
+            stand_in.hydra.job.config_name = None  # the files and overrides are unknown, so no default gives way
+            stand_in.hydra.mode, stand_in.hydra.runtime.output_dir = (
+                RunMode.RUN,
+                str(Path(stand_in.hydra.run.dir).absolute()),
+            )
+        make_current(stand_in)
         yield
 
 
@@ -62,30 +65,30 @@ def composed_command(arguments: Sequence[str]) -> DictConfig:
 
 def load_command(arguments: Sequence[str], mode: RunMode) -> tuple[ConfigLoaderImpl, DictConfig]:
     """Return the loader that Hydra would make for a command line, and the configuration of the run or the sweep."""
-    given = get_args_parser().parse_known_args(sorted(arguments, key=is_override))[0]
-    path = create_config_search_path(str(CONF.parent / (given.config_path or CONF)))
-    if given.config_dir is not None:
-        path.prepend("command-line", f"file://{Path(given.config_dir).absolute()}", SearchPathQuery(provider="schema"))
+    parsed = get_args_parser().parse_known_args(sorted(arguments, key=is_override))[0]
+    path = create_config_search_path(str(CONF.parent / (parsed.config_path or CONF)))
+    if parsed.config_dir is not None:
+        path.prepend("command-line", f"file://{Path(parsed.config_dir).absolute()}", SearchPathQuery(provider="schema"))
     loader = ConfigLoaderImpl(path)
-    return loader, loader.load_configuration(given.config_name or "config", given.overrides, mode)
+    return loader, loader.load_configuration(parsed.config_name or "config", parsed.overrides, mode)
 
 
 def _set(choices: list[str]) -> DictConfig:
-    own = ConfigLoaderImpl(create_config_search_path(str(CONF))).load_configuration("config", choices, RunMode.RUN)
-    make_current(own)
-    return own
+    config = ConfigLoaderImpl(create_config_search_path(str(CONF))).load_configuration("config", choices, RunMode.RUN)
+    make_current(config)
+    return config
 
 
 def _nearest_option(node: DictConfig, group: str) -> str:
     """Return the option that has a component's class, and differs from it in the fewest settings."""
     files = sorted(option_files(Invocation.current().sources, group))
     options = {file.stem: _plain(with_parts(file, group)) for file in files}
-    given = _plain(node)
-    target = str(given.get("_target_"))
-    if kin := [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]:
-        return min(kin, key=lambda name: len(list(differences(options[name], given))))
+    settings = _plain(node)
+    target = str(settings.get("_target_"))
+    if same_class := [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]:
+        return min(same_class, key=lambda name: len(list(differences(options[name], settings))))
     fix = "use twinclock.run(..., config_dir=FOLDER)"
-    raise UserError(f"{group}._target_={given.get('_target_')} is not that of an option in conf/: {fix}")
+    raise UserError(f"{group}._target_={settings.get('_target_')} is not that of an option in conf/: {fix}")
 
 
 def _plain(node: DictConfig) -> dict[str, Any]:

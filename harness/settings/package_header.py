@@ -15,5 +15,5 @@ def find_package(text: str) -> str | None:
     >>> find_package("---\n# Our study.\n# @package _global_\nseed: 7"), find_package("# no @package here")
     ('_global_', None)
     """
-    found = _HEADER.search(text)
-    return found[1] if found else None
+    match = _HEADER.search(text)
+    return match[1] if match else None

@@ -30,5 +30,5 @@ def _source(self: ConfigRepository, config_path: str, object_type: ObjectType | 
     first = _first_source(self, config_path, object_type)
     if first is None or object_type != ObjectType.CONFIG or "/" not in config_path:
         return first
-    others = (each for each in self.sources if each is not first and each.provider != "schema")
-    return next((each for each in others if each.is_config(config_path) and is_ours(first)), first)
+    others = (source for source in self.sources if source is not first and source.provider != "schema")
+    return next((source for source in others if source.is_config(config_path) and is_ours(first)), first)

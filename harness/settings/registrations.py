@@ -29,14 +29,14 @@ _REGISTERS_CONFIG = r"ConfigStore|add_to_hydra_store"
 
 def import_registrations_on_demand() -> None:
     """Make Hydra look into the modules of the user's folders for a resolver or an option that it lacks."""
-    usual = ConfigLoaderImpl.load_configuration
+    load_configuration = ConfigLoaderImpl.load_configuration
 
     def load(
         loader: ConfigLoaderImpl, config_name: str | None, overrides: list[str], *arguments: Any, **options: Any
     ) -> DictConfig:
         studies = _list_studies(loader, overrides)
         try:
-            config = usual(loader, config_name, overrides, *arguments, **options)
+            config = load_configuration(loader, config_name, overrides, *arguments, **options)
         except HydraException as error:
             if not _import_missing_option(studies, error):
                 raise
@@ -51,11 +51,11 @@ def import_registrations_on_demand() -> None:
 
 def explain_unknown_resolver(text: str) -> str:
     """Return a sentence for OmegaConf's message about an unknown resolver; "" for any other message."""
-    found = re.search(r"Unsupported interpolation type ([\w.-]+)", text)
-    if not found:
+    match = re.search(r"Unsupported interpolation type ([\w.-]+)", text)
+    if not match:
         return ""
-    call = f'OmegaConf.register_new_resolver("{found[1]}", ...)'
-    return f"${{{found[1]}:...}} names no resolver: call {call} in a module in the folder of --config-dir"
+    call = f'OmegaConf.register_new_resolver("{match[1]}", ...)'
+    return f"${{{match[1]}:...}} names no resolver: call {call} in a module in the folder of --config-dir"
 
 
 def _list_studies(loader: ConfigLoaderImpl, overrides: Sequence[str]) -> list[Path]:
@@ -63,8 +63,8 @@ def _list_studies(loader: ConfigLoaderImpl, overrides: Sequence[str]) -> list[Pa
     sources = loader.get_sources()
     if not any(map(is_ours, sources)):
         return []
-    given = [Path(each.path) for each in sources if each.provider == "command-line"]
-    return [each.absolute() for each in (*given, *folders(overrides)[1:])]
+    config_dirs = [Path(source.path) for source in sources if source.provider == "command-line"]
+    return [folder.absolute() for folder in (*config_dirs, *folders(overrides)[1:])]
 
 
 def _import_missing_option(studies: Sequence[Path], error: HydraException) -> bool:

@@ -67,31 +67,33 @@ def if_recorded(value: str, otherwise: str | None, *, _root_: Any) -> str | None
 
 def of_device(name: str, default: Any, *, _root_: Any) -> Any:
     """Return a setting of `hardware.compute`, or a default if it is missing or null."""
-    said = OmegaConf.select(_root_, f"hardware.compute.{name}")
-    return default if said is None else said
+    setting = OmegaConf.select(_root_, f"hardware.compute.{name}")
+    return default if setting is None else setting
 
 
 def of_algorithm(name: str, default: Any, *, _root_: Any) -> Any:
     """Return a setting of the algorithm, or a default if it is missing or null."""
-    said = OmegaConf.select(_root_, f"algorithm.{name}")
-    return default if said is None else said
+    setting = OmegaConf.select(_root_, f"algorithm.{name}")
+    return default if setting is None else setting
 
 
 def workers_together(default: int, *, _root_: Any) -> int:
     """Return the number of workers per simulated site or host if the run spans several, else a default."""
-    host, hosts = (
+    per_host, per_site = (
         OmegaConf.select(_root_, f"hardware.network.{key}") for key in ("devices_per_host", "hosts_per_site")
     )
     workers = OmegaConf.select(_root_, "hardware.num_workers") or 0
-    sizes = ((host or 1) * (hosts or 1), host or 1)
+    sizes = ((per_host or 1) * (per_site or 1), per_host or 1)
     return next((size for size in sizes if 1 < size < workers and workers % size == 0), default)
 
 
 def per_rack(gpus: int, *, _root_: Any) -> int:
     """Return the GPUs to use per rack: the largest power of two if the workers fit it evenly, else all."""
     workers = OmegaConf.select(_root_, "hardware.num_workers")
-    even = 2 ** (gpus.bit_length() - 1)
-    return even if isinstance(workers, int) and (workers <= even or workers % even == 0) else gpus
+    power_of_two = 2 ** (gpus.bit_length() - 1)
+    return (
+        power_of_two if isinstance(workers, int) and (workers <= power_of_two or workers % power_of_two == 0) else gpus
+    )
 
 
 def calibrated(name: str, default: Any = None) -> Any:

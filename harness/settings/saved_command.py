@@ -64,13 +64,15 @@ class SavedCommand:
         """
         field = f"resume={shown(self.places.now)}"
         given = list(_with_folders(given, os.path.abspath))
-        saved = [self.move_paths(each) for each in _with_folders(self.arguments, self.places.found)]
+        saved = [self.move_paths(argument) for argument in _with_folders(self.arguments, self.places.found)]
         for flags in (CONFIG_DIR, CONFIG_PATH):
-            if any(each in flags for each in given):
+            if any(argument in flags for argument in given):
                 saved = [
-                    each for before, each in zip(["", *saved], saved, strict=False) if not {before, each} & set(flags)
+                    argument
+                    for before, argument in zip(["", *saved], saved, strict=False)
+                    if not {before, argument} & set(flags)
                 ]
-        for flag in (each.partition("=")[0] for each in saved if each.startswith("-")):
+        for flag in (argument.partition("=")[0] for argument in saved if argument.startswith("-")):
             if flag not in (*HARMLESS, *CONFIG_DIR, *CONFIG_PATH):
                 raise UserError(f"{field} would pass {flag}, which resume= does not repeat: type the command yourself")
         working = self.places.found(self.places.working)
@@ -97,9 +99,9 @@ class SavedCommand:
         for path in map(Path.resolve, code):
             if path.is_relative_to(self.places.now.resolve()) and not any(map(path.is_relative_to, trusted)):
                 field = f"resume={shown(self.places.now)}"
-                word = f"--config-dir {shlex.quote(shown(path if path.is_dir() else path.parent))}"
+                flag = f"--config-dir {shlex.quote(shown(path if path.is_dir() else path.parent))}"
                 raise UserError(
-                    f"{field} would run code that came with it, in {shown(path)}: if you trust it, add {word}"
+                    f"{field} would run code that came with it, in {shown(path)}: if you trust it, add {flag}"
                 )
 
     def restore_paths(self, override: str) -> str:
@@ -109,12 +111,12 @@ class SavedCommand:
     @cached_property
     def _saved_paths(self) -> dict[str, str]:
         """The absolute paths in the saved overrides, by their current location."""
-        paths = (path for each in filter(is_override, self.arguments) for path in _ABSOLUTE.findall(each))
+        paths = (path for override in filter(is_override, self.arguments) for path in _ABSOLUTE.findall(override))
         return {self._find_path(path): path for path in paths}
 
     def _find_path(self, saved: str) -> str:
-        found = self.places.found(saved)
-        return saved if found == Path(os.path.abspath(saved)) else str(found)
+        current = self.places.found(saved)
+        return saved if current == Path(os.path.abspath(saved)) else str(current)
 
     def move_paths(self, argument: str) -> str:
         """Return an override with its absolute paths updated to the project's current location."""
@@ -136,24 +138,24 @@ def _with_folders(arguments: Sequence[str], place: Callable[[str], object]) -> I
 
 def _code_folders(arguments: Sequence[str], working: Path) -> list[Path]:
     """Return the folders from which a command line takes options, whose files name the code to import."""
-    main = [CONF.parent / each for flag, each in pairwise(arguments) if flag in CONFIG_PATH]
-    names = [each for flag, each in pairwise(arguments) if flag in CONFIG_NAME and "/" in each]
-    return [*main, *((CONF / each).parent for each in names), *(working / each for each in folders(arguments)[1:])]
+    main = [CONF.parent / path for flag, path in pairwise(arguments) if flag in CONFIG_PATH]
+    names = [name for flag, name in pairwise(arguments) if flag in CONFIG_NAME and "/" in name]
+    return [*main, *((CONF / name).parent for name in names), *(working / folder for folder in folders(arguments)[1:])]
 
 
 def _objects(arguments: Sequence[str], working: Path) -> Iterator[Path]:
     """Yield the paths in overrides that hold code: pickles, models with `trust_remote_code`, and search paths."""
-    has_own_code = any("trust_remote_code" in each for each in arguments)
-    for key, _, value in (each.partition("=") for each in filter(is_override, arguments)):
+    has_own_code = any("trust_remote_code" in argument for argument in arguments)
+    for key, _, value in (override.partition("=") for override in filter(is_override, arguments)):
         names = re.findall(r"""path['"]?\s*:\s*['"]?([^'",}]+\.pt)""", value) if "_target_" in value else []
         if "env_set" in key or (has_own_code and key.lstrip("+") in ("problem.model", "problem.tokenizer")):
             names = re.findall(r"""[^'",:{}]+""", value)
-        yield from filter(os.path.exists, (working / each.strip() for each in names))
+        yield from filter(os.path.exists, (working / name.strip() for name in names))
 
 
 def _modules(arguments: Sequence[str]) -> Iterator[Path]:
     """Yield the modules and packages on `sys.path` that dotted names in overrides may mean."""
-    values = " ".join(each.partition("=")[2] for each in filter(is_override, arguments))
+    values = " ".join(override.partition("=")[2] for override in filter(is_override, arguments))
     for module in re.findall(r"(?<![\w./])([A-Za-z_][\w.]*)[.:]\w+", values):
         paths = (Path(folder, module.replace(".", "/") + end) for folder in sys.path for end in (".py", "/__init__.py"))
         yield from filter(os.path.exists, paths)
@@ -164,7 +166,7 @@ def _notes(saved: Sequence[str], given: Sequence[str], working: Path) -> Iterato
     places += [path if path.is_dir() else path.parent for path in _objects(saved, working)]
     if places:
         yield f"imports code from {', '.join(dict.fromkeys(map(os.path.abspath, places)))}"
-    if named := [name for each in saved for name in _TARGET.findall(each) if not name.startswith(_KNOWN)]:
-        yield f"calls {', '.join(dict.fromkeys(named))}"
+    if targets := [name for argument in saved for name in _TARGET.findall(argument) if not name.startswith(_KNOWN)]:
+        yield f"calls {', '.join(dict.fromkeys(targets))}"
     if working != Path.cwd():
         yield f"works in {working}"

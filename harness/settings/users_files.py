@@ -71,7 +71,7 @@ def suggest_by_algorithm(invocation: Invocation, key: str) -> str:
 
 def list_merged_files(invocation: Invocation) -> list[MergedFile]:
     """Return a run's files in the order in which they are merged; [] if it has no preset and no folder of its own."""
-    has_own_folder = not all(is_ours(each) or each.provider in _OF_HYDRA for each in invocation.sources)
+    has_own_folder = not all(is_ours(source) or source.provider in _OF_HYDRA for source in invocation.sources)
     if not has_own_folder and not any(map(invocation.choices.get, PRESETS)):
         return []
     search_path = ConfigSearchPathImpl()
@@ -80,13 +80,13 @@ def list_merged_files(invocation: Invocation) -> list[MergedFile]:
     loader = ConfigLoaderImpl(search_path)
     merged = loader.compute_defaults_list(invocation.hydra.job.config_name, invocation.overrides, RunMode.RUN)
     repository = config_loader_impl.CachingConfigRepository(loader.repository)  # `hydra_cache` replaces this class
-    found = []
+    files = []
     for default in merged.defaults:
         name = str(default.config_path)
         file = None if name.startswith("hydra/") else repository.load_config(name)
         if file is not None:
-            found.append(_describe_file(normpath(name).removesuffix(".yaml"), default.package or "", file))
-    return found
+            files.append(_describe_file(normpath(name).removesuffix(".yaml"), default.package or "", file))
+    return files
 
 
 def _describe_file(name: str, package: str, file: ConfigResult) -> MergedFile:

@@ -23,7 +23,7 @@ BY_OPTION = ("problem", "data")  # groups whose option appears in a name without
 
 def parsed(overrides: Sequence[str]) -> list[Override]:
     """Return overrides as Hydra reads them. They are cached: do not change them."""
-    return [_parsed(each) for each in overrides]
+    return [_parsed(override) for override in overrides]
 
 
 @lru_cache(1024)
@@ -37,7 +37,7 @@ def settings_of(overrides: Iterable[Override]) -> dict[str, Any]:
     >>> settings_of(parsed(["seed=1", "algorithm/optimizer@algorithm.outer=adam", "++hardware.stragglers={3: 4.0}"]))
     {'seed': 1, 'algorithm/optimizer@algorithm.outer': 'adam', 'hardware.stragglers': {3: 4.0}}
     """
-    return {each.get_key_element().lstrip("+~"): each.value() for each in overrides}
+    return {override.get_key_element().lstrip("+~"): override.value() for override in overrides}
 
 
 def varying(overrides: Iterable[Override]) -> dict[str, int]:
@@ -46,9 +46,9 @@ def varying(overrides: Iterable[Override]) -> dict[str, int]:
     >>> varying(parsed(["algorithm=ddp,gossip", "seed=0,1", "seed=2", "algorithm.learning_rate=interval(0,1)"]))
     {'algorithm': 6, 'algorithm.learning_rate': 10}
     """
-    last = {each.get_key_element().lstrip("+~"): each for each in overrides}
-    values = {key: _values(each) for key, each in last.items()}
-    return {key: max(map(len, found)) for key, found in values.items() if len(found) > 1}
+    last = {override.get_key_element().lstrip("+~"): override for override in overrides}
+    values = {key: _values(override) for key, override in last.items()}
+    return {key: max(map(len, texts)) for key, texts in values.items() if len(texts) > 1}
 
 
 def num_values(override: Override) -> int:
@@ -98,17 +98,17 @@ def for_name(varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any],
     >>> for_name({"algorithm/optimizer@algorithm.outer": "adam", "hardware.network.latency_s": 0.1, "problem": "cnn"})
     ({'outer': 'adam'}, {'network.latency_s': 0.1}, ['cnn'])
     """
-    of: dict[str, dict[str, Any]] = {"algorithm": {}, "hardware": {}}
+    by_group: dict[str, dict[str, Any]] = {"algorithm": {}, "hardware": {}}
     others = []
     for key, value in varied.items():
         group, _, name = (key.partition("@")[2] or key.replace("/", ".")).partition(".")
         if key in BY_OPTION:
             others.append(str(value))
-        elif group in of and name:
-            of[group][name] = _brief(value)
+        elif group in by_group and name:
+            by_group[group][name] = _brief(value)
         elif key not in NAMED:
             others.append(f"{key}={_brief(value)}")
-    return of["algorithm"], of["hardware"], others
+    return by_group["algorithm"], by_group["hardware"], others
 
 
 def folder_name(number: int, choices: Mapping[str, str], seed: object, varied: Mapping[str, Any]) -> str:
@@ -120,12 +120,12 @@ def folder_name(number: int, choices: Mapping[str, str], seed: object, varied: M
     >>> folder_name(3, choices, 0, {"algorithm": "ddp", "problem": "cnn", "hardware.network.latency_s": 0.001})
     '3-ddp-sim_ethernet-cnn-latency_s_0.001-s0'
     """
-    more = [
+    labels = [
         str(value) if key in BY_OPTION else f"{re.split(r'[./@]', key)[-1]}_{value}"
         for key, value in varied.items()
         if key not in NAMED
     ]
-    name = "-".join([str(number), choices["algorithm"], choices["hardware"], *more, f"s{seed}"])
+    name = "-".join([str(number), choices["algorithm"], choices["hardware"], *labels, f"s{seed}"])
     return re.sub(r"[^A-Za-z0-9._-]+", "_", name)[:LONGEST_FOLDER]
 
 
@@ -137,6 +137,6 @@ def _brief(value: Any) -> Any:
 
 def varied_in(hydra: Any) -> dict[str, Any]:
     """Return the settings that a sweep varies, with a job's values, from Hydra's section of its configuration."""
-    given = settings_of(parsed(unless_read(hydra.overrides.task)))
+    settings = settings_of(parsed(unless_read(hydra.overrides.task)))
     varies = OmegaConf.select(hydra, "callbacks.report.varies") or []
-    return {key: given[key] for key in varies if key in given}
+    return {key: settings[key] for key in varies if key in settings}

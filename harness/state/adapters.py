@@ -39,10 +39,10 @@ def configs_of(model: nn.Module) -> dict[str, Any]:
 
 def active_adapter(model: nn.Module) -> str | None:
     """Return the name of a model's active adapter; None unless exactly one is active and it is not merged."""
-    layers: list[Any] = [each for each in model.modules() if is_a(each, "BaseTunerLayer")]
-    if any(each.merged or each.disable_adapters for each in layers):
+    layers: list[Any] = [module for module in model.modules() if is_a(module, "BaseTunerLayer")]
+    if any(layer.merged or layer.disable_adapters for layer in layers):
         return None
-    names = {name for each in layers for name in each.active_adapters} or set(configs_of(model))
+    names = {name for layer in layers for name in layer.active_adapters} or set(configs_of(model))
     return names.pop() if len(names) == 1 and names <= configs_of(model).keys() else None
 
 
@@ -57,12 +57,12 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
     model, config = uncompiled(model), copy.deepcopy(configs_of(model)[name])
     state = import_module("peft").get_peft_model_state_dict(model, adapter_name=name, save_embedding_layers=False)
     prefix = "" if is_a(model, "PeftModel") else "base_model.model."
-    write({prefix + _readable(key): each for key, each in state.items()}, folder / FILE)
+    write({prefix + _readable(key): tensor for key, tensor in state.items()}, folder / FILE)
     config.inference_mode = True
     mapping = None
     if base is not None:
-        saved = {memory_of(each) for each in state.values()}
-        has_changed = any(each.requires_grad and memory_of(each) not in saved for each in base.parameters())
+        saved = {memory_of(tensor) for tensor in state.values()}
+        has_changed = any(weight.requires_grad and memory_of(weight) not in saved for weight in base.parameters())
         if str(getattr(config, "init_lora_weights", "")).startswith(_CHANGES_THE_BASE):
             config.init_lora_weights = has_changed = True  # otherwise loading would change the saved base model again
         if has_changed or not is_original or not config.base_model_name_or_path:
@@ -82,8 +82,8 @@ def is_scaled_alike(model: nn.Module, folder: Path) -> bool:
     if (name := active_adapter(model)) is None:
         return False
     saved = json.loads((folder / CONFIG).read_bytes())
-    own = configs_of(model)[name].to_dict()
-    return all(saved.get(key) == own.get(key) for key in _SCALING)
+    settings = configs_of(model)[name].to_dict()
+    return all(saved.get(key) == settings.get(key) for key in _SCALING)
 
 
 def merged_state(base: Any, folder: Path, adapter: dict[str, torch.Tensor], named: str) -> dict[str, torch.Tensor]:
@@ -93,7 +93,7 @@ def merged_state(base: Any, folder: Path, adapter: dict[str, torch.Tensor], name
         UserError: if peft is missing or cannot merge this kind of adapter. The message begins with `named`.
     """
     for module in base.modules():  # wrap the parameters anew, since peft freezes those that it finds
-        module._parameters |= {name: nn.Parameter(each.data, False) for name, each in _own_parameters(module)}
+        module._parameters |= {name: nn.Parameter(weight.data, False) for name, weight in _own_parameters(module)}
     try:
         with silence_transformers(), warnings.catch_warnings(action="ignore"):
             config = import_module("peft").PeftConfig.from_pretrained(folder)
@@ -107,13 +107,13 @@ def merged_state(base: Any, folder: Path, adapter: dict[str, torch.Tensor], name
 
 def merged_copy(model: nn.Module) -> nn.Module | None:
     """Return the base model with its adapter merged, sharing other tensors; None if merging would change outputs."""
-    if not active_adapter(model) or any(each.itemsize < 4 for each in model.parameters()):
+    if not active_adapter(model) or any(weight.itemsize < 4 for weight in model.parameters()):
         return None
-    uses = Counter(id(each) for _, each in model.named_parameters(remove_duplicate=False))
-    layers = [each for each in model.modules() if is_a(each, "BaseTunerLayer")]
-    if any(uses[id(each)] > 1 for layer in layers for each in layer.parameters()):
+    uses = Counter(id(weight) for _, weight in model.named_parameters(remove_duplicate=False))
+    layers = [module for module in model.modules() if is_a(module, "BaseTunerLayer")]
+    if any(uses[id(weight)] > 1 for layer in layers for weight in layer.parameters()):
         return None
-    merged = copy.deepcopy(model, {id(each): each for each in (*model.parameters(), *model.buffers())})
+    merged = copy.deepcopy(model, {id(tensor): tensor for tensor in (*model.parameters(), *model.buffers())})
     merge_adapters_(merged)
     return base_of(merged)
 
@@ -126,7 +126,7 @@ def merge_adapters_(module: nn.Module) -> None:
             merge_adapters_(layer)
             continue
         for part in layer.modules():
-            part._parameters |= {key: nn.Parameter(each.data.clone(), False) for key, each in _own_parameters(part)}
+            part._parameters |= {key: nn.Parameter(weight.data.clone(), False) for key, weight in _own_parameters(part)}
         if hasattr(layer, "unload_and_optionally_merge_module"):
             setattr(module, name, layer.unload_and_optionally_merge_module(True, False, None))
         else:

@@ -29,7 +29,7 @@ class ModuleAttributes:
             changed[path] = {name: state_of(getattr(module, name)) for name in names}
             if has_extra_state(module):
                 extra[path] = module.get_extra_state()
-        return {"changed": {path: each for path, each in changed.items() if each}, "extra": extra}
+        return {"changed": {path: attributes for path, attributes in changed.items() if attributes}, "extra": extra}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore what `state_dict` has returned."""
@@ -51,17 +51,17 @@ def has_extra_state(module: nn.Module) -> bool:
 
 def counters(modules: Iterable[tuple[str, nn.Module]]) -> Counters:
     """Return the values that may count a model's passes: number attributes and scalar buffers, except BatchNorm's."""
-    found: dict[tuple[str, str], float] = {}
+    values: dict[tuple[str, str], float] = {}
     for path, module in modules:
-        found |= {(path, name): each for name, each in vars(module).items() if type(each) in (bool, int, float)}
-        for name, each in module._buffers.items():
+        values |= {(path, name): value for name, value in vars(module).items() if type(value) in (bool, int, float)}
+        for name, buffer in module._buffers.items():
             if (
-                each is not None
-                and each.numel() == 1
+                buffer is not None
+                and buffer.numel() == 1
                 and name not in ("num_batches_tracked", "running_mean", "running_var")
             ):
-                found[path, name] = each.item()
-    return found
+                values[path, name] = buffer.item()
+    return values
 
 
 def set_counters_(model: nn.Module, values: Counters) -> None:
@@ -76,12 +76,12 @@ def set_counters_(model: nn.Module, values: Counters) -> None:
 
 def _versions(module: nn.Module) -> dict[str, object]:
     """Return a version for each attribute that can be saved: a value that changes when the attribute does."""
-    found: dict[str, object] = {}
+    versions: dict[str, object] = {}
     for name, value in vars(module).items():
         if type(value) in (bool, int, float):
-            found[name] = value
+            versions[name] = value
         elif isinstance(value, torch.Generator):
-            found[name] = hash(value.get_state().numpy().tobytes())
+            versions[name] = hash(value.get_state().numpy().tobytes())
         elif type(value) is torch.Tensor and not value.requires_grad:
-            found[name] = object()  # always counts as changed, since writes through `.data` leave no trace
-    return found
+            versions[name] = object()  # always counts as changed, since writes through `.data` leave no trace
+    return versions

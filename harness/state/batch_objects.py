@@ -36,17 +36,17 @@ class ObjectRow:
     @property
     def nbytes(self) -> int:
         """The size of the object's tensors."""
-        return sum(each.numel() * each.element_size() for each in find_tensors(self.value))
+        return sum(tensor.numel() * tensor.element_size() for tensor in find_tensors(self.value))
 
     @property
     def is_cpu(self) -> bool:
         """Whether all of the object's tensors are on the CPU."""
-        return all(each.is_cpu for each in find_tensors(self.value))
+        return all(tensor.is_cpu for tensor in find_tensors(self.value))
 
     def to(self, device: torch.device) -> "ObjectRow":
         """Move the object to a device by its own method `to`, or else tensor by tensor."""
         if not callable(getattr(self.value, "to", None)):
-            return ObjectRow(map_tensors(lambda each: each.to(device), self.value))
+            return ObjectRow(map_tensors(lambda tensor: tensor.to(device), self.value))
         moved = self.value.to(device)
         return self if moved is None else ObjectRow(moved)
 
@@ -67,14 +67,14 @@ def is_batch_object(value: Any) -> bool:
     leaves = tree_leaves(value)
     if len(leaves) == 1 and leaves[0] is value:
         return has_to or is_dataclass(value) or bool(find_tensors(value))
-    has_other_parts = not all(isinstance(each, torch.Tensor | np.ndarray) for each in leaves)
+    has_other_parts = not all(isinstance(leaf, torch.Tensor | np.ndarray) for leaf in leaves)
     return isinstance(value, PackedSequence) or (has_to and has_other_parts)
 
 
 def wrap_object(value: Any, dtype: torch.dtype) -> ObjectRow:
     """Return an object as a row, with its floating-point tensors in `dtype`."""
-    if any(each.is_floating_point() and each.dtype != dtype for each in find_tensors(value)):
-        value = map_tensors(lambda each: each.to(dtype) if each.is_floating_point() else each, value)
+    if any(tensor.is_floating_point() and tensor.dtype != dtype for tensor in find_tensors(value)):
+        value = map_tensors(lambda tensor: tensor.to(dtype) if tensor.is_floating_point() else tensor, value)
     return ObjectRow(value)
 
 
@@ -87,20 +87,22 @@ def refuse_objects(rows: Iterable[Any]) -> None:
     """Refuse rows with an object, for code that must know their shapes in advance or cut them into samples."""
     for row in rows:
         if isinstance(row, ObjectRow):
-            what = f"a batch has an object of the class {type(row.value).__name__}"
+            cause = f"a batch has an object of the class {type(row.value).__name__}"
             fix = "let problem.collate_fn return padded tensors"
-            raise Unfit(f"{what}, whose shapes are not known in advance and which cannot be cut into samples: {fix}")
+            raise Unfit(f"{cause}, whose shapes are not known in advance and which cannot be cut into samples: {fix}")
 
 
 def find_tensors(value: Any) -> list[torch.Tensor]:
     """Return the tensors in the items and attributes of a value, however deeply they are nested."""
-    return [each for each in _walk(value, set()) if isinstance(each, torch.Tensor)]
+    return [part for part in _walk(value, set()) if isinstance(part, torch.Tensor)]
 
 
 def map_tensors(function: Callable[[torch.Tensor], torch.Tensor], value: Any) -> Any:
     """Return a deep copy of a value, with the function's result in place of each tensor."""
-    found = {id(each): function(each) if isinstance(each, torch.Tensor) else each for each in _walk(value, set())}
-    return copy.deepcopy(value, found)
+    replacements = {
+        id(part): function(part) if isinstance(part, torch.Tensor) else part for part in _walk(value, set())
+    }
+    return copy.deepcopy(value, replacements)
 
 
 def _walk(value: Any, seen: set[int]) -> Iterator[Any]:

@@ -39,15 +39,19 @@ class ChangedBuffers:
         # Keep each module's `_buffers` dict: it shows replaced buffers too, and does not keep parameters alive.
         self._tables = {f"{path}." if path else "": module._buffers for path, module in model.named_modules()}
         self._initial = {name: _copy(buffer) for name, buffer in model.named_buffers(remove_duplicate=False)}
-        frozen = [(name, each) for name, each in model.named_parameters() if frozen_too and not each.requires_grad]
-        self._frozen = {name: (each, checksum(each)) for name, each in frozen}
+        frozen = [
+            (name, weight) for name, weight in model.named_parameters() if frozen_too and not weight.requires_grad
+        ]
+        self._frozen = {name: (weight, checksum(weight)) for name, weight in frozen}
 
     def copies(self) -> dict[str, torch.Tensor]:
         """Return copies of the changed tensors, on the CPU."""
-        named = ((prefix + name, each) for prefix, table in self._tables.items() for name, each in table.items())
-        copies = {name: _copy(buffer) for name, buffer in named if buffer is not None}
+        buffers = ((prefix + name, buffer) for prefix, table in self._tables.items() for name, buffer in table.items())
+        copies = {name: _copy(buffer) for name, buffer in buffers if buffer is not None}
         changed = {name: copy for name, copy in copies.items() if not _equal(copy, self._initial.get(name))}
-        return changed | {name: _copy(each) for name, (each, then) in self._frozen.items() if checksum(each) != then}
+        return changed | {
+            name: _copy(weight) for name, (weight, initial) in self._frozen.items() if checksum(weight) != initial
+        }
 
     @contextmanager
     def kept(self) -> Iterator[None]:
@@ -92,7 +96,7 @@ def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[Non
     """
     tables = [(module._buffers, dict(module._buffers)) for module in model.modules()]
     attributes = [(vars(module), dict(vars(module))) for module in model.modules()]
-    parameters = [(each, each.data) for name, each in model.named_parameters() if any(map(name.endswith, frozen))]
+    parameters = [(weight, weight.data) for name, weight in model.named_parameters() if any(map(name.endswith, frozen))]
     for table, originals in tables:
         _assign_(table, _clone_buffers(originals))
     for parameter, values in parameters:
@@ -117,7 +121,7 @@ def joined_buffers(of_workers: Sequence[Buffers], are_averaged: bool) -> dict[st
     """Return the mean of the workers' buffers, or else each buffer from the lowest rank that has changed it."""
     if are_averaged:
         return mean_buffers(of_workers)
-    return {name: each[name] for each in of_workers[::-1] for name in each}
+    return {name: buffers[name] for buffers in of_workers[::-1] for name in buffers}
 
 
 def mean_buffers(of_workers: Sequence[Buffers]) -> dict[str, torch.Tensor]:
@@ -154,5 +158,5 @@ def _equal(one: torch.Tensor, other: torch.Tensor | None) -> bool:
 
 def checksum(parameter: torch.Tensor) -> int:
     """Return the sum of a tensor's bit patterns, which detects changes without keeping a copy of the tensor."""
-    words = {1: torch.uint8, 2: torch.int16}.get(parameter.element_size(), torch.int32)
-    return int(parameter.detach().reshape(-1).view(words).sum())
+    integer_dtype = {1: torch.uint8, 2: torch.int16}.get(parameter.element_size(), torch.int32)
+    return int(parameter.detach().reshape(-1).view(integer_dtype).sum())

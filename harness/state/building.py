@@ -59,14 +59,16 @@ class BuiltModels:
             self._device = device or next(model.parameters()).device
             with self._off_the_clock():
                 self.contents = self.contents or ModelContents(model, seed, is_split=not self._frozen_too)
-        if any(each._buffers for each in model.modules()) or not all(p.requires_grad for p in model.parameters()):
+        if any(module._buffers for module in model.modules()) or not all(
+            weight.requires_grad for weight in model.parameters()
+        ):
             with self._off_the_clock():
                 watched.append(ChangedBuffers(model, self._frozen_too))
 
     def changed(self) -> dict[int, Buffers]:
         """Return copies of the changed buffers, by seed. If several models share a seed, the first one wins."""
         return {
-            seed: {name: copy for each in reversed(watched) for name, copy in each.copies().items()}
+            seed: {name: copy for model_buffers in reversed(watched) for name, copy in model_buffers.copies().items()}
             for seed, watched in self._by_seed.items()
         }
 
@@ -80,8 +82,13 @@ class BuiltModels:
 
     def state_dict(self) -> dict[str, Any]:
         """Return the models' changed state, except their trainable parameters."""
-        buffers = {seed: [each.copies() for each in watched] for seed, watched in self._by_seed.items()}
-        return {"buffers": buffers, "attributes": [self._own(each.state_dict()) for each in self._attributes or ()]}
+        buffers = {
+            seed: [model_buffers.copies() for model_buffers in watched] for seed, watched in self._by_seed.items()
+        }
+        return {
+            "buffers": buffers,
+            "attributes": [self._own(attributes.state_dict()) for attributes in self._attributes or ()],
+        }
 
     def merged(self, states: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
         """Build this rank's `state_dict` from the states of ranks in another layout. The first with a value wins."""
@@ -89,21 +96,26 @@ class BuiltModels:
         attributes: dict[str, dict[str, Any]] = {"changed": {}, "extra": {}}
         for state in reversed(states):
             for seed, copies in state["buffers"].items():
-                named = (pair for each in copies[:1] for pair in each.items())
-                own = {name: each for name, each in named if name.rpartition(".")[0] not in self.elsewhere}
-                buffers.setdefault(seed, [{}])[0].update(own)
-            for key, by_path in (pair for each in state["attributes"][:1] for pair in self._own(each).items()):
+                pairs = (pair for model_copies in copies[:1] for pair in model_copies.items())
+                local = {name: buffer for name, buffer in pairs if name.rpartition(".")[0] not in self.elsewhere}
+                buffers.setdefault(seed, [{}])[0].update(local)
+            for key, by_path in (
+                pair for model_attributes in state["attributes"][:1] for pair in self._own(model_attributes).items()
+            ):
                 attributes[key] |= by_path
         return {"buffers": buffers, "attributes": [attributes]}
 
     def _own(self, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        return {key: {path: of[path] for path in of if path not in self.elsewhere} for key, of in attributes.items()}
+        return {
+            key: {path: by_path[path] for path in by_path if path not in self.elsewhere}
+            for key, by_path in attributes.items()
+        }
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore the models that have been built so far. Models built later, between batches, start afresh."""
         for seed, watched in self._by_seed.items():
-            for each, copies in zip(watched, state["buffers"][seed], strict=False):
-                each.load_(copies, self._device)
+            for buffers, copies in zip(watched, state["buffers"][seed], strict=False):
+                buffers.load_(copies, self._device)
         for attributes, saved in zip(self._attributes or (), state["attributes"], strict=False):
             attributes.load_state_dict(saved)
 

@@ -35,24 +35,26 @@ class ModelContents:
 
     def __init__(self, model: nn.Module, seed: int, is_split: bool) -> None:
         self.seed = seed
-        self.length = sum(each.numel() for each in model.parameters())
+        self.length = sum(parameter.numel() for parameter in model.parameters())
         self.layout = layout_of(model)
         self.full_layout = layout_of(model, self.length)
         tensors = dict(model.named_buffers()) | dict(model.named_parameters())
-        first = {id(each): plain_name(name) for name, each in tensors.items()}
+        first_names = {id(tensor): plain_name(name) for name, tensor in tensors.items()}
         state = model.state_dict(keep_vars=True)
         self.names = {
-            plain_name(key): first.get(id(each), plain_name(key)) for key, each in state.items() if is_dense(each)
+            plain_name(key): first_names.get(id(tensor), plain_name(key))
+            for key, tensor in state.items()
+            if is_dense(tensor)
         }
         self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))
-        kept = set(self.names.values()) - {plain_name(slot.name) for slot in self.layout}
+        untrained_names = set(self.names.values()) - {plain_name(slot.name) for slot in self.layout}
         self._untrained = {  # a tied tensor may be held under any of its names
-            name: (first[id(each)], each.shape)
-            for name, each in [
+            name: (first_names[id(tensor)], tensor.shape)
+            for name, tensor in [
                 *model.named_buffers(remove_duplicate=False),
                 *model.named_parameters(remove_duplicate=False),
             ]
-            if first[id(each)] in kept
+            if first_names[id(tensor)] in untrained_names
         }
         # Keep the model alive, since an algorithm with a native kernel drops it.
         self._model = model if self._untrained and not is_split else None
@@ -63,12 +65,12 @@ class ModelContents:
         Args:
             elsewhere: the paths of modules to leave out.
         """
-        for name, (first, shape) in self._untrained.items():
+        for name, (first_name, shape) in self._untrained.items():
             path, _, attribute = name.rpartition(".")
             module = None if path in elsewhere else self._modules.get(path)
             tensor = None if module is None else {**module._parameters, **module._buffers}.get(attribute)
             if tensor is not None and is_dense(tensor) and not tensor.is_meta:
-                yield first, shape, _pieces(tensor.detach(), shape, vars(module).get(SHARDS, {}).get(attribute))
+                yield first_name, shape, _pieces(tensor.detach(), shape, vars(module).get(SHARDS, {}).get(attribute))
 
 
 def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
@@ -79,12 +81,12 @@ def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
     if hasattr(tensor, "to_local"):  # FSDP cuts along the last dimension of its mesh
         mesh = tensor.device_mesh
         dim = tensor.placements[-1].dim
-        rows = [row for each in indices[dim] for row in each]
+        rows = [row for span in indices[dim] for row in span]
         count = -(-len(rows) // mesh.size(-1))
         indices[dim] = _ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count])
         tensor = tensor.to_local()
     if (
-        list(tensor.shape) != [sum(map(len, each)) for each in indices]
+        list(tensor.shape) != [sum(map(len, ranges)) for ranges in indices]
         or tensor.nbytes > tensor.untyped_storage().nbytes() == 0
     ):
         return []
@@ -92,7 +94,7 @@ def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
 
 
 def _ranges(numbers: list[int]) -> list[range]:
-    found: list[range] = []
-    for each in numbers:
-        found.append(range(found.pop().start if found and found[-1].stop == each else each, each + 1))
-    return found
+    ranges: list[range] = []
+    for number in numbers:
+        ranges.append(range(ranges.pop().start if ranges and ranges[-1].stop == number else number, number + 1))
+    return ranges

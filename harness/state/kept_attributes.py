@@ -98,9 +98,9 @@ class KeptAttributes:
         with _disable_current_modes():
             for path, owner in self._owners.items():
                 for name, table in locate_attributes(owner, self._tensors_too).items():
-                    kept = self._kept[path, name] = _Kept(table, table[name], ExitStack())
-                    table[name] = self._lend(kept.value)
-                    self._search_breadth_first(kept.undo)
+                    original = self._kept[path, name] = _Kept(table, table[name], ExitStack())
+                    table[name] = self._lend(original.value)
+                    self._search_breadth_first(original.undo)
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -112,12 +112,12 @@ class KeptAttributes:
 
     def restore(self, path: str, name: str) -> None:
         """Restore one attribute now, or delete it if it is new."""
-        kept = self._kept.get((path, name))
-        if kept is None:
+        original = self._kept.get((path, name))
+        if original is None:
             del locate_attributes(self._owners[path])[name][name]
         else:
-            kept.table[name] = kept.value
-            kept.undo.close()
+            original.table[name] = original.value
+            original.undo.close()
 
     def _search_breadth_first(self, undo: ExitStack) -> None:
         """Note how changes inside the lent values are undone. Recursion would fail on a long chain of objects."""

@@ -80,8 +80,8 @@ class LazyTensor(torch.Tensor):
                 return cls.__torch_dispatch__(func, types, args, kwargs)
         if func in _SAME:
             return LazyTensor(args[0], args[0].device, args[0].source)
-        lazy = next(each for each in tree_leaves((args, kwargs)) if isinstance(each, LazyTensor))
-        readers = tree_map_only(LazyTensor, lambda each: _Argument(each.source.read), (args, kwargs or {}))
+        lazy = next(leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, LazyTensor))
+        readers = tree_map_only(LazyTensor, lambda tensor: _Argument(tensor.source.read), (args, kwargs or {}))
         compute = partial(_compute, func, *readers)
         if func._schema.is_mutable:
             return _written(func, args[0], *readers) if isinstance(args[0], LazyTensor) else compute()
@@ -122,18 +122,20 @@ def read_for_forward(model: nn.Module) -> Iterator[None]:
     replaced: list[tuple[nn.Module, dict[str, Any]]] = []
 
     def begin(module: nn.Module, _: Any) -> None:
-        own: dict[str, Any] = {name: each for name, each in module._parameters.items() if isinstance(each, LazyTensor)}
-        replaced.append((module, own))
-        for name, each in own.items():
-            module._parameters[name] = _with_values(each)  # type: ignore[assignment]
+        lazy_parameters: dict[str, Any] = {
+            name: weight for name, weight in module._parameters.items() if isinstance(weight, LazyTensor)
+        }
+        replaced.append((module, lazy_parameters))
+        for name, parameter in lazy_parameters.items():
+            module._parameters[name] = _with_values(parameter)  # type: ignore[assignment]
 
     def end(*_: Any) -> None:
-        module, own = replaced.pop()
-        module._parameters.update(own)
+        module, lazy_parameters = replaced.pop()
+        module._parameters.update(lazy_parameters)
 
-    owners = [each for each in model.modules() if each._parameters]
-    hooks = [each.register_forward_pre_hook(begin, prepend=True) for each in owners]
-    hooks += [each.register_forward_hook(end, always_call=True) for each in owners]
+    owners = [module for module in model.modules() if module._parameters]
+    hooks = [module.register_forward_pre_hook(begin, prepend=True) for module in owners]
+    hooks += [module.register_forward_hook(end, always_call=True) for module in owners]
     try:
         yield
     finally:
@@ -153,9 +155,9 @@ class _Argument:
 def _with_values(lazy: LazyTensor) -> torch.Tensor:
     """Materialize a lazy parameter, with its attributes. With autograd on, gradients flow to the lazy one."""
     is_linked = torch.is_grad_enabled() and lazy.requires_grad
-    found = lazy.clone() if is_linked else nn.Parameter(values_of(lazy), lazy.requires_grad)
-    vars(found).update(vars(lazy))
-    return found
+    parameter = lazy.clone() if is_linked else nn.Parameter(values_of(lazy), lazy.requires_grad)
+    vars(parameter).update(vars(lazy))
+    return parameter
 
 
 def _reader(tensor: torch.Tensor) -> Read:
@@ -163,7 +165,7 @@ def _reader(tensor: torch.Tensor) -> Read:
 
 
 def _compute(func: Any, args: tuple, kwargs: dict) -> Any:
-    args, kwargs = tree_map_only(_Argument, lambda each: each.read(), (args, kwargs))
+    args, kwargs = tree_map_only(_Argument, lambda argument: argument.read(), (args, kwargs))
     return func(*args, **kwargs)
 
 

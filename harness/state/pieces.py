@@ -37,14 +37,14 @@ def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements:
     """
     shape = [sum(map(len, ranges)) for ranges in indices]
     boxes = [Piece((0,) * len(shape), local)] if elements is None else _boxes(local, shape, elements.start)
-    found = []
+    pieces = []
     for box in boxes:
         sides = [_overlaps(*each) for each in zip(indices, box.offsets, box.values.shape, strict=True)]
-        found += [
-            Piece(tuple(at for at, _ in corner), box.values[tuple(own for _, own in corner)])
+        pieces += [
+            Piece(tuple(at for at, _ in corner), box.values[tuple(box_slice for _, box_slice in corner)])
             for corner in product(*sides)
         ]
-    return [each for each in found if each.values.numel()]
+    return [piece for piece in pieces if piece.values.numel()]
 
 
 def _boxes(flat: torch.Tensor, shape: Sequence[int], start: int) -> list[Piece]:
@@ -64,9 +64,9 @@ def _boxes(flat: torch.Tensor, shape: Sequence[int], start: int) -> list[Piece]:
 def _overlaps(ranges: Sequence[range], start: int, size: int) -> Iterator[tuple[int, slice]]:
     """Yield a box's overlap with each range of a dimension: the unsharded index, and the slice of the box."""
     position = 0
-    for each in ranges:
+    for span in ranges:
         begin = max(start, position)
-        end = min(start + size, position + len(each))
+        end = min(start + size, position + len(span))
         if begin < end:
-            yield each.start + begin - position, slice(begin - start, end - start)
-        position += len(each)
+            yield span.start + begin - position, slice(begin - start, end - start)
+        position += len(span)

@@ -21,7 +21,7 @@ from harness.state.tensor_files import FILE, has_lazy, separate, write
 
 def is_a(module: object, *names: str) -> bool:
     """Return whether an object is of one of these classes, without importing their library."""
-    return any(each.__name__ in names for each in type(module).__mro__)
+    return any(cls.__name__ in names for cls in type(module).__mro__)
 
 
 def uncompiled(module: Any) -> Any:
@@ -49,19 +49,25 @@ def base_of(model: nn.Module) -> Any:
 def save_pretrained(base: Any, folder: Path) -> None:
     """Write the weights and the configuration of a result of `base_of`."""
     state = base.state_dict(keep_vars=True)
-    tied = {name for name, of in getattr(base, "all_tied_weights_keys", {}).items() if state.get(name) is state.get(of)}
+    tied = {
+        name
+        for name, source in getattr(base, "all_tied_weights_keys", {}).items()
+        if state.get(name) is state.get(source)
+    }
     generation = base.generation_config if base.can_generate() else None
     if generation is not None:  # transformers refuses to save with an invalid one, such as an unused temperature
         base.generation_config = type(generation)()
-    kept = {name: each for name, each in state.items() if name not in tied}
+    untied = {name: tensor for name, tensor in state.items() if name not in tied}
     with silence_transformers():
-        base.save_pretrained(folder, state_dict={} if has_lazy(kept) else separate(kept), max_shard_size=2**62)
-        if has_lazy(kept):  # transformers would read all lazy tensors at once
+        base.save_pretrained(folder, state_dict={} if has_lazy(untied) else separate(untied), max_shard_size=2**62)
+        if has_lazy(untied):  # transformers would read all lazy tensors at once
             (folder / FILE).unlink(missing_ok=True)
-            kept = {
-                name: each.detach() for name, each in kept.items() if name not in (base._keys_to_ignore_on_save or ())
+            untied = {
+                name: tensor.detach()
+                for name, tensor in untied.items()
+                if name not in (base._keys_to_ignore_on_save or ())
             }
-            write(import_module("transformers.modeling_utils").revert_weight_conversion(base, kept), folder / FILE)
+            write(import_module("transformers.modeling_utils").revert_weight_conversion(base, untied), folder / FILE)
     if generation is not None:
         generation.to_json_file(folder / "generation_config.json")
 
@@ -75,7 +81,7 @@ def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.T
     with silence_transformers():
         report = loading.convert_and_load_state_dict_in_model(copy, dict(saved), config)[0]
     shapes = dict.fromkeys(report.unexpected_keys, ()) | {name: shape for name, shape, _ in report.mismatched_keys}
-    loaded = {name: each for name, each in copy.state_dict(keep_vars=True).items() if each is not before[name]}
+    loaded = {name: tensor for name, tensor in copy.state_dict(keep_vars=True).items() if tensor is not before[name]}
     return loaded | {name: torch.empty(shape, device="meta") for name, shape in shapes.items()}
 
 
@@ -85,8 +91,8 @@ def tokenizer_beside(model: nn.Module) -> Any:
     if is_a(base, "PreTrainedModel") and base.name_or_path:
         auto = import_module("transformers").AutoTokenizer
         with suppress(Exception), silence_transformers():  # tokenizer errors have no common base class
-            found = auto.from_pretrained(base.name_or_path, local_files_only=True, trust_remote_code=False)
-            return found if has_vocabulary(found) else None
+            tokenizer = auto.from_pretrained(base.name_or_path, local_files_only=True, trust_remote_code=False)
+            return tokenizer if has_vocabulary(tokenizer) else None
     return None
 
 
@@ -123,7 +129,7 @@ def _bare_copy(module: nn.Module) -> Any:
     if isinstance(module, torch.jit.ScriptModule):
         return module
     copy = object.__new__(type(module))
-    children = {name: None if each is None else _bare_copy(each) for name, each in module._modules.items()}
+    children = {name: None if child is None else _bare_copy(child) for name, child in module._modules.items()}
     vars(copy).update(vars(module), _modules=children, _parameters={**module._parameters}, _buffers={**module._buffers})
     return copy
 

@@ -111,7 +111,7 @@ def plain(state: Any, path: str) -> Any:
     if isinstance(state, Mapping):
         return {plain(key, path): plain(value, f"{path}[{key!r}]") for key, value in state.items()}
     if type(state) in (list, tuple, set):
-        return type(state)(plain(each, f"{path}[{index}]") for index, each in enumerate(state))
+        return type(state)(plain(member, f"{path}[{index}]") for index, member in enumerate(state))
     if isinstance(state, float):  # numpy's float64 is a subclass of float
         return float(state)
     kinds = "tensors, numbers, text, and lists, tuples, sets and dicts of them"

@@ -28,7 +28,7 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
         return
     shards = [dict[str, torch.Tensor]()]
     total = 0
-    for name, tensor in ((name, each) for name, each in tensors.items() if is_dense(each)):
+    for name, tensor in ((name, tensor) for name, tensor in tensors.items() if is_dense(tensor)):
         if shards[-1] and path.name == FILE and _bytes(shards[-1]) + tensor.nbytes > MAX_SHARD_BYTES:
             shards.append({})
         shards[-1][name] = tensor
@@ -36,16 +36,18 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
     if len(shards) == 1:
         write_one_by_one(shards[0], path)
         return
-    files = {f"model-{number:05}-of-{len(shards):05}.safetensors": each for number, each in enumerate(shards, 1)}
+    files = {f"model-{number:05}-of-{len(shards):05}.safetensors": shard for number, shard in enumerate(shards, 1)}
     for file, shard in files.items():
         write_one_by_one(shard, path.with_name(file))
-    where = {name: file for file, shard in files.items() for name in shard}
-    path.with_name(INDEX).write_text(json.dumps({"metadata": {"total_size": total}, "weight_map": where}, indent=2))
+    weight_map = {name: file for file, shard in files.items() for name in shard}
+    path.with_name(INDEX).write_text(
+        json.dumps({"metadata": {"total_size": total}, "weight_map": weight_map}, indent=2)
+    )
 
 
 def has_lazy(tensors: Mapping[str, Any]) -> bool:
     """Return whether some of these tensors are lazy."""
-    return any(isinstance(each, LazyTensor) for each in tensors.values())
+    return any(isinstance(tensor, LazyTensor) for tensor in tensors.values())
 
 
 def read(path: Path, field: str) -> dict[str, torch.Tensor]:
@@ -58,7 +60,7 @@ def read(path: Path, field: str) -> dict[str, torch.Tensor]:
         UserError: if a file cannot be read.
     """
     try:
-        return {name: each for shard in shards_of(path) for name, each in load_file(shard).items()}
+        return {name: tensor for shard in shards_of(path) for name, tensor in load_file(shard).items()}
     except (OSError, SafetensorError) as error:
         reason = error if path.exists() else "there is no such file"
         raise UserError(f"{field}={path} cannot be read ({reason}): name a {FILE}, or the folder of its run") from error
@@ -80,7 +82,7 @@ def is_dense(value: object) -> bool:
 
 def separate(state: Mapping[str, Any]) -> dict[str, torch.Tensor]:
     """Return contiguous tensors that do not overlap. Each name of a tied tensor gets a copy."""
-    tensors = {name: each.detach().contiguous() for name, each in state.items() if is_dense(each)}
+    tensors = {name: tensor.detach().contiguous() for name, tensor in state.items() if is_dense(tensor)}
     end = 0
     storages = {}
     for name, tensor in sorted(tensors.items(), key=lambda item: item[1].data_ptr()):
@@ -97,20 +99,20 @@ def write_one_by_one(tensors: Mapping[str, torch.Tensor], path: Path) -> None:
     tensors = dict(sorted(tensors.items(), key=lambda item: -item[1].itemsize))  # keeps every tensor aligned
     header: dict[str, Any] = {"__metadata__": {"format": "pt"}}
     end = 0
-    for name, each in tensors.items():
-        if (dtype := _DTYPES.get(str(each.dtype).removeprefix("torch."))) is None:
-            raise OSError(0, f"safetensors has no {each.dtype}, which {name} is")
-        header[name] = {"dtype": dtype, "shape": list(each.shape), "data_offsets": [end, end := end + each.nbytes]}
+    for name, tensor in tensors.items():
+        if (dtype := _DTYPES.get(str(tensor.dtype).removeprefix("torch."))) is None:
+            raise OSError(0, f"safetensors has no {tensor.dtype}, which {name} is")
+        header[name] = {"dtype": dtype, "shape": list(tensor.shape), "data_offsets": [end, end := end + tensor.nbytes]}
     text = json.dumps(header).encode()
     text += b" " * (-len(text) % 8)
     with path.open("wb") as file:
         file.write(len(text).to_bytes(8, "little") + text)
-        for each in (each for each in tensors.values() if each.numel()):
-            file.write(values_of(each).detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
+        for tensor in (tensor for tensor in tensors.values() if tensor.numel()):
+            file.write(values_of(tensor).detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
 
 
 def _bytes(tensors: Mapping[str, torch.Tensor]) -> int:
-    return sum(each.nbytes for each in tensors.values())
+    return sum(tensor.nbytes for tensor in tensors.values())
 
 
 def _own_storage(tensor: torch.Tensor) -> torch.Tensor:

@@ -79,16 +79,18 @@ class WatchedParameters:
         for path, module in self.modules():
             if module._parameters and module not in self._seen:
                 self._seen[module] = list(self._record(path, module))
-        for key, seen in self._guarded.items():
-            if seen.kind == "frozen" and key not in self._checksums:
-                self._checksums[key] = checksum(seen.parameter)
+        for key, record in self._guarded.items():
+            if record.kind == "frozen" and key not in self._checksums:
+                self._checksums[key] = checksum(record.parameter)
 
     def add_copies(self) -> None:
         """Also watch the parameters that exist only during a pass, such as the ones that FSDP gathers."""
         for path, module in self.modules():
-            if any(_is_plain(each) and id(each) not in self._guarded for each in module._parameters.values()):
-                known = set(self._guarded)
-                self._copies += [each for each in self._record(path, module) if id(each.parameter) not in known]
+            if any(_is_plain(weight) and id(weight) not in self._guarded for weight in module._parameters.values()):
+                guarded_ids = set(self._guarded)
+                self._copies += [
+                    record for record in self._record(path, module) if id(record.parameter) not in guarded_ids
+                ]
 
     def check(self) -> None:
         """Refuse any write or replacement of a parameter since `begin`. Call it between two steps.
@@ -97,15 +99,15 @@ class WatchedParameters:
             UserError: naming the parameter.
         """
         aliases, self._aliases = self._aliases, []
-        for seen, alias in aliases:
+        for record, alias in aliases:
             if alias._version:
-                raise _changed(seen)
-        for seen in self._copies:
-            _check_memory(seen)
-        for module, of_module in self._seen.items():
-            for seen in of_module:
-                _check_memory(seen)
-                _check_place(seen, module)
+                raise _changed(record)
+        for record in self._copies:
+            _check_memory(record)
+        for module, records in self._seen.items():
+            for record in records:
+                _check_memory(record)
+                _check_place(record, module)
 
     def check_values(self) -> None:
         """Refuse a frozen parameter whose values have changed. Compiled code and numpy bypass version counters."""
@@ -115,27 +117,35 @@ class WatchedParameters:
 
     def note_alias(self, parameter: nn.Parameter, alias: torch.Tensor) -> None:
         """Remember a result of `parameter.data` until the next check."""
-        if (seen := self._guarded.get(id(parameter))) is not None:
-            self._aliases.append((seen, alias))
+        if (record := self._guarded.get(id(parameter))) is not None:
+            self._aliases.append((record, alias))
 
     def modules(self) -> Iterator[tuple[str, nn.Module]]:
         """Return the modules that are still in memory, with their paths."""
-        return (each for modules in self._models for each in modules.items())
+        return (pair for modules in self._models for pair in modules.items())
 
     def _record(self, path: str, module: nn.Module) -> Iterator[_Seen]:
-        for attribute, each in module._parameters.items():
-            if each is None or not _is_plain(each):
+        for attribute, parameter in module._parameters.items():
+            if parameter is None or not _is_plain(parameter):
                 continue
             name = f"{path}.{attribute}".lstrip(".")
-            kind: Kind = "trainable" if each.requires_grad else "frozen"
-            is_lost = kind in self._lost and not any(_is_named(each, self._models, other) for other in self.rewritten())
-            seen = _Seen(
-                name, attribute, each, kind, each._version if is_lost else None, each.untyped_storage(), each.grad
+            kind: Kind = "trainable" if parameter.requires_grad else "frozen"
+            is_lost = kind in self._lost and not any(
+                _is_named(parameter, self._models, other) for other in self.rewritten()
+            )
+            record = _Seen(
+                name,
+                attribute,
+                parameter,
+                kind,
+                parameter._version if is_lost else None,
+                parameter.untyped_storage(),
+                parameter.grad,
             )
             if is_lost:
                 _wrap_data()
-                self._guarded.setdefault(id(each), seen)
-            yield seen
+                self._guarded.setdefault(id(parameter), record)
+            yield record
 
 
 _of_this_rank: ContextVar[WatchedParameters | None] = ContextVar("watched parameters", default=None)
@@ -184,8 +194,8 @@ def _check_place(seen: _Seen, module: nn.Module) -> None:
 
 
 def _changed(seen: _Seen) -> UserError:
-    what = f"the forward pass changes the parameter {seen.name} {_LATE}"
-    return UserError(f"{what}, which this algorithm would lose: {_FIXES[seen.kind]}")
+    cause = f"the forward pass changes the parameter {seen.name} {_LATE}"
+    return UserError(f"{cause}, which this algorithm would lose: {_FIXES[seen.kind]}")
 
 
 @cache

@@ -47,18 +47,20 @@ def save_weights(
     Raises:
         OSError: if a file cannot be written.
     """
-    own = _state(model)
+    state = _state(model)
     adapter = adapters.active_adapter(model)
     base = base_of(model) if adapter or not adapters.configs_of(model) else None
-    rest = {_plain(name): each for name, each in model.named_buffers() if name in changed and _plain(name) not in own}
+    rest = {
+        _plain(name): buffer for name, buffer in model.named_buffers() if name in changed and _plain(name) not in state
+    }
     try:
         if base is None:
-            write(own, folder / FILE)
+            write(state, folder / FILE)
         else:
             save_pretrained(base, folder)
             left_out = base._keys_to_ignore_on_save or ()
-            saved = {id(each) for name, each in _state(base).items() if name not in left_out}
-            rest |= {name: each for name, each in own.items() if id(each) not in saved}
+            saved_ids = {id(tensor) for name, tensor in _state(base).items() if name not in left_out}
+            rest |= {name: tensor for name, tensor in state.items() if id(tensor) not in saved_ids}
         if adapter:
             base_home = home or folder
             if base is not None and adapters.configs_of(model)[adapter].is_prompt_learning:
@@ -90,7 +92,7 @@ def rename_for_member(folder: Path, member: int) -> None:
 
 def file_in(folder: Path) -> Path:
     """Return a folder's weights file, or the index of its shards. The unmerged `adapter` folder is preferred."""
-    paths = [each / name for each in (folder / UNMERGED, folder) for name in (FILE, INDEX)]
+    paths = [parent / name for parent in (folder / UNMERGED, folder) for name in (FILE, INDEX)]
     return next(filter(Path.exists, paths), folder / FILE)
 
 
@@ -120,54 +122,59 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
     Raises:
         UserError: if a file cannot be read, or does not fit the model.
     """
-    own = _state(model)
+    state = _state(model)
     base = base_of(model)
-    named = f"{field}={path}"
-    saved = {_plain(name): each for name, each in read(path, field).items()}
+    source = f"{field}={path}"
+    saved = {_plain(name): tensor for name, tensor in read(path, field).items()}
     rest = read(_rest_of(path), field) if _rest_of(path).exists() else {}
     for name, buffer in model.named_buffers():
-        found = None if _plain(name) in own else rest.pop(_plain(name), None)
+        saved_buffer = None if _plain(name) in state else rest.pop(_plain(name), None)
         # A buffer of another shape is a cache, or depends on the batch size, and is skipped.
-        if found is not None and found.shape == buffer.shape:
-            _assign_(buffer, found)
-    in_base = {} if base is None else _state(base)
-    held = set(map(id, in_base.values()))
-    added = {name: each.shape for name, each in own.items() if id(each) not in held}
+        if saved_buffer is not None and saved_buffer.shape == buffer.shape:
+            _assign_(buffer, saved_buffer)
+    base_state = {} if base is None else _state(base)
+    base_ids = set(map(id, base_state.values()))
+    added_shapes = {name: tensor.shape for name, tensor in state.items() if id(tensor) not in base_ids}
     for config in adapters.configs_of(model).values():
         config.base_model_name_or_path = None  # the named base model may have other weights
-    if base is None or added.keys() & saved.keys():  # the file has the model's own names
-        _copy_(own, own, saved, named, "choose the problem that wrote it")
+    if base is None or added_shapes.keys() & saved.keys():  # the file has the model's own names
+        _copy_(state, state, saved, source, "choose the problem that wrote it")
         return
     fix = "use problem.model=FOLDER"
     merges = _has_adapter(path) and not (
-        adapters.is_scaled_alike(model, path.parent) and added == {name: each.shape for name, each in rest.items()}
+        adapters.is_scaled_alike(model, path.parent)
+        and added_shapes == {name: tensor.shape for name, tensor in rest.items()}
     )
-    rest = {} if merges else {name: each for name, each in rest.items() if name in own}
-    _copy_(own, own | in_base, converted(base, saved) | rest, named, fix)
+    rest = {} if merges else {name: tensor for name, tensor in rest.items() if name in state}
+    _copy_(state, state | base_state, converted(base, saved) | rest, source, fix)
     if merges:
         with forked_generators():
-            merged = adapters.merged_state(base, path.parent, read(_adapter_of(path), field), named)
-        _copy_(own, in_base, merged, f"{named}, with its adapters merged,", fix)
+            merged = adapters.merged_state(base, path.parent, read(_adapter_of(path), field), source)
+        _copy_(state, base_state, merged, f"{source}, with its adapters merged,", fix)
 
 
 def _copy_(own: Tensors, targets: Tensors, values: Tensors, named: str, fix: str) -> None:
     """Copy values into the targets of the same names. Refuse them unless they cover all tensors in `own`."""
-    wrong = []
-    first = dict[int, str]()
+    differences = []
+    source_names = dict[int, str]()
     for name in sorted(values):
         if name not in targets:
-            wrong.append(f"has {name}, which the model lacks")
+            differences.append(f"has {name}, which the model lacks")
         elif (shape := tuple(values[name].shape)) != (needed := tuple(targets[name].shape)):
-            first[id(targets[name])] = name
-            wrong.append(f"has {name} of shape {shape}, and the model needs {needed}")
-        elif (other := first.setdefault(id(targets[name]), name)) != name and _differ(values[name], values[other]):
-            wrong.append(f"has different values for {other} and {name}, which the model ties")
-    missing = [name for name, each in own.items() if id(each) not in first]
-    wrong[:0] = [f"lacks {name}" for name in missing if not any(part in name for part in _LORA_INPUTS + _LORA_OUTPUTS)]
-    if wrong:
-        more = f" (and {len(wrong) - 1} more differences)" * (len(wrong) > 1)
-        raise UserError(f"{named} {wrong[0]}{more}: {fix}")
-    for name in first.values():
+            source_names[id(targets[name])] = name
+            differences.append(f"has {name} of shape {shape}, and the model needs {needed}")
+        elif (other := source_names.setdefault(id(targets[name]), name)) != name and _differ(
+            values[name], values[other]
+        ):
+            differences.append(f"has different values for {other} and {name}, which the model ties")
+    missing = [name for name, tensor in own.items() if id(tensor) not in source_names]
+    differences[:0] = [
+        f"lacks {name}" for name in missing if not any(part in name for part in _LORA_INPUTS + _LORA_OUTPUTS)
+    ]
+    if differences:
+        others = f" (and {len(differences) - 1} more differences)" * (len(differences) > 1)
+        raise UserError(f"{named} {differences[0]}{others}: {fix}")
+    for name in source_names.values():
         _assign_(targets[name], values[name])
     for name in missing:
         if any(part in name for part in _LORA_OUTPUTS):

@@ -16,7 +16,9 @@ def goodput(summary: dict[str, Any], seconds: Callable[[float, dict[str, Any]], 
         return ""
     run_s = summary["time/run_s"]
     counts = {"checkpoint": summary["goodput/checkpoints"], "fault": len(summary["goodput/faults"])}
-    had = " and ".join(f"{count:,} {noun}{'s' if count != 1 else ''}" for noun, count in counts.items())
+    events = " and ".join(f"{count:,} {noun}{'s' if count != 1 else ''}" for noun, count in counts.items())
     parts = {words: summary[f"goodput/{part}"] / run_s for part, words in WORDS.items()}
-    rest = ", ".join(f"{fraction:.1%} {words}" for words, fraction in parts.items() if fraction)
-    return f"{summary['goodput/frac']:.1%} of {seconds(run_s, summary)}, with {had}" + (f": {rest}" if rest else "")
+    losses = ", ".join(f"{fraction:.1%} {words}" for words, fraction in parts.items() if fraction)
+    return f"{summary['goodput/frac']:.1%} of {seconds(run_s, summary)}, with {events}" + (
+        f": {losses}" if losses else ""
+    )

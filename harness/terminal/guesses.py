@@ -30,9 +30,9 @@ def describe_unpriced_operators(summary: Mapping[str, Any]) -> str:
     'these operators have no price, and are timed only by their bytes, which may be far too fast: unique_dim'
     """
     names = list(summary.get("sim/unpriced_operators", ()))
-    more = f" and {len(names) - _LISTED} more" if names[_LISTED:] else ""
+    others = f" and {len(names) - _LISTED} more" if names[_LISTED:] else ""
     rule = "these operators have no price, and are timed only by their bytes, which may be far too fast"
-    return f"{rule}: {', '.join(names[:_LISTED])}{more}" if names else ""
+    return f"{rule}: {', '.join(names[:_LISTED])}{others}" if names else ""
 
 
 def describe_missing_tests(summary: Mapping[str, Any]) -> str:

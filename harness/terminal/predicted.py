@@ -15,34 +15,38 @@ def predicted(summary: dict[str, Any]) -> str:
     """
     if "predicted/step_s" not in summary:
         return ""
-    found = {key.removeprefix("predicted/"): value for key, value in summary.items()}
-    parts = [f"{seconds(found['step_s'], summary)} a step" + (" on average" if found.get("period", 1) > 1 else "")]
-    if "tokens_per_s_per_device" in found:
-        parts.append(f"{written(found['tokens_per_s_per_device'], digits=4)} tokens/s a device")
-    if "mfu" in found:
-        above = (
-            " (above 100%: what causal attention skips counts as work, but takes no time)" if found["mfu"] > 1 else ""
+    prediction = {key.removeprefix("predicted/"): value for key, value in summary.items()}
+    parts = [
+        f"{seconds(prediction['step_s'], summary)} a step" + (" on average" if prediction.get("period", 1) > 1 else "")
+    ]
+    if "tokens_per_s_per_device" in prediction:
+        parts.append(f"{written(prediction['tokens_per_s_per_device'], digits=4)} tokens/s a device")
+    if "mfu" in prediction:
+        remark = (
+            " (above 100%: what causal attention skips counts as work, but takes no time)"
+            if prediction["mfu"] > 1
+            else ""
         )
-        if "float8" in found:
-            above = f" of the {found['compute_dtype']} peak"
-        parts.append(f"MFU {100 * found['mfu']:.3g}%{above}")
-    waits = "idle" if "period" in found and "pipeline/bubble_frac" not in summary else "bubble"
+        if "float8" in prediction:
+            remark = f" of the {prediction['compute_dtype']} peak"
+        parts.append(f"MFU {100 * prediction['mfu']:.3g}%{remark}")
+    waits = "idle" if "period" in prediction and "pipeline/bubble_frac" not in summary else "bubble"
     for key, words in (("exposed_comm_frac", "exposed communication"), ("bubble_frac", waits)):
-        if found.get(key, 0) >= 0.0005:
-            parts.append(f"{words} {100 * found[key]:.3g}%")
-    if "pipeline/bubble_frac" in summary and found.get("bubble_frac", 0) >= 0.0005:
+        if prediction.get(key, 0) >= 0.0005:
+            parts.append(f"{words} {100 * prediction[key]:.3g}%")
+    if "pipeline/bubble_frac" in summary and prediction.get("bubble_frac", 0) >= 0.0005:
         parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
-    parts.append(f"peak memory {found['peak_memory_bytes_max'] / 2**30:.4g} GiB")
-    return ", ".join(parts) + _presumed(found)
+    parts.append(f"peak memory {prediction['peak_memory_bytes_max'] / 2**30:.4g} GiB")
+    return ", ".join(parts) + _presumed(prediction)
 
 
 def timed_as(summary: dict[str, Any]) -> str:
     """Return the summary line of a run with `timed_as`: both models, the mean step time, and the peak memory."""
     if "timed_as/step_s" not in summary:
         return summary.get("timed_as/note", "")
-    own, predicted = (seconds(summary[f"timed_as/{key}"], summary) for key in ("step_s", "predicted_step_s"))
+    step, predicted = (seconds(summary[f"timed_as/{key}"], summary) for key in ("step_s", "predicted_step_s"))
     memory = f"peak memory {summary['mem/device_peak_bytes_max'] / 2**30:.4g} GiB"
-    return f"{summary['timed_as/note']}: {own} a step ({predicted} in its own prediction), {memory}"
+    return f"{summary['timed_as/note']}: {step} a step ({predicted} in its own prediction), {memory}"
 
 
 def period(summary: dict[str, Any]) -> str:
@@ -52,18 +56,20 @@ def period(summary: dict[str, Any]) -> str:
     >>> period({f"predicted/{key}": value for key, value in found.items()} | {"time/clock": "virtual"})
     '100 steps of 1 virtual s, and 200 virtual s more for the exchange; compute utilisation 33.1%'
     """
-    found = {key.removeprefix("predicted/"): value for key, value in summary.items() if key.startswith("predicted/")}
-    if "round_s" in found:
-        sent = f"{written(found['round_bytes'] / 1e9)} GB sent"
-        parts = f"a round of {seconds(found['round_s'], summary)} with {sent} (mean of {found['rounds']:.3g} rounds)"
-    elif "exchange_s" in found:
-        inner, exchange = (seconds(found[key], summary) for key in ("inner_step_s", "exchange_s"))
-        parts = f"{found['period']} steps of {inner}, and {exchange} more for the exchange"
-    elif "period" in found:
+    prediction = {
+        key.removeprefix("predicted/"): value for key, value in summary.items() if key.startswith("predicted/")
+    }
+    if "round_s" in prediction:
+        sent = f"{written(prediction['round_bytes'] / 1e9)} GB sent"
+        parts = f"a round of {seconds(prediction['round_s'], summary)} with {sent} (mean of {prediction['rounds']:.3g} rounds)"
+    elif "exchange_s" in prediction:
+        inner, exchange = (seconds(prediction[key], summary) for key in ("inner_step_s", "exchange_s"))
+        parts = f"{prediction['period']} steps of {inner}, and {exchange} more for the exchange"
+    elif "period" in prediction:
         parts = "1 step"
     else:
         return ""
-    return f"{parts}; compute utilisation {100 * found['compute_frac']:.3g}%"
+    return f"{parts}; compute utilisation {100 * prediction['compute_frac']:.3g}%"
 
 
 def server(summary: dict[str, Any]) -> str:
@@ -104,7 +110,7 @@ def error_range(summary: Mapping[str, Any]) -> str:
     if "predicted/step_error_frac_low" not in summary:
         return f"up to {summary['predicted/step_error_frac_max']:.0%} too fast or too slow"
     low, high = (summary[f"predicted/step_error_frac_{end}"] for end in ("low", "high"))
-    return "from " + " to ".join(f"{abs(each):.0%} too {'fast' if each < 0 else 'slow'}" for each in (low, high))
+    return "from " + " to ".join(f"{abs(error):.0%} too {'fast' if error < 0 else 'slow'}" for error in (low, high))
 
 
 def pipeline(summary: dict[str, Any]) -> str:

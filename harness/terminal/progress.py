@@ -88,9 +88,13 @@ class Progress:
             BarColumn(bar_width=20),
             TextColumn("{task.fields[text]}", markup=False),
         )
-        apart = self._screen is not None  # other output goes to the log
-        how: dict[str, Any] = {"transient": apart, "redirect_stdout": not apart, "redirect_stderr": not apart}
-        with RichBar(*columns, console=terminal, auto_refresh=False, **how) as bar:
+        has_own_screen = self._screen is not None  # other output goes to the log
+        options: dict[str, Any] = {
+            "transient": has_own_screen,
+            "redirect_stdout": not has_own_screen,
+            "redirect_stderr": not has_own_screen,
+        }
+        with RichBar(*columns, console=terminal, auto_refresh=False, **options) as bar:
             task = bar.add_task(phase.label, total=phase.total if phase.total < math.inf else None, text=phase.text())
             phase.due_s += REFRESH_S
 

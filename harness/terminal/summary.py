@@ -157,8 +157,8 @@ def _hardware(summary: dict[str, Any]) -> str:
         return ""
     if "predicted/period" in summary:  # show the fractions of whole periods, not of the whole run
         summary = {key: value for key, value in summary.items() if not key.endswith("_frac")} | {
-            f"perf/{ours}_frac": summary[f"predicted/{theirs}_frac"]
-            for ours, theirs in (
+            f"perf/{shown}_frac": summary[f"predicted/{source}_frac"]
+            for shown, source in (
                 ("compute", "compute"),
                 ("comm", "exposed_comm"),
                 ("idle", "bubble"),
@@ -204,7 +204,7 @@ def _deaths(summary: dict[str, Any]) -> str:
     """
     if "run/deaths" not in summary:
         return ""
-    died = ", ".join(f"rank {each['rank']} at {seconds(each['time_s'], summary)}" for each in summary["run/deaths"])
+    died = ", ".join(f"rank {death['rank']} at {seconds(death['time_s'], summary)}" for death in summary["run/deaths"])
     lost = f"{summary['run/lost_samples']:,} samples" if summary["run/lost_samples"] else "no sample"
     verb = "were" if summary["run/lost_samples"] else "was"
     return f"{died}; the others went on, and {lost} of the budget {verb} never reported as processed"
@@ -229,9 +229,9 @@ def _network(summary: dict[str, Any]) -> str:
     if "sim/busiest_link" not in summary:
         return ""
     name = summary["sim/busiest_link"]
-    found = ((re.fullmatch(pattern, name), words) for pattern, words in LINKS.items())
-    is_a = next((f" ({words.format(DIRECTIONS[match[1]])})" for match, words in found if match), "")
-    return f"busiest link {name}{is_a}, in use {100 * summary['sim/busiest_link_frac']:.0f}% of the time"
+    matches = ((re.fullmatch(pattern, name), words) for pattern, words in LINKS.items())
+    meaning = next((f" ({words.format(DIRECTIONS[match[1]])})" for match, words in matches if match), "")
+    return f"busiest link {name}{meaning}, in use {100 * summary['sim/busiest_link_frac']:.0f}% of the time"
 
 
 def _messages(summary: dict[str, Any]) -> str:
@@ -306,13 +306,13 @@ def _search(summary: dict[str, Any]) -> str:
         return ""
     trials = summary["search/trials"]
     diverged = summary["search/diverged"]
-    found = f"{trials} trials" + (f", {diverged} of which diverged" if diverged else "")
+    counts = f"{trials} trials" + (f", {diverged} of which diverged" if diverged else "")
     if "search/best_trial" not in summary:
-        return found
-    (best,) = [each for each in summary["search/results"] if each["trial"] == summary["search/best_trial"]]
+        return counts
+    (best,) = [trial for trial in summary["search/results"] if trial["trial"] == summary["search/best_trial"]]
     settings = ", ".join(f"{key}={value:.4g}" for key, value in best.items() if key not in RESULT)
     return (
-        f"{found}; the best after {seconds(summary['search/best_time_s'], summary)}: {settings}, validation loss "
+        f"{counts}; the best after {seconds(summary['search/best_time_s'], summary)}: {settings}, validation loss "
         f"{summary['search/best_loss']:.4g}"
     )
 

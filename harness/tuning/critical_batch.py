@@ -56,7 +56,7 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
     """
     if len(steps) < FEWEST_BATCHES:
         return None
-    batches, logarithms = np.array([(batch, math.log(each)) for batch, runs in steps.items() for each in runs]).T
+    batches, logarithms = np.array([(batch, math.log(count)) for batch, runs in steps.items() for count in runs]).T
     grid = np.geomspace(min(steps) / BEYOND, max(steps) * BEYOND, POINTS)
     implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, shape (candidates for B_crit, runs)
     variances = implied.var(axis=1)
@@ -74,4 +74,4 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
 
 def _standard_error(runs: Sequence[float]) -> float:
     mean = math.log(geometric_mean(runs))
-    return math.sqrt(sum((math.log(each) - mean) ** 2 for each in runs) / max(1, len(runs) - 1) / len(runs))
+    return math.sqrt(sum((math.log(steps) - mean) ** 2 for steps in runs) / max(1, len(runs) - 1) / len(runs))

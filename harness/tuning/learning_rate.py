@@ -113,14 +113,14 @@ class RateSearch:
         left_before = 1.0
         reach = 1
         while True:
-            points = [each for each in self._around(centre, COARSE, reach) if each <= centre + COARSE]
+            points = [point for point in self._around(centre, COARSE, reach) if point <= centre + COARSE]
             yield from self._try(points, SEEDS[:1], epochs)
             results = [self._first(point) for point in points]
-            if any(each.reached for each in results) or all(each.is_refused for each in results):
+            if any(result.reached for result in results) or all(result.is_refused for result in results):
                 return
             best = min(points, key=lambda point: (self._first(point).left, abs(point - centre)))
             left = self._first(best).left
-            if all(each.left > 1 for each in results):  # every rate has made the metric worse
+            if all(result.left > 1 for result in results):  # every rate has made the metric worse
                 best = points[0]
             if best != centre and best in (points[0], points[-1]):
                 centre = best
@@ -151,13 +151,13 @@ class RateSearch:
             best = min(points, key=lambda point: (self._score(point, UNLUCKY * epochs) * self._doubt(point), point))
             yield from self._try(self._around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
             limit = CLOSE * self._score(best, UNLUCKY * epochs)
-            more = [
-                each for each in self._around(best, 1, 1) if not self._is_brief and self._first(each).epochs <= limit
+            new_points = [
+                point for point in self._around(best, 1, 1) if not self._is_brief and self._first(point).epochs <= limit
             ]
             is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # a seed missed the target
-            if not (more := sorted({*more, *([best - 1] if is_unsafe else [])} - set(points))):
+            if not (new_points := sorted({*new_points, *([best - 1] if is_unsafe else [])} - set(points))):
                 return best
-            points += more
+            points += new_points
 
     def _try(self, points: Iterable[int], seeds: Iterable[int], epochs: float) -> Search[None]:
         """Run the trials for these points and seeds whose results at this length are not known yet."""
@@ -199,13 +199,13 @@ class RateSearch:
     def _doubt(self, point: int) -> float:
         """Return one standard error of a point's mean, as a factor. Seeds vary most near the limit of stability."""
         results = (self._results.get((point, seed), Result()) for seed in SEEDS)
-        logarithms = [math.log(each.epochs) for each in results if each.reached]
+        logarithms = [math.log(result.epochs) for result in results if result.reached]
         return math.exp(stdev(logarithms) / math.sqrt(len(logarithms))) if len(logarithms) > 1 else 1.0
 
     def _score(self, point: int, missed_epochs: float) -> float:
         """Return the geometric mean of a point's epochs over its seeds. A miss counts as twice `missed_epochs`."""
         results = [self._results[key] for seed in SEEDS if (key := (point, seed)) in self._results]
-        epochs = [each.epochs if each.reached else 2 * missed_epochs for each in results]
+        epochs = [result.epochs if result.reached else 2 * missed_epochs for result in results]
         return (
             geometric_mean(epochs)
             if epochs and 0 < min(epochs) <= max(epochs) < math.inf

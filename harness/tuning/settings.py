@@ -76,7 +76,7 @@ def tuned(question: Question, near: Tuned | None = None) -> Search[Tuned]:
         yield from search(question.rate, FIRST_STEPS * question.step_epochs, is_near=False)
     tried = [start]
     best = (yield from _walk(tried)) if question.others else start.found
-    times = {each.others: each.found.time_s for each in tried}
+    times = {candidate.others: candidate.found.time_s for candidate in tried}
     return replace(best, steps=start.found.best.epochs / question.step_epochs, tried=times)
 
 
@@ -87,7 +87,7 @@ def neighbours(value: float) -> list[float]:
     ([8, 32], [2], [0.495, 0.99])
     """
     if isinstance(value, int):
-        return [each for each in (value // 2, 2 * value) if each]
+        return [neighbour for neighbour in (value // 2, 2 * value) if neighbour]
     return [float(f"{value * 2**power:.3g}") for power in (-0.5, 0.5)]
 
 
@@ -103,7 +103,7 @@ def _list_next_values(key: str, value: float) -> list[float]:
         return neighbours(value)
     lower = max(1 - 2 * (1 - value), value / 2)  # a small value halves, since some optimizers need one above 0
     higher = 1 - (1 - value) / 2
-    return [round(each, 12) for each in (lower, higher)]
+    return [round(neighbour, 12) for neighbour in (lower, higher)]
 
 
 def _is_decay(key: str) -> bool:
@@ -160,11 +160,15 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
     (best,) = tried
     while best.found.time_s < math.inf:
         leader = yield from _descend(best, tried)
-        yield from together([each.confirm() for each in _finalists(leader, tried) if not each.is_confirmed])
-        fastest = min((each for each in tried if each.is_confirmed), key=lambda each: each.found.time_s)
+        yield from together([finalist.confirm() for finalist in _finalists(leader, tried) if not finalist.is_confirmed])
+        fastest = min(
+            (candidate for candidate in tried if candidate.is_confirmed), key=lambda candidate: candidate.found.time_s
+        )
         best = fastest if fastest.found.time_s < BETTER * leader.found.time_s else leader
-        while best.found.time_s == math.inf and (rest := _unconfirmed(tried)):  # a further seed has missed the target
-            best = rest[0]
+        while best.found.time_s == math.inf and (
+            unconfirmed := _unconfirmed(tried)
+        ):  # a further seed has missed the target
+            best = unconfirmed[0]
             yield from best.confirm()
         if not any(_untried(best, key, tried) for key, _ in best.others):
             break
@@ -184,17 +188,17 @@ def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
 def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
     """Move one setting for as long as a neighbour is clearly faster."""
     while True:
-        found = []
+        candidates = []
         searches = []
         for others in _untried(best, key, tried):
             growth = dict(others)[key] / dict(best.others)[key] if key == BATCH else 1.0
             epochs = best.found.best.epochs * max(1.0, growth)
             rate = best.found.best.rate * math.sqrt(growth)  # a larger batch usually allows a larger rate
-            found.append(_Candidate(best.question, others, SLOWER * epochs))
-            searches.append(found[-1].locate(rate, 1.5 * epochs, is_near=True))
+            candidates.append(_Candidate(best.question, others, SLOWER * epochs))
+            searches.append(candidates[-1].locate(rate, 1.5 * epochs, is_near=True))
         yield from together(searches)
-        tried += found
-        fastest = min(found, key=lambda each: each.first_s, default=best)
+        tried += candidates
+        fastest = min(candidates, key=lambda candidate: candidate.first_s, default=best)
         if fastest.first_s >= CLEARLY * best.first_s:
             return best
         best = fastest
@@ -202,9 +206,9 @@ def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candi
 
 def _untried(centre: _Candidate, key: str, tried: Sequence[_Candidate]) -> list[Settings]:
     """Return the settings that differ from a candidate's by one step of one setting, and have not been tried."""
-    own = dict(centre.others)
-    near = [tuple((own | {key: value}).items()) for value in _list_next_values(key, own[key])]
-    return [others for others in near if not any(_are_alike(others, each.others) for each in tried)]
+    values = dict(centre.others)
+    near = [tuple((values | {key: value}).items()) for value in _list_next_values(key, values[key])]
+    return [others for others in near if not any(_are_alike(others, candidate.others) for candidate in tried)]
 
 
 def _are_alike(one: Settings, other: Settings) -> bool:
@@ -214,10 +218,10 @@ def _are_alike(one: Settings, other: Settings) -> bool:
 
 def _finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:
     """Return the candidates that deserve more seeds: the leader, and its fastest unconfirmed rival if close."""
-    others = [each for each in _unconfirmed(tried) if each is not leader]
-    return [leader, *(each for each in others[:1] if each.first_s <= CLOSE * leader.first_s)]
+    rivals = [candidate for candidate in _unconfirmed(tried) if candidate is not leader]
+    return [leader, *(rival for rival in rivals[:1] if rival.first_s <= CLOSE * leader.first_s)]
 
 
 def _unconfirmed(tried: Sequence[_Candidate]) -> list[_Candidate]:
-    rest = (each for each in tried if each.first_s < math.inf and not each.is_confirmed)
-    return sorted(rest, key=lambda each: each.first_s)
+    unconfirmed = (candidate for candidate in tried if candidate.first_s < math.inf and not candidate.is_confirmed)
+    return sorted(unconfirmed, key=lambda candidate: candidate.first_s)

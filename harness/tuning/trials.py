@@ -61,19 +61,19 @@ Search = Generator[list[Trial], list[Result], _Found]
 
 def together(searches: Sequence[Search[_Found]]) -> Search[list[_Found]]:
     """Advance searches side by side, so that their trials can run in parallel, and return what each has found."""
-    found: dict[int, _Found] = {}
+    outcomes: dict[int, _Found] = {}
     answers: dict[int, list[Result] | None] = dict.fromkeys(range(len(searches)))
     while True:
-        asked: dict[int, list[Trial]] = {}
+        requests: dict[int, list[Trial]] = {}
         for number, answer in answers.items():
             try:
-                asked[number] = next(searches[number]) if answer is None else searches[number].send(answer)
+                requests[number] = next(searches[number]) if answer is None else searches[number].send(answer)
             except StopIteration as end:
-                found[number] = end.value
-        if not asked:
-            return [found[number] for number in range(len(searches))]
-        results = iter((yield [trial for trials in asked.values() for trial in trials]))
-        answers = {number: [next(results) for _ in trials] for number, trials in asked.items()}
+                outcomes[number] = end.value
+        if not requests:
+            return [outcomes[number] for number in range(len(searches))]
+        results = iter((yield [trial for trials in requests.values() for trial in trials]))
+        answers = {number: [next(results) for _ in trials] for number, trials in requests.items()}
 
 
 def driven(search: Search[_Found], run: Callable[[list[Trial]], list[Result]]) -> _Found:
@@ -83,5 +83,5 @@ def driven(search: Search[_Found], run: Callable[[list[Trial]], list[Result]]) -
         while True:
             trials = search.send(run(trials))
     except StopIteration as end:
-        found: _Found = end.value
-        return found
+        outcome: _Found = end.value
+        return outcome

@@ -29,13 +29,15 @@ def add_own_steps(setup: Setup, progress: Progress) -> Setup:
     """Return a checked setup with its measured steps, if it needs them. If they cannot be timed, it has a warning."""
     if not _needs_steps(setup):
         return setup
-    wanted = {each.work: each for each in _list_setups(setup)}
-    steps = [each for each in _read_replayed_steps(setup) if each.work in wanted]
-    if not any(each.work == setup.work for each in steps):
+    needed_setups = {needed.work: needed for needed in _list_setups(setup)}
+    steps = [step for step in _read_replayed_steps(setup) if step.work in needed_setups]
+    if not any(step.work == setup.work for step in steps):
         if stored_calibration.is_named():
             return setup
         try:
-            steps = [each for each in _time_new_steps(list(wanted.values()), progress) if each.work in wanted]
+            steps = [
+                step for step in _time_new_steps(list(needed_setups.values()), progress) if step.work in needed_setups
+            ]
         except TwinclockError as error:
             warning = f"the twin could not time its own step, so its computing has only the operators' prices: {error}"
             return replace(setup, scaling=replace(setup.scaling, steps=(), warning=scrubbed(warning)))
@@ -46,7 +48,7 @@ def recall_own_steps(setup: Setup) -> Setup:
     """Return a trial's setup with the steps that its tuning has timed. Trials run side by side, and so time none."""
     if not _needs_steps(setup):
         return setup
-    steps = tuple(each for each in read_shared_steps() if each.work.problem == setup.work.problem)
+    steps = tuple(step for step in read_shared_steps() if step.work.problem == setup.work.problem)
     return replace(setup, scaling=replace(setup.scaling, steps=steps))
 
 
@@ -82,20 +84,22 @@ def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep
     from harness.calibration.storing import lock_calibration  # noqa: PLC0415 - only twins need these
     from harness.runner.twin.timing import time_steps  # noqa: PLC0415
 
-    if any(each.algorithm.splits_model and each.problem.is_large for each in setups):
+    if any(setup.algorithm.splits_model and setup.problem.is_large for setup in setups):
         raise UserError("each core would hold the whole of a large model")
     shared = read_shared_steps()
     if {setup.work for setup in setups} <= {step.work for step in shared}:  # twins side by side wait for no lock
         return list(shared)
     with lock_calibration(progress):
-        known = {each.work: each for each in read_shared_steps()}
-        new = [each for each in setups if each.work not in known]
-        if not new:
-            return list(known.values())
-        again = [each for each in setups if each.work in known][:1]
+        known_steps = {step.work: step for step in read_shared_steps()}
+        new_setups = [setup for setup in setups if setup.work not in known_steps]
+        if not new_setups:
+            return list(known_steps.values())
+        reference = [setup for setup in setups if setup.work in known_steps][:1]
         with progress.phase("timing the run's own step on real cores", None, of="rounds", rate="") as update:
-            timed = time_steps([*again, *new], update)
-        speed = known[timed[0].work].step_s / timed[0].step_s if again else 1.0
-        steps = [replace(each, step_s=speed * each.step_s, factor=speed * each.factor) for each in timed[len(again) :]]
+            timed = time_steps([*reference, *new_setups], update)
+        speed = known_steps[timed[0].work].step_s / timed[0].step_s if reference else 1.0
+        steps = [
+            replace(step, step_s=speed * step.step_s, factor=speed * step.factor) for step in timed[len(reference) :]
+        ]
         add_shared_steps(steps)
-    return [*known.values(), *steps]
+    return [*known_steps.values(), *steps]

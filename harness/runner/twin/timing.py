@@ -158,16 +158,16 @@ def _fit_step(setup: Setup, timer: Setup, price: Timing, real: Timing) -> OwnSte
 
 def make_timer(setup: Setup) -> Setup:
     """Return the setup in which each core takes the steps of a run by itself, with the prices alone."""
-    own = setup.algorithm
-    known = own.known_settings
+    algorithm = setup.algorithm
+    algorithm_settings = algorithm.known_settings
     work = setup.work
     timer: SGD = KernelTimer(RATE, 1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
     if not work.is_native:
-        passes = known.accumulate * known.micro_batches
-        optimizer = known.optimizer or PlainSGD(0.0)
+        passes = algorithm_settings.accumulate * algorithm_settings.micro_batches
+        optimizer = algorithm_settings.optimizer or PlainSGD(0.0)
         timer = StepTimer(RATE, work.batch_size, accumulate=passes, optimizer=optimizer, schedule=CONSTANT)
-        if isinstance(own, GradientAlgorithm):
-            timer = replace(timer, max_grad_norm=own.max_grad_norm, autocast=own.autocast)
+        if isinstance(algorithm, GradientAlgorithm):
+            timer = replace(timer, max_grad_norm=algorithm.max_grad_norm, autocast=algorithm.autocast)
     budget = Budget(MOST_SAMPLES / setup.problem.num_samples, 1)
     settings = replace(keep_one_worker(setup).settings, budget=budget, target=Target(None), evaluate_on="main")
     hardware = replace(setup.hardware.even(), num_workers=work.cores)

@@ -26,11 +26,11 @@ def can_skip(draw: Draw, dtype: torch.dtype) -> bool:
     """Return whether the installed torch draws random numbers in the way that this module assumes."""
     if not dtype.is_floating_point:
         return False
-    whole, parts = (torch.Generator().manual_seed(1) for _ in range(2))
-    expected = draw(torch.empty(2021, dtype=dtype), generator=whole)
-    _jump_(parts, 1600 * _words(dtype))
-    found = draw(torch.empty(421, dtype=dtype), generator=parts)
-    return torch.equal(found, expected[1600:]) and torch.equal(whole.get_state(), parts.get_state())
+    plain, jumping = (torch.Generator().manual_seed(1) for _ in range(2))
+    expected = draw(torch.empty(2021, dtype=dtype), generator=plain)
+    _jump_(jumping, 1600 * _words(dtype))
+    tail = draw(torch.empty(421, dtype=dtype), generator=jumping)
+    return torch.equal(tail, expected[1600:]) and torch.equal(plain.get_state(), jumping.get_state())
 
 
 def skip_(generator: torch.Generator, draw: Draw, dtype: torch.dtype, count: int) -> None:
@@ -77,7 +77,7 @@ def _jumped(words: bytes, count: int) -> bytes:
     for bit in range(_DIGIT):
         np.bitwise_xor(sums[: 2**bit], sequence[bit : bit + length], out=sums[2**bit : 2 ** (bit + 1)])
     states = np.lib.stride_tricks.sliding_window_view(sums.ravel(), _N)
-    return reduce(xor, (np.bitwise_xor.reduce(states[each]) for each in _places(count))).tobytes()
+    return reduce(xor, (np.bitwise_xor.reduce(states[offsets]) for offsets in _places(count))).tobytes()
 
 
 @cache
@@ -91,12 +91,14 @@ def _places(count: int) -> list[np.ndarray]:
 def _continued(words: np.ndarray) -> np.ndarray:
     """Return the words of a state, followed by at least `_DEGREE + _DIGIT` more words of the sequence."""
     step = _N - _M
-    found = np.empty(_N + _DEGREE + step, np.uint32)
-    found[:_N] = words
+    sequence = np.empty(_N + _DEGREE + step, np.uint32)
+    sequence[:_N] = words
     for at in range(0, _DEGREE, step):
-        joined = (found[at : at + step] & 0x80000000) | (found[at + 1 : at + 1 + step] & 0x7FFFFFFF)
-        found[at + _N : at + _N + step] = found[at + _M : at + _N] ^ (joined >> 1) ^ ((joined & 1) * np.uint32(_A))
-    return found
+        joined = (sequence[at : at + step] & 0x80000000) | (sequence[at + 1 : at + 1 + step] & 0x7FFFFFFF)
+        sequence[at + _N : at + _N + step] = (
+            sequence[at + _M : at + _N] ^ (joined >> 1) ^ ((joined & 1) * np.uint32(_A))
+        )
+    return sequence
 
 
 @cache
@@ -104,23 +106,23 @@ def _power(exponent: int) -> int:
     """Return t^exponent modulo the recurrence's polynomial, as an integer with one bit per coefficient."""
     if exponent < _DEGREE:
         return 1 << exponent
-    value = int(f"{_power(exponent // 2):b}", 4) << exponent % 2  # squaring doubles the exponents
-    *lower, _ = _characteristic()
-    while (excess := value.bit_length() - _DEGREE) > 0:
-        shift = max(0, excess - (_DEGREE - lower[-1]))
-        top = value >> (_DEGREE + shift)
-        value ^= reduce(xor, (top << each for each in _characteristic())) << shift
-    return value
+    remainder = int(f"{_power(exponent // 2):b}", 4) << exponent % 2  # squaring doubles the exponents
+    *lower_powers, _ = _characteristic()
+    while (excess := remainder.bit_length() - _DEGREE) > 0:
+        shift = max(0, excess - (_DEGREE - lower_powers[-1]))
+        top = remainder >> (_DEGREE + shift)
+        remainder ^= reduce(xor, (top << power for power in _characteristic())) << shift
+    return remainder
 
 
 @cache
 def _characteristic() -> list[int]:
     """Return the exponents of the recurrence's polynomial, by Horner's rule."""
-    value = 1
+    polynomial = 1
     for bit in range(32):
         is_upper = bit == 31  # only the top bit of the first word belongs to the state
-        value = (value << (_N - 1 + is_upper)) ^ (value << (_M - 1 + is_upper)) ^ (_A >> bit & 1)
-    return _exponents(value).tolist()
+        polynomial = (polynomial << (_N - 1 + is_upper)) ^ (polynomial << (_M - 1 + is_upper)) ^ (_A >> bit & 1)
+    return _exponents(polynomial).tolist()
 
 
 def _exponents(polynomial: int) -> np.ndarray:

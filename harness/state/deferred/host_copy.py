@@ -38,7 +38,7 @@ def can_be_shared(model: nn.Module) -> bool:
             WithoutTensors(nowhere).dump(model)
     except Exception:  # the user's code may raise anything
         return False
-    has_hooks = any(each._backward_hooks or each._post_accumulate_grad_hooks for each in model.parameters())
+    has_hooks = any(weight._backward_hooks or weight._post_accumulate_grad_hooks for weight in model.parameters())
     return is_linux() and not has_hooks
 
 

@@ -18,12 +18,12 @@ class OpenFile:
 
     def read_(self, offset: int, part: torch.Tensor, first: int) -> None:
         """Fill a byte vector from the file, starting at `offset + first`."""
-        rest, at = memoryview(part.numpy()), offset + first  # type: ignore[arg-type]
-        while rest:
-            if not (count := os.preadv(self._descriptor, [rest], at)):
+        unfilled, position = memoryview(part.numpy()), offset + first  # type: ignore[arg-type]
+        while unfilled:
+            if not (count := os.preadv(self._descriptor, [unfilled], position)):
                 raise OSError(f"{self._path} has become shorter while weights were read from it")
-            rest = rest[count:]
-            at = at + count
+            unfilled = unfilled[count:]
+            position = position + count
 
 
 class MappedFiles:
@@ -37,7 +37,7 @@ class MappedFiles:
         address = storage.data_ptr()
         with suppress(OSError):  # only Linux has /proc/self/maps
             for line in Path("/proc/self/maps").read_bytes().splitlines():
-                start, stop = (int(each, 16) for each in line.partition(b" ")[0].split(b"-"))
+                start, stop = (int(digits, 16) for digits in line.partition(b" ")[0].split(b"-"))
                 if start <= address < stop:
                     _, access, offset, *file = os.fsdecode(line).split(maxsplit=5)
                     is_shared = "w" in access and "s" in access  # other processes may write to the mapping

@@ -41,7 +41,7 @@ class Memory:
         """Return a range of the storage's bytes after `version` writes. The result may be cached in `recent`."""
         if (whole := recent.pop((self, version), None)) is None:
             writes = self._needed(version, span)
-            if all(isinstance(each, Fill) for each in writes):
+            if all(isinstance(write, Fill) for write in writes):
                 return _replayed(writes, span, recent)
             whole = _replayed(self._needed(version, range(self.nbytes)), range(self.nbytes), recent)
         recent[self, version] = whole
@@ -52,10 +52,10 @@ class Memory:
     def _needed(self, version: int, span: range) -> list["Fill | Call"]:
         needed = []
         for write in reversed(self.writes[:version]):
-            own = write.target.span
-            if own.start < span.stop and span.start < own.stop:
+            written = write.target.span
+            if written.start < span.stop and span.start < written.stop:
                 needed.append(write)
-                if write.overwrites and own.start <= span.start and span.stop <= own.stop:
+                if write.overwrites and written.start <= span.start and span.stop <= written.stop:
                     break
         return needed[::-1]
 
@@ -120,11 +120,11 @@ class Fill:
 
     def apply_(self, block: torch.Tensor, start: int, recent: Recent) -> None:
         """Apply the write to `block`, which holds the memory's bytes from `start` on."""
-        own = self.target.span
-        first = max(own.start, start)
-        stop = min(own.stop, start + len(block))
+        written = self.target.span
+        first = max(written.start, start)
+        stop = min(written.stop, start + len(block))
         part = block[first - start : stop - start].view(self.target.dtype)
-        self.fill_(part, (first - own.start) // part.itemsize)
+        self.fill_(part, (first - written.start) // part.itemsize)
 
 
 @dataclass(frozen=True)
@@ -163,7 +163,7 @@ class Call:
     def _called(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if self.state is None:
             return self.operator(*args, **kwargs)
-        if any(each.name == "generator" and each.kwarg_only for each in self.operator._schema.arguments):
+        if any(argument.name == "generator" and argument.kwarg_only for argument in self.operator._schema.arguments):
             return self.operator(*args, **kwargs | {"generator": generator_in(self.state)})
         with torch.random.fork_rng(devices=[]):
             torch.set_rng_state(self.state)

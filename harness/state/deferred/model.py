@@ -32,14 +32,18 @@ class OnMeta:
     """
 
     def __init__(self, model: nn.Module, recording: Recording | None, is_reused: bool = False) -> None:
-        movable = [each for each in model.parameters() if is_plain(each)]
-        values = {id(each): (recording and recording.view_of(each)) or each.data for each in movable}
-        named = model.named_parameters(remove_duplicate=False)
-        self._values: dict[str, View | torch.Tensor] = {name: values.get(id(each), each) for name, each in named}
+        movable = [weight for weight in model.parameters() if is_plain(weight)]
+        values = {id(weight): (recording and recording.view_of(weight)) or weight.data for weight in movable}
+        parameters = model.named_parameters(remove_duplicate=False)
+        self._values: dict[str, View | torch.Tensor] = {
+            name: values.get(id(weight), weight) for name, weight in parameters
+        }
         if is_reused:
-            model = copy.deepcopy(model, {id(each): nn.Parameter(each.data, each.requires_grad) for each in movable})
+            model = copy.deepcopy(
+                model, {id(weight): nn.Parameter(weight.data, weight.requires_grad) for weight in movable}
+            )
         self.model = model
-        replace_parameters_(model, lambda name, each: _like(each, "meta") if is_plain(each) else None)
+        replace_parameters_(model, lambda name, weight: _like(weight, "meta") if is_plain(weight) else None)
 
     def initial(self, name: str, offsets: Sequence[int] = (), shape: Sequence[int] = ()) -> torch.Tensor:
         """Return a parameter's initial values on the CPU, or only the slice with these offsets and this shape."""
@@ -71,9 +75,9 @@ class OnMeta:
 
         for module in self.model.modules() if device.type != "cpu" else ():
             for table in (module._buffers, vars(module)) if attributes_too else (module._buffers,):
-                for name, each in list(table.items()):
-                    table[name] = there(each)
-        replace_parameters_(self.model, lambda name, each: None if each.is_meta else each.data.to(device))
+                for name, value in list(table.items()):
+                    table[name] = there(value)
+        replace_parameters_(self.model, lambda name, weight: None if weight.is_meta else weight.data.to(device))
 
 
 @contextmanager
@@ -109,13 +113,13 @@ def replace_parameters_(model: nn.Module, new: Callable[[str, nn.Parameter], tor
 
     The parameter stays the same object, so that ties, hooks and lists of parameters keep working.
     """
-    slots = [(module, key, each) for module in model.modules() for key, each in module._parameters.items()]
+    slots = [(module, key, parameter) for module in model.modules() for key, parameter in module._parameters.items()]
     for name, parameter in list(model.named_parameters()):
         if (tensor := new(name, parameter)) is not None:
             replace_(parameter, tensor)
-    for module, key, each in slots:
+    for module, key, original in slots:
         if isinstance(module, torch.jit.ScriptModule):  # a script module still refers to the tensor's old contents
-            module._parameters[key] = each
+            module._parameters[key] = original
 
 
 def replace_(parameter: nn.Parameter, tensor: torch.Tensor) -> None:
@@ -127,9 +131,9 @@ def swap_(parameter: nn.Parameter, other: torch.Tensor) -> None:
     """Swap the contents of two tensor objects. `parameter` keeps its hooks."""
     hooks = parameter._backward_hooks, parameter._post_accumulate_grad_hooks
     _swap_tensor_impl(parameter, other)
-    for name, each in zip(("_backward_hooks", "_post_accumulate_grad_hooks"), hooks, strict=True):
-        if each:
-            setattr(parameter, name, each)  # setting the attribute registers the hooks again
+    for name, table in zip(("_backward_hooks", "_post_accumulate_grad_hooks"), hooks, strict=True):
+        if table:
+            setattr(parameter, name, table)  # setting the attribute registers the hooks again
 
 
 def bytes_of(parameter: torch.Tensor) -> int:

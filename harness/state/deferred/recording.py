@@ -96,7 +96,7 @@ class Recording(DispatchMode):
             self._settle(storage)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if any(each.__torch_dispatch__ is not Tensor.__torch_dispatch__ for each in types):
+        if any(cls.__torch_dispatch__ is not Tensor.__torch_dispatch__ for cls in types):
             return NotImplemented  # the subclass then calls operators on plain tensors, which this mode records
         with torch._C.DisableTorchFunction():
             return self._run(func, args, kwargs or {})
@@ -108,11 +108,11 @@ class Recording(DispatchMode):
             return func(*args, **kwargs)
         if name in _ALLOCATES:
             return self._hollowed(func(*args, **kwargs))
-        if (made := self._allocated_and_filled(name, args, kwargs)) is not None:
-            return made
-        tensors = [each for each in tree_leaves((args, kwargs)) if isinstance(each, Tensor)]
-        written = [each.name for each in func._schema.arguments if each.is_write]
-        can_wait = all(is_plain(each) and (self.view_of(each) or not self._is_large(each)) for each in tensors)
+        if (filled := self._allocated_and_filled(name, args, kwargs)) is not None:
+            return filled
+        tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, Tensor)]
+        written = [argument.name for argument in func._schema.arguments if argument.is_write]
+        can_wait = all(is_plain(tensor) and (self.view_of(tensor) or not self._is_large(tensor)) for tensor in tensors)
         if not written and "batch_norm" not in name:  # `batch_norm` writes its statistics without declaring it
             return self._computed(func, args, kwargs, tensors) if can_wait else self._now(func, args, kwargs)
         if can_wait and written == ["self"] and isinstance(args[0], Tensor) and not name.startswith("resize"):
@@ -121,29 +121,29 @@ class Recording(DispatchMode):
             if target := self.view_of(args[0]):
                 target.memory.writes.append(self._write(target, func, args, kwargs))
                 return args[0]
-        for each in tensors[:1] if written == ["self"] and isinstance(args[0], Tensor) else tensors:
-            self.settle(each)
+        for tensor in tensors[:1] if written == ["self"] and isinstance(args[0], Tensor) else tensors:
+            self.settle(tensor)
         return self._now(func, args, kwargs)
 
     def _allocated_and_filled(self, name: str, args: tuple, kwargs: dict) -> Tensor | None:
         """Run an operator such as `randn` or `clone` as an allocation and a fill; None for other operators."""
-        options = {key: each for key, each in kwargs.items() if key not in ("generator", "non_blocking")}
+        options = {key: value for key, value in kwargs.items() if key not in ("generator", "non_blocking")}
         if "out" in options or "names" in options or (args and isinstance(args[0], Tensor) and not is_plain(args[0])):
             return None
         if name in ("clone", "_to_copy") and self.view_of(args[0]):
-            made = self._hollowed(aten.empty_like(args[0], **options))
-            return self._run(aten.copy_.default, (made, args[0]), {})
+            tensor = self._hollowed(aten.empty_like(args[0], **options))
+            return self._run(aten.copy_.default, (tensor, args[0]), {})
         if (fill_ := _FILLED_BY.get(name.removesuffix("_like"))) is None or options.get("layout") not in (
             None,
             torch.strided,
         ):
             return None
-        made = (aten.empty_like if name.endswith("_like") else aten.empty.memory_format)(*args, **options)
-        if not self._is_large(made):
+        tensor = (aten.empty_like if name.endswith("_like") else aten.empty.memory_format)(*args, **options)
+        if not self._is_large(tensor):
             return None
-        self._hollowed(made)
+        self._hollowed(tensor)
         with self:
-            return fill_(made, **{key: kwargs[key] for key in kwargs.keys() & {"generator"}})
+            return fill_(tensor, **{key: kwargs[key] for key in kwargs.keys() & {"generator"}})
 
     def _write(self, target: View, func: Any, args: tuple, kwargs: dict) -> Fill | Call:
         """Return the record of an operator that writes to its first argument, and advance its generator."""
@@ -176,34 +176,36 @@ class Recording(DispatchMode):
     def _computed(self, func: Any, args: tuple, kwargs: dict, tensors: list[Tensor]) -> Any:
         """Return the results of an operator that writes to no argument. Large ones are hollow."""
         views = [view for view in map(self.view_of, tensors) if view]
-        depth = max((each.memory.depth for each in views), default=0) + (torch.Tag.pointwise not in func.tags)
+        depth = max((view.memory.depth for view in views), default=0) + (torch.Tag.pointwise not in func.tags)
         if depth > _DEPTH:
             return self._now(func, args, kwargs)
         state = _state_for(func, args, kwargs)
-        kept = self._kept((args, kwargs))
-        shapes = {each.shape for each in tensors if each.ndim}
+        frozen = self._kept((args, kwargs))
+        shapes = {tensor.shape for tensor in tensors if tensor.ndim}
         is_simple = torch.Tag.pointwise in func.tags and len(shapes) == 1 == len(func._schema.returns) and state is None
-        if is_simple and all(each.is_contiguous() for each in tensors) and views:
-            one = tree_map_only(
-                Tensor, lambda each: each.new_ones(1) if each.ndim else each.new_ones(()), (args, kwargs)
+        if is_simple and all(tensor.is_contiguous() for tensor in tensors) and views:
+            tiny = tree_map_only(
+                Tensor, lambda tensor: tensor.new_ones(1) if tensor.ndim else tensor.new_ones(()), (args, kwargs)
             )
-            result = torch.empty(shapes.pop(), dtype=func(*one[0], **one[1]).dtype, device="cpu")
+            result = torch.empty(shapes.pop(), dtype=func(*tiny[0], **tiny[1]).dtype, device="cpu")
             result = result if self._is_large(result) else self._now(func, args, kwargs)
         else:
             result = self._now(func, args, kwargs)
-        numbers = {id(each): number for number, each in enumerate(tree_leaves(result))}
+        numbers = {id(leaf): number for number, leaf in enumerate(tree_leaves(result))}
 
         def hollow(output: Tensor) -> Tensor:
             if not self._is_large(output):
                 return output
-            made = self._hollowed(torch.empty_strided(output.shape, output.stride(), dtype=output.dtype, device="cpu"))
-            if (target := self.view_of(made)) is None:
+            tensor = self._hollowed(
+                torch.empty_strided(output.shape, output.stride(), dtype=output.dtype, device="cpu")
+            )
+            if (target := self.view_of(tensor)) is None:
                 return output
             target.memory.depth = depth
             # Record the dtype, since the default may have changed by the time of the replay.
             dtype = {"dtype": output.dtype} if not tensors else {}
-            target.memory.writes.append(Call(target, func, kept[0], kept[1] | dtype, numbers[id(output)], state))
-            return made
+            target.memory.writes.append(Call(target, func, frozen[0], frozen[1] | dtype, numbers[id(output)], state))
+            return tensor
 
         return tree_map_only(Tensor, hollow, result) if any(map(self._is_large, tree_leaves(result))) else result
 
@@ -217,7 +219,7 @@ class Recording(DispatchMode):
         return func(*args, **kwargs)
 
     def _kept(self, arguments: Any) -> Any:
-        return tree_map_only(Tensor, lambda each: self.view_of(each) or each.detach().clone(), arguments)
+        return tree_map_only(Tensor, lambda tensor: self.view_of(tensor) or tensor.detach().clone(), arguments)
 
     def _is_large(self, value: object) -> bool:
         return isinstance(value, Tensor) and is_plain(value) and value.untyped_storage().nbytes() >= self._min_bytes
@@ -242,10 +244,10 @@ class Recording(DispatchMode):
             self._begin(storage)
 
     def _of_file(self, storage: torch.UntypedStorage) -> Memory | None:
-        if storage.resizable() or (found := self._files.find(storage)) is None:
+        if storage.resizable() or (location := self._files.find(storage)) is None:
             return None
         memory = Memory(storage.nbytes(), is_of_file=True)
-        memory.writes.append(Fill(memory.whole(), partial(found[0].read_, found[1])))
+        memory.writes.append(Fill(memory.whole(), partial(location[0].read_, location[1])))
         return memory
 
     def _settle(self, storage: torch.UntypedStorage) -> None:
@@ -281,8 +283,8 @@ def _bytes_of(storage: torch.UntypedStorage) -> Tensor:
 
 
 def _generator_of(args: tuple, kwargs: dict) -> torch.Generator:
-    given = (each for each in (*args, *kwargs.values()) if isinstance(each, torch.Generator))
-    return next(given, torch.default_generator)
+    generators = (argument for argument in (*args, *kwargs.values()) if isinstance(argument, torch.Generator))
+    return next(generators, torch.default_generator)
 
 
 def _state_for(func: Any, args: tuple, kwargs: dict) -> Tensor | None:
