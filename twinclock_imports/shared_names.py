@@ -42,7 +42,7 @@ def claim(*packages: str) -> None:
         if package in claimed:
             continue
         if package not in sys.modules:
-            _load(_our_spec(package))  # its __init__.py calls `share`
+            _load_module(_find_our_spec(package))  # its __init__.py calls `share`
             continue
         for name in (f"{package}.{child}" for child in sorted(our_modules(package))):
             if (module := sys.modules.get(name)) and not _is_ours(module) and module.__spec__:
@@ -56,7 +56,7 @@ def share(package: str) -> None:
     module = sys.modules[package]
     claimed.add(package)
     if _is_ours(module):
-        vars(module)["__getattr__"] = partial(_users_attribute, package)
+        vars(module)["__getattr__"] = partial(_get_users_attribute, package)
     vars(module).setdefault("__path__", [])  # the user's may be a single file
     if SharedFinder not in sys.meta_path:
         sys.meta_path.insert(0, SharedFinder)
@@ -113,7 +113,7 @@ class SharedFinder:
         if package not in claimed or not child or "." in child:
             return None
         if has_ours(name):
-            return _our_spec(name)
+            return _find_our_spec(name)
         if spec := users_module(name):
             _refuse_clashes(spec)
             if _is_ours(sys.modules[package]):
@@ -128,10 +128,10 @@ class OurLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         """Run the module's code."""
         if self.name.count(".") == 1:
-            vars(module)["__getattr__"] = self._missing
+            vars(module)["__getattr__"] = self._refuse_attribute
         super().exec_module(module)
 
-    def _missing(self, name: str) -> Any:
+    def _refuse_attribute(self, name: str) -> Any:
         users = None if name.startswith("__") else users_module(self.name)
         if users and may_define(users, name):
             raise NameClash.of(users)
@@ -150,7 +150,7 @@ class _AfterUsersPackage:
         import_module(module.__name__)
 
 
-def _users_attribute(package: str, name: str) -> Any:
+def _get_users_attribute(package: str, name: str) -> Any:
     """Return what the user's `__init__.py` defines. Libraries ask all modules for names, which must not run it."""
     if (name == "__all__" or not name.startswith("__")) and name not in our_modules(package):
         users = users_package(package)
@@ -165,11 +165,11 @@ def _join(package: str) -> ModuleType:
     if _is_ours(our_package) and (spec := users_package(package)):
         _refuse_clashes(spec, whole=False)
         loaded = {name: vars(our_package)[name] for name in our_modules(package) & vars(our_package).keys()}
-        _load(spec, {"__path__": spec.submodule_search_locations or [], **loaded})
+        _load_module(spec, {"__path__": spec.submodule_search_locations or [], **loaded})
     return sys.modules[package]
 
 
-def _load(spec: ModuleSpec, attributes: dict[str, Any] | None = None) -> None:
+def _load_module(spec: ModuleSpec, attributes: dict[str, Any] | None = None) -> None:
     before = sys.modules.get(spec.name)
     module = module_from_spec(spec)
     vars(module).update(attributes or {})
@@ -183,7 +183,7 @@ def _load(spec: ModuleSpec, attributes: dict[str, Any] | None = None) -> None:
         raise
 
 
-def _our_spec(name: str) -> ModuleSpec:
+def _find_our_spec(name: str) -> ModuleSpec:
     spec = PathFinder.find_spec(name, [os.path.join(ROOT, *name.split(".")[:-1])])
     assert spec is not None and spec.origin is not None
     spec.loader = OurLoader(name, spec.origin)

@@ -96,7 +96,7 @@ def refuse_clashes(file: Path, package: str, among: set[str]) -> None:
     Raises:
         NameClash: naming the user's module.
     """
-    for name in _imports(file, package):
+    for name in _list_imports(file, package):
         if name.partition(".")[0] in among:
             refuse_hidden(name)
 
@@ -117,7 +117,7 @@ def refuse_hidden(name: str) -> None:
         raise NameClash.of(users)
 
 
-def _imports(file: Path, package: str) -> Iterator[str]:
+def _list_imports(file: Path, package: str) -> Iterator[str]:
     with suppress(OSError, SyntaxError, ValueError, ImportError):  # importing the file reports these
         for node in ast.walk(ast.parse(file.read_bytes())):
             if isinstance(node, ast.Import):

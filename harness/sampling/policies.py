@@ -178,11 +178,11 @@ class ShardedPerNode(DataPolicy):
         workers_before = sum(other < node for other in nodes)
         node_workers = nodes.count(node)
 
-        def of_node(amount: int) -> tuple[int, int]:
+        def find_node_range(amount: int) -> tuple[int, int]:
             return amount * workers_before // workers, amount * (workers_before + node_workers) // workers
 
-        first, stop = of_node(num_samples)
-        rest_start, rest_stop = of_node(budget % num_samples)
+        first, stop = find_node_range(num_samples)
+        rest_start, rest_stop = find_node_range(budget % num_samples)
         return Share(
             first,
             stop,

@@ -99,7 +99,7 @@ class Labelled(Split, ABC):
             override_text = f"{group}={self.option}"
             raise UserError(f"{override_text} needs a label of every sample, which this problem lacks: use {instead}")
 
-    def _labels(self, problem: Problem) -> np.ndarray:
+    def _read_labels(self, problem: Problem) -> np.ndarray:
         assert problem.labels is not None
         return problem.labels.numpy(force=True)
 
@@ -118,7 +118,7 @@ class ByLabel(Labelled):
 
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
-        order = np.argsort(self._labels(problem), kind="stable").astype(np.int32)
+        order = np.argsort(self._read_labels(problem), kind="stable").astype(np.int32)
         shards = np.array_split(order, num_parts * self.shards)
         assigned = _random(seed).permutation(len(shards)).reshape(num_parts, self.shards)
         return [np.concatenate([shards[shard] for shard in shard_numbers]) for shard_numbers in assigned]
@@ -138,7 +138,7 @@ class Dirichlet(Labelled):
 
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
-        labels = self._labels(problem)
+        labels = self._read_labels(problem)
         random = _random(seed)
         parts: list[list[np.ndarray]] = [[] for _ in range(num_parts)]
         for label in np.unique(labels):

@@ -97,26 +97,28 @@ class Stream:
         Yields:
             the epochs sampled before the batch, and the batch.
         """
-        self._take_all()
+        self._drain_requests()
         while True:
-            self._ask(problem, order, positions, self._data.credits)
+            self._request_ahead(problem, order, positions, self._data.credits)
             if not self._requested:
                 return
             received = self._requested.popleft().received()
-            self._ask(problem, order, positions, self._data.prefetch)
+            self._request_ahead(problem, order, positions, self._data.prefetch)
             yield received
 
     def close(self) -> None:
         """Receive the batches in flight, then send one stop request per credit, which ends the server's receives."""
-        self._take_all()
+        self._drain_requests()
         for work in [self._send(0, 0) for _ in range(self._data.credits)]:
             work.wait()
 
-    def _take_all(self) -> None:
+    def _drain_requests(self) -> None:
         while self._requested:
             self._requested.popleft().received()
 
-    def _ask(self, problem: Problem, order: Order, positions: Iterator[tuple[float, int, int]], most: int) -> None:
+    def _request_ahead(
+        self, problem: Problem, order: Order, positions: Iterator[tuple[float, int, int]], most: int
+    ) -> None:
         """Request batches until `most` of them are in flight."""
         while len(self._requested) < most and (following := next(positions, None)) is not None:
             elapsed, position, size = following

@@ -45,18 +45,20 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     overrides = {
         argument: parsed([argument])[0] for argument in arguments if is_override(argument) and not of_hydra(argument)
     }
-    varied = {_place(override) for override in overrides.values() if override.is_sweep_override()}
+    varied = {_locate_settings(override) for override in overrides.values() if override.is_sweep_override()}
     if "algorithm" in varied:
         varied.add("problem")  # the default problem depends on the algorithm
     varies_any = any(
         override.key_or_group in ("experiment", "sweep") for override in overrides.values()
     )  # a file may sweep
 
-    def depends(override: Override) -> bool:
+    def depends_on_choice(override: Override) -> bool:
         place = override.key_or_group.replace("/", ".")
         return "." in place and (varies_any or any(place.startswith(f"{choice}.") for choice in varied))
 
-    return [argument for argument in arguments if argument not in overrides or not depends(overrides[argument])]
+    return [
+        argument for argument in arguments if argument not in overrides or not depends_on_choice(overrides[argument])
+    ]
 
 
 def leave_presets_to_jobs() -> None:
@@ -64,10 +66,10 @@ def leave_presets_to_jobs() -> None:
 
     With `algorithm=ddp,diloco`, Hydra composes the sweep with the default algorithm, which has no algorithm/optimizer.
     """
-    patch(defaults_list, "_create_defaults_list", _defaults_without_unused)
+    patch(defaults_list, "_create_defaults_list", _create_lenient_defaults)
 
 
-def _defaults_without_unused(
+def _create_lenient_defaults(
     repo: Any, config_name: str | None, overrides: defaults_list.Overrides, prepend_hydra: bool, skip_missing: bool
 ) -> Any:
     defaults = _create_defaults_list(repo, config_name, overrides, prepend_hydra, skip_missing)
@@ -77,6 +79,6 @@ def _defaults_without_unused(
     return defaults
 
 
-def _place(choice: Override) -> str:
+def _locate_settings(choice: Override) -> str:
     """Return the path of a choice's settings in the configuration, such as "algorithm.outer"."""
     return (choice.package or choice.key_or_group).replace("/", ".")

@@ -48,11 +48,13 @@ def build(node: DictConfig, field: str) -> Any:
     if field.startswith(("algorithm.", RECIPE_OPTIMIZER)):
         name = field.rpartition(".")[2]
         if torch_part(name, {"_target_": node.get("_target_")})[1]:
-            arguments = {key: _value(node, key, _join(field, key), None) for key in map(str, node)}
+            arguments = {key: _read_setting(node, key, _join(field, key), None) for key in map(str, node)}
             return instantiate(*torch_part(name, arguments), field)
     cls = target_class(node, field)
     hints = {key: hints_of(cls)[name] for key, name in setting_names(cls).items()}
-    values = {key: _value(node, key, _join(field, key), hints.get(key)) for key in map(str, node) if key != "_target_"}
+    values = {
+        key: _read_setting(node, key, _join(field, key), hints.get(key)) for key in map(str, node) if key != "_target_"
+    }
     if field.startswith(("algorithm", RECIPE_OPTIMIZER)):
         for key in values.keys() - hints.keys():
             if may_lack_setting(cls, key, node.get(key)):
@@ -92,7 +94,7 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
     for key, value in values.items():
         if key not in names:
             path = _join(field, key)
-            raise UnknownSetting(_no_field(cls, key, field) or unknown_key(path, key, list(names)), path)
+            raise UnknownSetting(_explain_missing_field(cls, key, field) or unknown_key(path, key, list(names)), path)
         if value != "???":
             name = names[key]
             arguments[name] = converted(value, hints[name], _join(field, key))
@@ -144,12 +146,12 @@ def converted(value: Any, hint: Any, field: str) -> Any:
         require(isinstance(value, dict), field, "must be a mapping, such as {10.0: 4.0}", value)
         key_type, value_type = type_arguments or (Any, Any)
         plain_type = getattr(key_type, "__origin__", key_type)  # the type without its `Annotated` rule
-        keys = [_scalar(key, plain_type, field, "must have {} as its key") for key in value]
+        keys = [_convert_scalar(key, plain_type, field, "must have {} as its key") for key in value]
         return {key: converted(value[old], value_type, f"{field}.{key}") for key, old in zip(keys, value, strict=True)}
-    return _part(value, kind, field) if is_dataclass(kind) else _scalar(value, kind, field)
+    return _convert_part(value, kind, field) if is_dataclass(kind) else _convert_scalar(value, kind, field)
 
 
-def _scalar(value: Any, kind: Any, field: str, rule: str = "must be {}") -> Any:
+def _convert_scalar(value: Any, kind: Any, field: str, rule: str = "must be {}") -> Any:
     """Convert a scalar, such as a number, a bool or a string, to the type `kind`."""
     truths = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
     # for each type, the types that may be converted to it
@@ -170,7 +172,7 @@ def _scalar(value: Any, kind: Any, field: str, rule: str = "must be {}") -> Any:
     return scalar
 
 
-def _part(value: Any, kind: Any, field: str) -> Any:
+def _convert_part(value: Any, kind: Any, field: str) -> Any:
     """Return a nested component. It is built here if its class comes from the annotation, not from `_target_`."""
     if isinstance(value, dict) and "_target_" in value and isabstract(kind):  # a component inside a dict setting
         value = build(OmegaConf.create(value), field)
@@ -178,7 +180,7 @@ def _part(value: Any, kind: Any, field: str) -> Any:
         return instantiate(kind, value, field)
     if isinstance(value, str | int):
         raise UserError(
-            f"{field} {_part_rule(field, kind.__name__, str(value), [setting.name for setting in fields(kind)])}"
+            f"{field} {_explain_part(field, kind.__name__, str(value), [setting.name for setting in fields(kind)])}"
         )
     require(isinstance(value, kind), field, f"must be a {kind.__name__}", value)
     return value
@@ -214,7 +216,7 @@ def target_class(node: DictConfig, field: str) -> type:
         raise UserError(f"{field}._target_={path} is no schedule: name {kinds} (docs/guides/optimizers.md)")
     if not (isinstance(cls, type) and is_dataclass(cls)):
         raise UserError(f"{field}._target_={path} is not a dataclass: decorate it with @dataclass(frozen=True)")
-    if missing := [*sorted(getattr(cls, "__abstractmethods__", ())), *_unset(cls)]:
+    if missing := [*sorted(getattr(cls, "__abstractmethods__", ())), *_list_unset_attributes(cls)]:
         raise UserError(f"{field}._target_={path} lacks {' and '.join(missing)}: define it in the class")
     return cls
 
@@ -228,12 +230,12 @@ def seed_users_import(module: str) -> AbstractContextManager[None]:
     return seed_import(module)
 
 
-def _unset(cls: type) -> list[str]:
+def _list_unset_attributes(cls: type) -> list[str]:
     """Return the class attributes that a base class declares without a value, and that no class sets."""
     return [name for name, hint in hints_of(cls).items() if get_origin(hint) is ClassVar and not hasattr(cls, name)]
 
 
-def _no_field(cls: type, key: str, field: str) -> str:
+def _explain_missing_field(cls: type, key: str, field: str) -> str:
     """Return advice on a key that a YAML file sets and its class lacks; "" if no file sets the key.
 
     The user has forgotten the field, or the decorator that makes it a setting.
@@ -267,7 +269,7 @@ def class_path(component: Any) -> str:
     return f"{type(component).__module__}.{type(component).__qualname__}"
 
 
-def _value(node: DictConfig, key: str, field: str, hint: Any) -> Any:
+def _read_setting(node: DictConfig, key: str, field: str, hint: Any) -> Any:
     """Return a setting's value. A mapping with a `_target_` is built, unless the field is unknown or takes a dict."""
     if OmegaConf.is_missing(node, key):
         return "???"
@@ -282,12 +284,12 @@ def _value(node: DictConfig, key: str, field: str, hint: Any) -> Any:
     return OmegaConf.to_container(value, resolve=True) if OmegaConf.is_config(value) else value
 
 
-def _part_rule(field: str, kind: str, option: str, settings: Sequence[str] = ()) -> str:
+def _explain_part(field: str, kind: str, option: str, settings: Sequence[str] = ()) -> str:
     """Return advice on a nested component: how to choose its option, or to change its settings.
 
-    >>> _part_rule("algorithm.server", "Optimizer", "adam")
+    >>> _explain_part("algorithm.server", "Optimizer", "adam")
     'has settings of its own, and is chosen with a slash: algorithm/optimizer@algorithm.server=adam'
-    >>> _part_rule("algorithm.mesh", "Mesh", "1x2", ["data", "tensor"])
+    >>> _explain_part("algorithm.mesh", "Mesh", "1x2", ["data", "tensor"])
     'has settings of its own, which are set one by one: algorithm.mesh.data, algorithm.mesh.tensor'
     """
     parent, _, name = field.partition(".")
@@ -320,7 +322,7 @@ def unknown_key(path: str, key: str, names: list[str]) -> str:
     hints = (
         [f"did you mean {close}? ({', '.join(names)})" if close else f"use one of {', '.join(names)}"] if names else []
     )
-    if owners := _options_with(path):
+    if owners := _name_options_with_setting(path):
         hints.insert(0, f"it belongs to {owners}")
     return f"{path} is not a setting" + (f": {'; here, '.join(hints)}" if hints else "")
 
@@ -336,10 +338,10 @@ def nearest(word: str, names: Sequence[str]) -> str:
     return next(iter(difflib.get_close_matches(word, names, n=1)), next(abbreviated, ""))
 
 
-def _options_with(path: str) -> str:
+def _name_options_with_setting(path: str) -> str:
     """Return the options of a group that have this setting, as an override such as "data=streamed"; "" if none.
 
-    >>> _options_with("data.num_servers"), _options_with("data.nonsense"), _options_with("algorithm.optimizer.momentum")
+    >>> _name_options_with_setting("data.num_servers"), _options_with("data.nonsense"), _options_with("algorithm.optimizer.momentum")
     ('data=streamed', '', 'algorithm/optimizer=momentum|muon|nesterov')
     """
     place, _, key = path.rpartition(".")

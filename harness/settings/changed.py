@@ -26,15 +26,18 @@ def changed_settings(algorithm: Algorithm, problem: Problem, option: str, source
         if key not in explicit and key not in defaults:  # an optional setting that the YAML file leaves out
             continue
         if is_dataclass(part):
-            changed |= _changed_part(sources, key, {"_target_": class_path(part), **value}, _usual(defaults, key))
+            changed |= _find_part_changes(
+                sources, key, {"_target_": class_path(part), **value}, _read_default(defaults, key)
+            )
         elif isinstance(value, dict):
             changed |= {
-                f"{key}.{name}": member for name, member in _differing(value, _usual(defaults, key) or {}).items()
+                f"{key}.{name}": member
+                for name, member in _select_changes(value, _read_default(defaults, key) or {}).items()
             }
-        elif _usual(defaults, key) != value:
+        elif _read_default(defaults, key) != value:
             changed[key] = value
     _name_wrapped_rules_(find_combining(algorithm), "combining", changed)
-    return _changed_inner(sources, algorithm.known_settings.inner, changed)
+    return _expand_inner_changes(sources, algorithm.known_settings.inner, changed)
 
 
 def _name_wrapped_rules_(rule: Combining, key: str, changed: dict[str, Any]) -> None:
@@ -49,7 +52,7 @@ def _name_wrapped_rules_(rule: Combining, key: str, changed: dict[str, Any]) -> 
             _name_wrapped_rules_(wrapped, f"{key}.{name}", changed)
 
 
-def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
+def _find_part_changes(sources: Any, key: str, part: dict[str, Any], default: dict[str, Any]) -> dict[str, Any]:
     """Return the most similar option for an algorithm's component, and the settings that differ from its file.
 
     The option comes from the group algorithm/`key`. If there is no such group, as for the `server` of
@@ -61,39 +64,43 @@ def _changed_part(sources: Any, key: str, part: dict[str, Any], usual: dict[str,
         if option.get("_target_") == part.get("name") and (settings := torch_part(key, option)[1]):
             options[name] = {"_target_": part["_target_"], **settings}  # the file names a class of torch.optim
 
-    def nearest(wanted: dict[str, Any]) -> str:
-        same_class = [name for name, option in options.items() if option.get("_target_") == wanted["_target_"]]
-        return min(same_class, key=lambda name: len(_differing(wanted, options[name])), default=wanted["_target_"])
+    def nearest(component: dict[str, Any]) -> str:
+        same_class = [name for name, option in options.items() if option.get("_target_") == component["_target_"]]
+        return min(
+            same_class, key=lambda name: len(_select_changes(component, options[name])), default=component["_target_"]
+        )
 
     name = nearest(part)
     if name not in options:  # a component without an option group, such as a mesh
-        return {f"{key}.{field}": value for field, value in _differing(part, {**part, **(usual or {})}).items()}
-    default_name = nearest(usual) if usual is not None else ""
+        return {f"{key}.{field}": value for field, value in _select_changes(part, {**part, **(default or {})}).items()}
+    default_name = nearest(default) if default is not None else ""
     choice = {} if default_name == name else {key: name}
     # Overrides in the algorithm's own file do not count as changes.
-    file_overrides = _differing(usual, options[default_name]) if usual and default_name in options else {}
+    file_overrides = _select_changes(default, options[default_name]) if default and default_name in options else {}
     return choice | {
-        f"{key}.{field}": value for field, value in _differing(part, {**options[name], **file_overrides}).items()
+        f"{key}.{field}": value for field, value in _select_changes(part, {**options[name], **file_overrides}).items()
     }
 
 
-def _changed_inner(sources: Any, inner: Any, found: dict[str, Any]) -> dict[str, Any]:
-    """Return `found`, with each component of the inner step replaced by its own changed settings."""
-    files = [file for file in option_files(sources, "algorithm/inner") if file.stem == found.get("inner")]
+def _expand_inner_changes(sources: Any, inner: Any, changed: dict[str, Any]) -> dict[str, Any]:
+    """Return `changed`, with each component of the inner step replaced by its own changed settings."""
+    files = [file for file in option_files(sources, "algorithm/inner") if file.stem == changed.get("inner")]
     defaults = with_parts(files[0], "algorithm/inner") if files and is_dataclass(inner) else OmegaConf.create()
     for key in map(str, defaults):
         if is_dataclass(part := getattr(inner, key, None)) and not isinstance(part, type):
-            found.pop(f"inner.{key}", None)
-            of_part = _changed_part(sources, key, {"_target_": class_path(part), **asdict(part)}, _usual(defaults, key))
-            found |= {f"inner.{name}": value for name, value in of_part.items()}
-    return found
+            changed.pop(f"inner.{key}", None)
+            of_part = _find_part_changes(
+                sources, key, {"_target_": class_path(part), **asdict(part)}, _read_default(defaults, key)
+            )
+            changed |= {f"inner.{name}": value for name, value in of_part.items()}
+    return changed
 
 
-def _differing(values: dict[str, Any], usual: dict[str, Any]) -> dict[str, Any]:
-    return {key: value for key, value in values.items() if usual.get(key) != value}
+def _select_changes(values: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in values.items() if defaults.get(key) != value}
 
 
-def _usual(node: DictConfig, key: str) -> Any:
+def _read_default(node: DictConfig, key: str) -> Any:
     try:
         return OmegaConf.to_container(node[key], resolve=True) if OmegaConf.is_config(node[key]) else node[key]
     except OmegaConfBaseException:  # the value refers to settings outside the problem

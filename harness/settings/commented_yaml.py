@@ -30,25 +30,25 @@ def settings(text: str) -> list[Setting]:
     [Setting(name='rate', value='0.1', comment='of a step'), Setting(name='mesh.pipeline', value='2', comment='stages')]
     """
     root = yaml.compose(text, LOADER)
-    return list(_members(root, "", text.splitlines())) if isinstance(root, yaml.MappingNode) else []
+    return list(_list_members(root, "", text.splitlines())) if isinstance(root, yaml.MappingNode) else []
 
 
-def _members(node: yaml.MappingNode, prefix: str, lines: list[str]) -> Iterator[Setting]:
+def _list_members(node: yaml.MappingNode, prefix: str, lines: list[str]) -> Iterator[Setting]:
     for key, value in node.value:
         name = f"{prefix}{key.value}"
         if key.value == "_target_" or name == "defaults":
             continue
         ends_here = value.end_mark.line == key.end_mark.line
-        comment = _comment(lines, key.start_mark.line, value.end_mark if ends_here else key.end_mark)
+        comment = _find_comment(lines, key.start_mark.line, value.end_mark if ends_here else key.end_mark)
         if not isinstance(value, yaml.MappingNode) or value.flow_style:
-            yield Setting(name, _typed(value), comment)
+            yield Setting(name, _format_as_typed(value), comment)
             continue
         if comment:
             yield Setting(name, None, comment)
-        yield from _members(value, f"{name}.", lines)
+        yield from _list_members(value, f"{name}.", lines)
 
 
-def _comment(lines: list[str], first: int, end: yaml.Mark) -> str:
+def _find_comment(lines: list[str], first: int, end: yaml.Mark) -> str:
     """Return the trailing comment after `end`, or else the comment lines above the line `first`."""
     if beside := re.match(r":?\s*#\s*(.*)", lines[end.line][end.column :]):
         return beside[1].strip()
@@ -59,7 +59,7 @@ def _comment(lines: list[str], first: int, end: yaml.Mark) -> str:
     return " ".join(line.strip("# ") for line in above)
 
 
-def _typed(value: yaml.Node) -> str:
+def _format_as_typed(value: yaml.Node) -> str:
     if isinstance(value, yaml.ScalarNode) and not value.style:
         return str(value.value)
     if isinstance(value, yaml.CollectionNode):

@@ -68,7 +68,7 @@ def quoted(override: str) -> str:
     """
     nesting.check_brackets(override, override.partition("=")[0][:60])
     if command := re.fullmatch(r"(\+*measured\.\w+=)(?!['\"])(.*=.*)", override, re.DOTALL):  # it holds settings itself
-        return command[1] + _in_quotes(command[2])
+        return command[1] + _quote_text(command[2])
     if re.match(r"[a-z_]+\.[\w.]+=\{", override):
         return f"++{override}"
     if re.search(rf"[=,]\s*({HYDRA_FUNCTIONS})\(", override):
@@ -76,10 +76,10 @@ def quoted(override: str) -> str:
     calls_quoted = re.sub(r"(?<=[=,])([a-z_]+\([^()'\"]*\))", r"'\1'", override)
     if not re.match(r"\+*[\w./@]+=(?![\[{])", calls_quoted) or re.search(r"[=,]\s*['\"]", calls_quoted):
         return calls_quoted
-    return _UNUSUAL.sub(lambda value: _in_quotes(os.path.expanduser(value[0])), calls_quoted)
+    return _UNUSUAL.sub(lambda value: _quote_text(os.path.expanduser(value[0])), calls_quoted)
 
 
-def _in_quotes(text: str) -> str:
+def _quote_text(text: str) -> str:
     mark = '"' if "'" in text else "'"
     return f"{mark}{text}{mark}"
 

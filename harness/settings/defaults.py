@@ -39,12 +39,12 @@ class Defaults:
         notes: a sentence for each setting that was replaced; "" if it has kept its value.
     """
 
-    def __init__(self, config: DictConfig, invocation: Invocation, kept: Collection[str] = ()) -> None:
+    def __init__(self, config: DictConfig, invocation: Invocation, also_chosen: Collection[str] = ()) -> None:
         self.config = config
         self.choices = invocation.choices
         self.notes: dict[str, str] = {}
         self._invocation = invocation
-        self._kept = kept
+        self._kept = also_chosen
         self._replaced: dict[str, Any] = {}  # the defaults that have given way
 
     def has(self, key: str) -> bool:

@@ -13,7 +13,7 @@ from harness.settings.build import build, target_class
 
 def built_problem(node: DictConfig) -> Any:
     """Return the component that a node of the group `problem` describes."""
-    if "fake" not in node or _has_field(node):
+    if "fake" not in node or _has_fake_field(node):
         return build(node, "problem")
     require(isinstance(node.fake, bool), "problem.fake", "must be true or false", node.fake)
     settings: Any = OmegaConf.to_container(node, resolve=True)
@@ -37,6 +37,6 @@ def built_large_problem(node: Any) -> Problem:
     return problem
 
 
-def _has_field(node: DictConfig) -> bool:
+def _has_fake_field(node: DictConfig) -> bool:
     kind = target_class(node, "problem")
     return is_dataclass(kind) and any(field.name == "fake" for field in fields(kind))

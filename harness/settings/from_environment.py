@@ -52,14 +52,16 @@ def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
     if not re.search(rf"oc\.env\s*:(?!{OF_WANDB.pattern})", str(written)):
         return []
     settings = []
-    with _noting() as variables:
+    with _record_variables() as variables:
         for key, text in leaves(written):
             variables.clear()
             with suppress(OmegaConfBaseException, TypeError):  # a mistake is reported when the component is built
                 if isinstance(text, str) and "${" in text:
-                    value = plain(_resolved(config, key))
+                    value = plain(_resolve_setting(config, key))
                     settings += (
-                        [FromEnvironment(key, value, f"{text} #{_hash(value)}", dict(variables))] if variables else []
+                        [FromEnvironment(key, value, f"{text} #{_hash_value(value)}", dict(variables))]
+                        if variables
+                        else []
                     )
     return settings
 
@@ -70,7 +72,7 @@ def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) ->
     Args:
         built: the built components and top-level settings, by key. Their types show which values are strings.
     """
-    typed = [_with_type(setting, built) for setting in settings]
+    typed = [_unhide_by_type(setting, built) for setting in settings]
     for setting in (setting for setting in typed if is_hidden(setting.recorded)):
         for variable, value in setting.variables.items():
             hide(value, variable)
@@ -109,7 +111,7 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
         if key[-1] == "_target_" and isinstance(value, str) and not is_hidden(value):
             return update_class_name(value)
         try:
-            return _resolved(OmegaConf.create(mapped(config, written)), key) if is_hidden(value) else value
+            return _resolve_setting(OmegaConf.create(mapped(config, written)), key) if is_hidden(value) else value
         except OmegaConfBaseException as error:
             reason = str(error).splitlines()[0].rpartition(": ")[2].strip('"')
             raise UserError(f"{dotted(key)} of the run is {written(key, value)} ({reason}): set the variable") from None
@@ -126,7 +128,7 @@ def unless_read(texts: Any) -> list[str]:
     """Resolve a list from the configuration, but leave the items that read an environment variable as written."""
     recorded = as_written(texts)
     for index in (index for index, text in enumerate(recorded) if "${" in text):
-        with _noting() as variables, suppress(OmegaConfBaseException):
+        with _record_variables() as variables, suppress(OmegaConfBaseException):
             resolved = texts[index]
             recorded[index] = recorded[index] if variables else resolved
     return recorded
@@ -144,7 +146,7 @@ def is_hidden(recorded: Any) -> bool:
 
 def stands_for(recorded: Any, value: Any) -> bool:
     """Return whether `recorded` is the placeholder for `value`, judged by its hash."""
-    return is_hidden(recorded) and recorded.endswith(f" #{_hash(value)}")
+    return is_hidden(recorded) and recorded.endswith(f" #{_hash_value(value)}")
 
 
 def dotted(key: Key) -> str:
@@ -170,7 +172,7 @@ def mapped(node: Any, change: Any, key: Key = ()) -> Any:
     return change(key, node)
 
 
-def _with_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromEnvironment:
+def _unhide_by_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromEnvironment:
     value = built
     hint = None
     try:
@@ -190,18 +192,18 @@ def _is_naming(key: Key) -> bool:
     return dotted(key) in NAMING or key[-1:] == ("_target_",)
 
 
-def _resolved(config: Any, key: Key) -> Any:
+def _resolve_setting(config: Any, key: Key) -> Any:
     for name in key:
         config = config[name]
     return OmegaConf.to_container(config, resolve=True) if OmegaConf.is_config(config) else config
 
 
-def _hash(value: Any) -> str:
+def _hash_value(value: Any) -> str:
     return digest(["a value from the environment", value])[:8]
 
 
 @contextmanager
-def _noting() -> Iterator[dict[str, str]]:
+def _record_variables() -> Iterator[dict[str, str]]:
     """Yield a dict to which `${oc.env:...}` adds the variables that it reads in this block, except those of W&B."""
     variables: dict[str, str] = {}
 

@@ -60,8 +60,8 @@ _read: ContextVar[dict[Lookup, list[object]] | None] = ContextVar("the files of 
 def cache_compositions() -> None:
     """Make Hydra use the caches of this module."""
     patch(config_loader_impl, "CachingConfigRepository", _Repository)
-    patch(config_loader_impl, "create_defaults_list", _defaults_list)
-    patch(ConfigLoaderImpl, "_compose_config_from_defaults_list", _merged)
+    patch(config_loader_impl, "create_defaults_list", _create_defaults_once)
+    patch(ConfigLoaderImpl, "_compose_config_from_defaults_list", _merge_once)
     patch(OverridesParser, "parse_rule", _parse_once)
     patch(defaults_list, "_create_interpolation_map", _create_map_if_needed)
 
@@ -106,7 +106,7 @@ class _Repository(CachingConfigRepository):
             contents, file = _files.get(lookup, (None, None))
             if contents != self.contents[lookup]:
                 file = self._read_file(config_path)
-                _keep(_files, lookup, (self.contents[lookup], file))
+                _store_in_cache(_files, lookup, (self.contents[lookup], file))
             self.loaded[config_path] = file and replace(file, config=copy.deepcopy(file.config))
         return self.loaded[config_path]
 
@@ -124,11 +124,11 @@ class _Repository(CachingConfigRepository):
     def _note(self, config_path: str) -> Lookup:
         lookup = self.search_path, config_path
         if lookup not in self.contents:
-            self.contents[lookup] = _contents(*lookup)
+            self.contents[lookup] = _read_in_all_sources(*lookup)
         return lookup
 
 
-def _defaults_list(repo: _Repository, overrides_list: list[Override], **options: Any) -> DefaultsList:
+def _create_defaults_once(repo: _Repository, overrides_list: list[Override], **options: Any) -> DefaultsList:
     """Return the cached defaults list for the options that the overrides choose, with the remaining overrides."""
     values = Overrides(repo, overrides_list).config_overrides
     choices = tuple(
@@ -136,7 +136,9 @@ def _defaults_list(repo: _Repository, overrides_list: list[Override], **options:
     )
     key = repo.search_path, choices, *options.items()
     composition = _compositions.get(key)
-    if composition is None or any(_contents(*lookup) != contents for lookup, contents in composition.contents.items()):
+    if composition is None or any(
+        _read_in_all_sources(*lookup) != contents for lookup, contents in composition.contents.items()
+    ):
         token = _read.set(repo.contents)
         try:
             composition = _Composition(
@@ -146,12 +148,12 @@ def _defaults_list(repo: _Repository, overrides_list: list[Override], **options:
             _read.reset(token)
         lists = [file.defaults_list or () for file in repo.loaded.values() if file]
         if not any(_RESOLVER.search(str(entry)) for entries in (choices, *lists) for entry in entries):
-            _keep(_compositions, key, composition)
+            _store_in_cache(_compositions, key, composition)
     repo.composition = composition
     return replace(composition.defaults, config_overrides=values)
 
 
-def _merged(loader: ConfigLoaderImpl, defaults: list[Any], repo: _Repository) -> DictConfig:
+def _merge_once(loader: ConfigLoaderImpl, defaults: list[Any], repo: _Repository) -> DictConfig:
     """Return a new copy of the merged files of the repository's defaults list."""
     composition = repo.composition
     assert composition is not None and composition.defaults.defaults is defaults
@@ -180,7 +182,7 @@ def _create_map_if_needed(overrides: Overrides, entries: list[InputDefault], sel
     return _create_interpolation_map(overrides, entries, self_added)
 
 
-def _contents(search_path: SearchPath, config_path: str) -> list[object]:
+def _read_in_all_sources(search_path: SearchPath, config_path: str) -> list[object]:
     name = ConfigSource._normalize_file_name(config_path)
     return [_content(scheme, path, name) for scheme, path, _ in search_path]
 
@@ -198,7 +200,7 @@ def _content(scheme: str, path: str, name: str) -> object:
     return object()  # a plugin's source is read every time
 
 
-def _keep(cache: dict, key: Any, value: Any) -> None:
+def _store_in_cache(cache: dict, key: Any, value: Any) -> None:
     cache[key] = value
     if len(cache) > MOST_KEPT:
         del cache[next(iter(cache))]

@@ -63,12 +63,12 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
     override = re.search(r"Could not override '([^']+)'", text)
     if override and "No match in the defaults list" in text:
         if override[1].partition("@")[0] in GROUPS:
-            return _missing_part(override[1], overrides or sys.argv)
+            return _explain_missing_part(override[1], overrides or sys.argv)
         return f"{override[1]} is neither a group nor a setting: `{typed('run')} --help` lists the groups"
     if merged := re.search(r"Error merging override (\S+?)=(.*)", text):
-        return f"{merged[1]} cannot be {merged[2]}: {_of_its_kind(merged[1], merged[2], overrides or sys.argv)}"
+        return f"{merged[1]} cannot be {merged[2]}: {_suggest_mapping(merged[1], merged[2], overrides or sys.argv)}"
     if override:
-        return _unknown_override(override[1], error.__cause__)
+        return _explain_unknown_override(override[1], error.__cause__)
     if isinstance(error, OverrideParseException):
         rule = "write key=value, without blanks, and with quotes around unusual values"
         return f"cannot read the override {error.override!r}: {rule}"
@@ -79,7 +79,7 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
     return " ".join(line.strip() for line in text.splitlines() if line.strip())
 
 
-def _of_its_kind(key: str, given: str, overrides: Sequence[str]) -> str:
+def _suggest_mapping(key: str, typed_value: str, overrides: Sequence[str]) -> str:
     """Return how to write a mapping that the user gave as another type, using the given or the default values."""
     group, *names = key.split(".")
     option = next((override.partition("=")[2] for override in overrides if override.startswith(f"{group}=")), "")
@@ -88,7 +88,7 @@ def _of_its_kind(key: str, given: str, overrides: Sequence[str]) -> str:
     if not isinstance(default, DictConfig):
         return "give a value of the kind that its file has"
     members = {str(name): value for name, value in default.items() if name != "_target_"}
-    values = re.findall(r"[^\[\](),\s]+", given)
+    values = re.findall(r"[^\[\](),\s]+", typed_value)
     shown_values = (
         values if min(2, len(members)) <= len(values) <= len(members) else list(map(_as_typed, members.values()))
     )
@@ -101,13 +101,13 @@ def _as_typed(value: object) -> str:
     return "null" if value is None else str(value)
 
 
-def _missing_part(key: str, overrides: Sequence[str]) -> str:
+def _explain_missing_part(key: str, overrides: Sequence[str]) -> str:
     """Return a sentence about a part such as algorithm/compression that the chosen algorithm lacks."""
     group, _, place = key.partition("@")  # such as "algorithm/optimizer@algorithm.server"
     parent, _, name = group.rpartition("/")
     part = f"{name}@{place.rpartition('.')[-1]}" if place else name
     choice = next((override for override in overrides if override.startswith(f"{parent}=")), f"this {parent}")
-    if reason := _why_not(parent, choice.partition("=")[2], name):
+    if reason := _read_reason(parent, choice.partition("=")[2], name):
         return f"{choice} has no {key}: {reason}"
     owners = {
         path.stem for path in found(f"{parent}/*.yaml") if f"\n  - {part}: " in path.read_text("utf-8", "replace")
@@ -116,7 +116,7 @@ def _missing_part(key: str, overrides: Sequence[str]) -> str:
     return f"{choice} has no {key}: leave it out{alternatives}"
 
 
-def _why_not(parent: str, option: str, part: str) -> str:
+def _read_reason(parent: str, option: str, part: str) -> str:
     """Return the reason why an option lacks a part, and what to use instead, from a comment in its file; "" if none."""
     files = found(f"{parent}/{option}.yaml") if option else []
     comment = (
@@ -127,10 +127,10 @@ def _why_not(parent: str, option: str, part: str) -> str:
     return comment[1] if comment else ""
 
 
-def _unknown_override(key: str, cause: BaseException | None) -> str:
+def _explain_unknown_override(key: str, cause: BaseException | None) -> str:
     parent = getattr(cause, "parent_node", None)
     if isinstance(parent, DictConfig) and "." not in key:
-        return _unknown_name(key, parent)
+        return _explain_unknown_name(key, parent)
     names = [str(name) for name in parent if name != "_target_"] if isinstance(parent, DictConfig) else []
     if isinstance(parent, DictConfig) and key.count(".") > 1 and "_target_" not in parent:
         return f"{key} is not among {', '.join(names)}: write +{key}=... to add it"
@@ -141,7 +141,7 @@ def _unknown_override(key: str, cause: BaseException | None) -> str:
     return unknown_key(key, name, names)
 
 
-def _unknown_name(key: str, config: DictConfig) -> str:
+def _explain_unknown_name(key: str, config: DictConfig) -> str:
     """Return a message for an unknown key without a dot, which may mean a nested setting such as budget.epochs."""
     top = [str(name) for name in config if name != "hydra"]
     paths = {name: name for name in top}

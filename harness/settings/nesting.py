@@ -31,8 +31,8 @@ _load_configuration = ConfigLoaderImpl.load_configuration
 
 def limit_nesting() -> None:
     """Make OmegaConf check each YAML text before it is loaded, and Hydra each configuration before it is resolved."""
-    patch(_utils, "get_yaml_loader", _checking_loader)
-    patch(ConfigLoaderImpl, "load_configuration", _checked_configuration)
+    patch(_utils, "get_yaml_loader", _make_checking_loader)
+    patch(ConfigLoaderImpl, "load_configuration", _load_and_check)
 
 
 @lru_cache(256)
@@ -76,7 +76,7 @@ def check_brackets(text: str, where: str) -> None:
 
 def check_interpolations(settings: dict[Any, Any]) -> None:
     """Refuse unresolved settings whose interpolations repeat too many values, or lead through too many others."""
-    nodes = dict(_nodes(settings, ()))
+    nodes = dict(_list_nodes(settings, ()))
     counted = dict[_Keys, tuple[int, int]]()
 
     def size(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
@@ -87,8 +87,8 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
             LEVELS.check(len(trail), ".".join((*trail, keys)[0]), _FLATTEN)
             node = nodes[keys]
             trail = (*trail, keys)
-            parts = [size((*keys, key), trail) for key, _ in _children(node)]
-            parts += [(size(other, trail)[0],) * 2 for other in _references(node, keys) if other in nodes]
+            parts = [size((*keys, key), trail) for key, _ in _list_children(node)]
+            parts += [(size(other, trail)[0],) * 2 for other in _list_references(node, keys) if other in nodes]
             own_values = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
             counted[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
         return counted[keys]
@@ -99,21 +99,24 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
         REPEATED_VALUES.check(repeated, key, "use fewer interpolations within interpolations")
 
 
-def _nodes(node: Any, keys: _Keys) -> list[tuple[_Keys, Any]]:
-    return [(keys, node), *(descendant for key, child in _children(node) for descendant in _nodes(child, (*keys, key)))]
+def _list_nodes(node: Any, keys: _Keys) -> list[tuple[_Keys, Any]]:
+    return [
+        (keys, node),
+        *(descendant for key, child in _list_children(node) for descendant in _list_nodes(child, (*keys, key))),
+    ]
 
 
-def _children(node: Any) -> list[tuple[str, Any]]:
+def _list_children(node: Any) -> list[tuple[str, Any]]:
     items = node.items() if isinstance(node, dict) else enumerate(node) if isinstance(node, list) else ()
     return [(str(key), child) for key, child in items]
 
 
-def _references(node: Any, keys: _Keys) -> list[_Keys]:
+def _list_references(node: Any, keys: _Keys) -> list[_Keys]:
     references = _REFERENCE.findall(node) if isinstance(node, str) else ()
     return [(*(keys[: -len(dots)] if dots else ()), *re.findall(r"[\w-]+", path)) for dots, path in references]
 
 
-def _checking_loader() -> type:
+def _make_checking_loader() -> type:
     class Loader(_yaml_loader()):  # type: ignore[misc]
         """OmegaConf's loader, which first refuses YAML beyond the limits."""
 
@@ -130,7 +133,7 @@ def _checking_loader() -> type:
     return Loader
 
 
-def _checked_configuration(*arguments: Any, **options: Any) -> DictConfig:
+def _load_and_check(*arguments: Any, **options: Any) -> DictConfig:
     try:
         config = _load_configuration(*arguments, **options)
     except RecursionError as error:

@@ -32,7 +32,7 @@ def list_settings(group: str, name: str, place: str) -> Rows:
         if part.startswith("override "):  # drop the settings of the inherited choice
             replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
             parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
-        parts |= _part(group, part, option, place) if part else list_settings(group, str(option), place)
+        parts |= _list_part_rows(group, part, option, place) if part else list_settings(group, str(option), place)
     emptied = tuple(f"{key}." for key, (value, _) in own_rows.items() if value == "null")
     parts = {key: row for key, row in parts.items() if not key.startswith(emptied)}
     rows = own_rows | parts  # the option's own settings come first
@@ -41,21 +41,21 @@ def list_settings(group: str, name: str, place: str) -> Rows:
     return rows
 
 
-def _part(group: str, part: str, chosen: str | None, place: str) -> Rows:
+def _list_part_rows(group: str, part: str, option: str | None, place: str) -> Rows:
     """Return the option that an entry of `defaults` chooses, such as `optimizer@outer: nesterov`, with its settings."""
     part = part.removeprefix("override ")
     part_group, _, key = part.partition("@")
     part_group = part_group.removeprefix("/") if part.startswith("/") else f"{group}/{part_group}"
-    if key == group and chosen is not None:  # the option comes from another group: timed_as, for one, takes a problem
-        return list_settings(part_group, chosen, key)
+    if key == group and option is not None:  # the option comes from another group: timed_as, for one, takes a problem
+        return list_settings(part_group, option, key)
     typed = f"{part_group}@{place}.{key}" if key else part_group
-    if chosen is None:
+    if option is None:
         return {typed: ("null", "")}
-    others = ", ".join(name for name in list_files(part_group) if name != chosen)
-    row = chosen, description(find_file(part_group, chosen)).rstrip(".") + (f"; or {others}" if others else "")
+    others = ", ".join(name for name in list_files(part_group) if name != option)
+    row = option, description(find_file(part_group, option)).rstrip(".") + (f"; or {others}" if others else "")
     is_within = part_group.startswith(f"{group}/")  # settings of other groups are listed only on request
     return {typed: row} | (
-        list_settings(part_group, chosen, f"{place}.{key or part_group.rpartition('/')[2]}") if is_within else {}
+        list_settings(part_group, option, f"{place}.{key or part_group.rpartition('/')[2]}") if is_within else {}
     )
 
 

@@ -20,7 +20,7 @@ PROBLEM_HINTS = {"learning_rate": 1.0, "minibatch_learning_rate": 1.0, "minibatc
 
 def names_of(group: str, works: Any) -> str:
     """Return the options of a group that can be built and for which `works` is true, such as "ddp|gossip"."""
-    return "|".join(sorted(_working(group, works)))
+    return "|".join(sorted(_list_working_options(group, works)))
 
 
 def option_files(sources: Any, group: str) -> Iterator[Path]:
@@ -48,18 +48,18 @@ def with_parts(path: Path, group: str) -> DictConfig:
         path: the file of the option.
         group: the option's group. For "hardware", `- compute: h100` in the defaults list is hardware/compute/h100.yaml.
     """
-    node, parts = _inherited(path, group)
+    node, parts = _merge_with_bases(path, group)
     for name, option in parts.items():
         part_group, _, place = name.partition("@")  # such as "optimizer@outer"
         key = place or part_group
         full_group = part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
-        loaded = with_parts(file, full_group) if (file := _file(full_group, option)) else None
+        loaded = with_parts(file, full_group) if (file := _find_file(full_group, option)) else None
         # The option's own values win.
         node[key] = OmegaConf.merge(loaded, node[key]) if loaded and node.get(key) else loaded
     return node
 
 
-def _inherited(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
+def _merge_with_bases(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
     """Return an option's settings merged over the options that it extends, and the option of each of its parts."""
     node = _loaded(path)
     bases = []
@@ -67,14 +67,14 @@ def _inherited(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
     for entry in node.pop("defaults", []):
         if isinstance(entry, DictConfig):
             parts |= {str(name).split()[-1]: option for name, option in entry.items()}  # drop "override"
-        elif entry != "_self_" and (file := _file(group, entry)) and file != path:
-            base, its_parts = _inherited(file, group)
+        elif entry != "_self_" and (file := _find_file(group, entry)) and file != path:
+            base, its_parts = _merge_with_bases(file, group)
             bases.append(base)
             parts |= its_parts
     return cast(DictConfig, OmegaConf.merge(*bases, node)) if bases else node, parts
 
 
-def _file(group: str, option: object) -> Path | None:
+def _find_file(group: str, option: object) -> Path | None:
     name = str(option).removesuffix("@_here_").removesuffix(".yaml")  # @_here_ marks settings that options share
     for folder in _list_folders(Invocation.current().sources):
         file = Path(folder, f"{group}/{name}.yaml")
@@ -85,16 +85,16 @@ def _file(group: str, option: object) -> Path | None:
 
 def plain(path: Path) -> dict[str, Any]:
     """Return the YAML of an option as it is in its file, in plain types. It is cached: do not change it."""
-    return _plain(_text(path))
+    return _parse_to_dict(_text(path))
 
 
 @functools.cache
-def _plain(text: str) -> dict[str, Any]:
-    return cast(dict, OmegaConf.to_container(_parsed(text)))
+def _parse_to_dict(text: str) -> dict[str, Any]:
+    return cast(dict, OmegaConf.to_container(_parse_yaml(text)))
 
 
 def _loaded(path: Path) -> DictConfig:
-    return copy.deepcopy(_parsed(_text(path)))
+    return copy.deepcopy(_parse_yaml(_text(path)))
 
 
 def _text(path: Path) -> str:
@@ -103,12 +103,12 @@ def _text(path: Path) -> str:
 
 
 @functools.cache
-def _parsed(text: str) -> DictConfig:
+def _parse_yaml(text: str) -> DictConfig:
     """Parse the text of a YAML file, once for each text, because parsing all files of a group takes a second."""
     return cast(DictConfig, OmegaConf.create(text))
 
 
-def _working(group: str, works: Any) -> Iterator[str]:
+def _list_working_options(group: str, works: Any) -> Iterator[str]:
     for path in option_files(Invocation.current().sources, group):
         try:
             node = OmegaConf.create({"problem": PROBLEM_HINTS, group: with_parts(path, group)})

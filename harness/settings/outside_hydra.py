@@ -36,8 +36,8 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
         return
     setup_globals()
     with restored():
-        _set([])
-        stand_in = _set([f"{group}={_nearest_option(config[group], group)}" for group in GROUPS])
+        _compose_as_current([])
+        stand_in = _compose_as_current([f"{group}={_find_nearest_option(config[group], group)}" for group in GROUPS])
         stand_in.runs_dir = config.runs_dir
         with read_write(stand_in.hydra), open_dict(stand_in.hydra):
             stand_in.hydra.runtime.choices = {group: stand_in.hydra.runtime.choices[group] for group in GROUPS}
@@ -73,17 +73,17 @@ def load_command(arguments: Sequence[str], mode: RunMode) -> tuple[ConfigLoaderI
     return loader, loader.load_configuration(parsed.config_name or "config", parsed.overrides, mode)
 
 
-def _set(choices: list[str]) -> DictConfig:
+def _compose_as_current(choices: list[str]) -> DictConfig:
     config = ConfigLoaderImpl(create_config_search_path(str(CONF))).load_configuration("config", choices, RunMode.RUN)
     make_current(config)
     return config
 
 
-def _nearest_option(node: DictConfig, group: str) -> str:
+def _find_nearest_option(node: DictConfig, group: str) -> str:
     """Return the option that has a component's class, and differs from it in the fewest settings."""
     files = sorted(option_files(Invocation.current().sources, group))
-    options = {file.stem: _plain(with_parts(file, group)) for file in files}
-    settings = _plain(node)
+    options = {file.stem: _convert_to_dict(with_parts(file, group)) for file in files}
+    settings = _convert_to_dict(node)
     target = str(settings.get("_target_"))
     if same_class := [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]:
         return min(same_class, key=lambda name: len(list(differences(options[name], settings))))
@@ -91,5 +91,5 @@ def _nearest_option(node: DictConfig, group: str) -> str:
     raise UserError(f"{group}._target_={settings.get('_target_')} is not that of an option in conf/: {fix}")
 
 
-def _plain(node: DictConfig) -> dict[str, Any]:
+def _convert_to_dict(node: DictConfig) -> dict[str, Any]:
     return cast(dict, OmegaConf.to_container(node))

@@ -18,7 +18,7 @@ _first_source = ConfigRepository._find_object_source
 
 def prefer_users_options() -> None:
     """Make Hydra take an option from conf/ only if no other folder has it."""
-    patch(ConfigRepository, "_find_object_source", _source)
+    patch(ConfigRepository, "_find_object_source", _find_source)
 
 
 def is_ours(source: Any) -> bool:
@@ -26,7 +26,7 @@ def is_ours(source: Any) -> bool:
     return source.provider == "main" and (source.path == str(CONF) or Path(source.path).resolve() == CONF.resolve())
 
 
-def _source(self: ConfigRepository, config_path: str, object_type: ObjectType | None) -> Any:
+def _find_source(self: ConfigRepository, config_path: str, object_type: ObjectType | None) -> Any:
     first = _first_source(self, config_path, object_type)
     if first is None or object_type != ObjectType.CONFIG or "/" not in config_path:
         return first

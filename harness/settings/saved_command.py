@@ -63,8 +63,8 @@ class SavedCommand:
             UserError: if the saved arguments name code inside the record's own folder, or have an unknown flag.
         """
         field = f"resume={shown(self.places.now)}"
-        given = list(_with_folders(given, os.path.abspath))
-        saved = [self.move_paths(argument) for argument in _with_folders(self.arguments, self.places.found)]
+        given = list(_map_folders(given, os.path.abspath))
+        saved = [self.move_paths(argument) for argument in _map_folders(self.arguments, self.places.found)]
         for flags in (CONFIG_DIR, CONFIG_PATH):
             if any(argument in flags for argument in given):
                 saved = [
@@ -78,24 +78,24 @@ class SavedCommand:
         working = self.places.found(self.places.working)
         working = working if working.is_dir() else Path.cwd()
         self.refuse_enclosed_code(saved, given, working)
-        for folder in _code_folders(saved, working):
+        for folder in _list_code_folders(saved, working):
             if _OF_ALGORITHM_OBJECT.search(str(folder)):
                 with suppress(OSError):  # the error about a missing option follows
                     self.places.follow_links_(folder)
-        for note in _notes(saved, given, working) if says else ():
+        for note in _list_notes(saved, given, working) if says else ():
             print(f"note: {field} {note}", flush=True)
         if working != Path.cwd():
             work_in(working)
         return saved, given
 
-    def refuse_enclosed_code(self, saved: Sequence[str], given: Sequence[str], working: Path) -> None:
+    def refuse_enclosed_code(self, saved: Sequence[str], typed: Sequence[str], working: Path) -> None:
         """Refuse arguments from the record that name code in its folder, unless the given --config-dir has that code.
 
         Raises:
             UserError: with the --config-dir that allows the code.
         """
-        trusted = [folder.resolve() for folder in _code_folders(given, Path.cwd())]
-        code = [*_code_folders(saved, working), *_objects(saved, working), *_modules(saved)]
+        trusted = [folder.resolve() for folder in _list_code_folders(typed, Path.cwd())]
+        code = [*_list_code_folders(saved, working), *_list_code_paths(saved, working), *_modules(saved)]
         for path in map(Path.resolve, code):
             if path.is_relative_to(self.places.now.resolve()) and not any(map(path.is_relative_to, trusted)):
                 field = f"resume={shown(self.places.now)}"
@@ -124,26 +124,26 @@ class SavedCommand:
         return argument if changed == argument else quoted(changed)
 
 
-def _with_folders(arguments: Sequence[str], place: Callable[[str], object]) -> Iterator[str]:
-    """Yield the arguments, with each folder of options split from its flag and mapped through `place`."""
+def _map_folders(arguments: Sequence[str], move: Callable[[str], object]) -> Iterator[str]:
+    """Yield the arguments, with each folder of options split from its flag and mapped through `move`."""
     for before, argument in zip(["", *arguments], arguments, strict=False):
         flag, _, value = argument.partition("=")
         if before in CONFIG_DIR or (before in CONFIG_PATH and os.path.isabs(argument)):
-            yield str(place(argument))
+            yield str(move(argument))
         elif value and flag in (*CONFIG_DIR, *CONFIG_PATH, *CONFIG_NAME):
-            yield from _with_folders([flag, value], place)
+            yield from _map_folders([flag, value], move)
         else:
             yield argument
 
 
-def _code_folders(arguments: Sequence[str], working: Path) -> list[Path]:
+def _list_code_folders(arguments: Sequence[str], working: Path) -> list[Path]:
     """Return the folders from which a command line takes options, whose files name the code to import."""
     main = [CONF.parent / path for flag, path in pairwise(arguments) if flag in CONFIG_PATH]
     names = [name for flag, name in pairwise(arguments) if flag in CONFIG_NAME and "/" in name]
     return [*main, *((CONF / name).parent for name in names), *(working / folder for folder in folders(arguments)[1:])]
 
 
-def _objects(arguments: Sequence[str], working: Path) -> Iterator[Path]:
+def _list_code_paths(arguments: Sequence[str], working: Path) -> Iterator[Path]:
     """Yield the paths in overrides that hold code: pickles, models with `trust_remote_code`, and search paths."""
     has_own_code = any("trust_remote_code" in argument for argument in arguments)
     for key, _, value in (override.partition("=") for override in filter(is_override, arguments)):
@@ -161,9 +161,9 @@ def _modules(arguments: Sequence[str]) -> Iterator[Path]:
         yield from filter(os.path.exists, paths)
 
 
-def _notes(saved: Sequence[str], given: Sequence[str], working: Path) -> Iterator[str]:
-    places = list(_code_folders([*saved, *given], working))
-    places += [path if path.is_dir() else path.parent for path in _objects(saved, working)]
+def _list_notes(saved: Sequence[str], typed: Sequence[str], working: Path) -> Iterator[str]:
+    places = list(_list_code_folders([*saved, *typed], working))
+    places += [path if path.is_dir() else path.parent for path in _list_code_paths(saved, working)]
     if places:
         yield f"imports code from {', '.join(dict.fromkeys(map(os.path.abspath, places)))}"
     if targets := [name for argument in saved for name in _TARGET.findall(argument) if not name.startswith(_KNOWN)]:

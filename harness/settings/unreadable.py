@@ -18,7 +18,7 @@ def explain() -> str:
         try:
             OmegaConf.load(path)
         except UNREADABLE as error:
-            return _sentence(path, error)
+            return _describe_error(path, error)
         except UserError as error:  # the file exceeds a size limit
             return str(error)
     return "an option's YAML file cannot be read: save it as UTF-8, and indent it with spaces"
@@ -42,7 +42,7 @@ def odd_blank() -> str:
     return ""
 
 
-def _sentence(path: Path, error: Exception) -> str:
+def _describe_error(path: Path, error: Exception) -> str:
     if isinstance(error, UnicodeDecodeError):
         line = path.read_bytes().count(b"\n", 0, error.start) + 1
         return f"{path} line {line} is not UTF-8: save the file as UTF-8"

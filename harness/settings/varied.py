@@ -23,11 +23,11 @@ BY_OPTION = ("problem", "data")  # groups whose option appears in a name without
 
 def parsed(overrides: Sequence[str]) -> list[Override]:
     """Return overrides as Hydra reads them. They are cached: do not change them."""
-    return [_parsed(override) for override in overrides]
+    return [_parse_override(override) for override in overrides]
 
 
 @lru_cache(1024)
-def _parsed(override: str) -> Override:
+def _parse_override(override: str) -> Override:
     return OverridesParser.create().parse_overrides([override])[0]
 
 
@@ -105,9 +105,9 @@ def for_name(varied: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any],
         if key in BY_OPTION:
             others.append(str(value))
         elif group in by_group and name:
-            by_group[group][name] = _brief(value)
+            by_group[group][name] = _shorten_value(value)
         elif key not in NAMED:
-            others.append(f"{key}={_brief(value)}")
+            others.append(f"{key}={_shorten_value(value)}")
     return by_group["algorithm"], by_group["hardware"], others
 
 
@@ -129,7 +129,7 @@ def folder_name(number: int, choices: Mapping[str, str], seed: object, varied: M
     return re.sub(r"[^A-Za-z0-9._-]+", "_", name)[:LONGEST_FOLDER]
 
 
-def _brief(value: Any) -> Any:
+def _shorten_value(value: Any) -> Any:
     """Return a value for a name. A long one is truncated and gets a hash, so that names stay distinct."""
     text = str(value)
     return value if len(text) <= LONG else f"{text[: LONG - 9]}~{digest(value)[:8]}"

@@ -57,7 +57,7 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
     model, config = uncompiled(model), copy.deepcopy(configs_of(model)[name])
     state = import_module("peft").get_peft_model_state_dict(model, adapter_name=name, save_embedding_layers=False)
     prefix = "" if is_a(model, "PeftModel") else "base_model.model."
-    write({prefix + _readable(key): tensor for key, tensor in state.items()}, folder / FILE)
+    write({prefix + _normalize_key(key): tensor for key, tensor in state.items()}, folder / FILE)
     config.inference_mode = True
     mapping = None
     if base is not None:
@@ -93,11 +93,11 @@ def merged_state(base: Any, folder: Path, adapter: dict[str, torch.Tensor], name
         UserError: if peft is missing or cannot merge this kind of adapter. The message begins with `named`.
     """
     for module in base.modules():  # wrap the parameters anew, since peft freezes those that it finds
-        module._parameters |= {name: nn.Parameter(weight.data, False) for name, weight in _own_parameters(module)}
+        module._parameters |= {name: nn.Parameter(weight.data, False) for name, weight in _list_own_parameters(module)}
     try:
         with silence_transformers(), warnings.catch_warnings(action="ignore"):
             config = import_module("peft").PeftConfig.from_pretrained(folder)
-            base.load_adapter(peft_config=config, adapter_state_dict={_readable(k): v for k, v in adapter.items()})
+            base.load_adapter(peft_config=config, adapter_state_dict={_normalize_key(k): v for k, v in adapter.items()})
             merge_adapters_(base)
     except (ImportError, ValueError, RuntimeError) as error:
         reason = str(error).partition(". ")[0]
@@ -126,7 +126,9 @@ def merge_adapters_(module: nn.Module) -> None:
             merge_adapters_(layer)
             continue
         for part in layer.modules():
-            part._parameters |= {key: nn.Parameter(weight.data.clone(), False) for key, weight in _own_parameters(part)}
+            part._parameters |= {
+                key: nn.Parameter(weight.data.clone(), False) for key, weight in _list_own_parameters(part)
+            }
         if hasattr(layer, "unload_and_optionally_merge_module"):
             setattr(module, name, layer.unload_and_optionally_merge_module(True, False, None))
         else:
@@ -134,10 +136,10 @@ def merge_adapters_(module: nn.Module) -> None:
             setattr(module, name, layer.get_base_layer())
 
 
-def _readable(key: str) -> str:
+def _normalize_key(key: str) -> str:
     """Return a key that both peft and transformers load. transformers skips DoRA's magnitudes under peft's name."""
     return key.replace("_orig_mod.", "") + (".weight" if key.endswith("lora_magnitude_vector") else "")
 
 
-def _own_parameters(module: nn.Module) -> list[tuple[str, nn.Parameter]]:
+def _list_own_parameters(module: nn.Module) -> list[tuple[str, nn.Parameter]]:
     return list(module.named_parameters(recurse=False, remove_duplicate=False))

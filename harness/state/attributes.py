@@ -18,14 +18,16 @@ class ModuleAttributes:
     def __init__(self, model: nn.Module) -> None:
         # The references are weak, since a pipeline stage frees the modules of other stages.
         self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))
-        self._initial = {path: _versions(module) for path, module in self._modules.items()}
+        self._initial = {path: _read_versions(module) for path, module in self._modules.items()}
 
     def state_dict(self) -> dict[str, Any]:
         """Return the attributes that have changed, and the extra states, by the path of their module."""
         changed = {}
         extra = {}
         for path, module in self._modules.items():
-            names = [name for name, version in _versions(module).items() if version != self._initial[path].get(name)]
+            names = [
+                name for name, version in _read_versions(module).items() if version != self._initial[path].get(name)
+            ]
             changed[path] = {name: state_of(getattr(module, name)) for name in names}
             if has_extra_state(module):
                 extra[path] = module.get_extra_state()
@@ -74,7 +76,7 @@ def set_counters_(model: nn.Module, values: Counters) -> None:
             setattr(modules[path], name, value)
 
 
-def _versions(module: nn.Module) -> dict[str, object]:
+def _read_versions(module: nn.Module) -> dict[str, object]:
     """Return a version for each attribute that can be saved: a value that changes when the attribute does."""
     versions: dict[str, object] = {}
     for name, value in vars(module).items():

@@ -105,16 +105,16 @@ def map_tensors(function: Callable[[torch.Tensor], torch.Tensor], value: Any) ->
     return copy.deepcopy(value, replacements)
 
 
-def _walk(value: Any, seen: set[int]) -> Iterator[Any]:
+def _walk(value: Any, visited_ids: set[int]) -> Iterator[Any]:
     """Yield the tensors in a value, and the objects that a copy of it must share."""
-    if isinstance(value, _PLAIN) or id(value) in seen:
+    if isinstance(value, _PLAIN) or id(value) in visited_ids:
         return
-    seen.add(id(value))
+    visited_ids.add(id(value))
     if isinstance(value, (torch.Tensor, *_SHARED)):
         yield value
         return
     for part in _list_parts(value):
-        yield from _walk(part, seen)
+        yield from _walk(part, visited_ids)
 
 
 def _list_parts(value: Any) -> list[Any]:

@@ -38,7 +38,7 @@ class ChangedBuffers:
     def __init__(self, model: nn.Module, frozen_too: bool) -> None:
         # Keep each module's `_buffers` dict: it shows replaced buffers too, and does not keep parameters alive.
         self._tables = {f"{path}." if path else "": module._buffers for path, module in model.named_modules()}
-        self._initial = {name: _copy(buffer) for name, buffer in model.named_buffers(remove_duplicate=False)}
+        self._initial = {name: _copy_to_cpu(buffer) for name, buffer in model.named_buffers(remove_duplicate=False)}
         frozen = [
             (name, weight) for name, weight in model.named_parameters() if frozen_too and not weight.requires_grad
         ]
@@ -47,10 +47,12 @@ class ChangedBuffers:
     def copies(self) -> dict[str, torch.Tensor]:
         """Return copies of the changed tensors, on the CPU."""
         buffers = ((prefix + name, buffer) for prefix, table in self._tables.items() for name, buffer in table.items())
-        copies = {name: _copy(buffer) for name, buffer in buffers if buffer is not None}
-        changed = {name: copy for name, copy in copies.items() if not _equal(copy, self._initial.get(name))}
+        copies = {name: _copy_to_cpu(buffer) for name, buffer in buffers if buffer is not None}
+        changed = {name: copy for name, copy in copies.items() if not _are_equal(copy, self._initial.get(name))}
         return changed | {
-            name: _copy(weight) for name, (weight, initial) in self._frozen.items() if checksum(weight) != initial
+            name: _copy_to_cpu(weight)
+            for name, (weight, initial) in self._frozen.items()
+            if checksum(weight) != initial
         }
 
     @contextmanager
@@ -144,16 +146,16 @@ def _assign_(table: Any, values: Mapping[str, Any]) -> None:
         table[name] = value
 
 
-def _copy(tensor: torch.Tensor) -> torch.Tensor:
+def _copy_to_cpu(tensor: torch.Tensor) -> torch.Tensor:
     return tensor.detach().to("cpu", copy=True)
 
 
-def _equal(one: torch.Tensor, other: torch.Tensor | None) -> bool:
-    if other is not None and one.layout != torch.strided:  # a sparse buffer, such as the adjacency matrix of a graph
-        one = one.to_sparse_coo().coalesce()
+def _are_equal(tensor: torch.Tensor, other: torch.Tensor | None) -> bool:
+    if other is not None and tensor.layout != torch.strided:  # a sparse buffer, such as the adjacency matrix of a graph
+        tensor = tensor.to_sparse_coo().coalesce()
         other = other.to_sparse_coo().coalesce()
-        return torch.equal(one.indices(), other.indices()) and torch.equal(one.values(), other.values())
-    return other is not None and torch.equal(one, other)
+        return torch.equal(tensor.indices(), other.indices()) and torch.equal(tensor.values(), other.values())
+    return other is not None and torch.equal(tensor, other)
 
 
 def checksum(parameter: torch.Tensor) -> int:

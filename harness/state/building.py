@@ -49,7 +49,7 @@ class BuiltModels:
 
     def watching(self) -> AbstractContextManager[None]:
         """Return a context in which every model that this thread builds is watched."""
-        return _set(_of_this_rank, self)
+        return _set_variable(_of_this_rank, self)
 
     def add(self, model: nn.Module, seed: int, device: torch.device | None = None) -> None:
         """Watch the buffers of a new model. Pass `device` if the parameters are not on their device yet."""
@@ -150,7 +150,7 @@ def run_elsewhere(paths: Iterable[str]) -> None:
 
 def unwatched() -> AbstractContextManager[None]:
     """Return a context for throw-away models, whose buffers must not get into snapshots."""
-    return _set(_of_this_rank, None)
+    return _set_variable(_of_this_rank, None)
 
 
 def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., nn.Module]:
@@ -158,11 +158,11 @@ def seeded_and_watched(build_model: Callable[..., nn.Module]) -> Callable[..., n
     is_users = not is_ours(build_model.__module__)
 
     @wraps(build_model)
-    def build(problem: Any, device: torch.device, seed: int, *more: Any, **options: Any) -> nn.Module:
+    def build(problem: Any, device: torch.device, seed: int, *arguments: Any, **options: Any) -> nn.Module:
         if _is_building.get():  # a nested call through `super()`
-            return build_model(problem, device, seed, *more, **options)
-        with _set(_is_building, True), GENERATORS_LOCK.get(), forked_generators(seed):
-            make = partial(build_model, problem, device, seed, *more, **options)
+            return build_model(problem, device, seed, *arguments, **options)
+        with _set_variable(_is_building, True), GENERATORS_LOCK.get(), forked_generators(seed):
+            make = partial(build_model, problem, device, seed, *arguments, **options)
             model = problem._model_copies.build(make, "build_model") if is_users and not problem.is_fake else make()
         for layer in model.modules() if isinstance(model, nn.Module) else ():
             if isinstance(layer, nn.RNNBase):
@@ -200,7 +200,7 @@ def _leave_parameters() -> None:
 
 
 @contextmanager
-def _set(variable: ContextVar[Any], value: Any) -> Iterator[None]:
+def _set_variable(variable: ContextVar[Any], value: Any) -> Iterator[None]:
     token = variable.set(value)
     try:
         yield

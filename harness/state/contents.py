@@ -70,10 +70,14 @@ class ModelContents:
             module = None if path in elsewhere else self._modules.get(path)
             tensor = None if module is None else {**module._parameters, **module._buffers}.get(attribute)
             if tensor is not None and is_dense(tensor) and not tensor.is_meta:
-                yield first_name, shape, _pieces(tensor.detach(), shape, vars(module).get(SHARDS, {}).get(attribute))
+                yield (
+                    first_name,
+                    shape,
+                    _find_pieces(tensor.detach(), shape, vars(module).get(SHARDS, {}).get(attribute)),
+                )
 
 
-def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
+def _find_pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
     """Return the pieces of a tensor that tensor parallelism and FSDP may have sharded; [] for any other layout."""
     indices = [[range(size)] for size in shape]
     if shard is not None:
@@ -83,7 +87,7 @@ def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
         dim = tensor.placements[-1].dim
         rows = [row for span in indices[dim] for row in span]
         count = -(-len(rows) // mesh.size(-1))
-        indices[dim] = _ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count])
+        indices[dim] = _group_into_ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count])
         tensor = tensor.to_local()
     if (
         list(tensor.shape) != [sum(map(len, ranges)) for ranges in indices]
@@ -93,7 +97,7 @@ def _pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
     return pieces_of(tensor, indices) if shape.numel() else [Piece((0,) * len(shape), tensor)]
 
 
-def _ranges(numbers: list[int]) -> list[range]:
+def _group_into_ranges(numbers: list[int]) -> list[range]:
     ranges: list[range] = []
     for number in numbers:
         ranges.append(range(ranges.pop().start if ranges and ranges[-1].stop == number else number, number + 1))

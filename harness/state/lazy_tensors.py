@@ -84,10 +84,10 @@ class LazyTensor(torch.Tensor):
         readers = tree_map_only(LazyTensor, lambda tensor: _Argument(tensor.source.read), (args, kwargs or {}))
         compute = partial(_compute, func, *readers)
         if func._schema.is_mutable:
-            return _written(func, args[0], *readers) if isinstance(args[0], LazyTensor) else compute()
+            return _apply_in_place(func, args[0], *readers) if isinstance(args[0], LazyTensor) else compute()
         if not lazy.source.postpones:
             return compute()
-        return _postponed(func, args, kwargs or {}, compute, lazy.device)
+        return _postpone_operator(func, args, kwargs or {}, compute, lazy.device)
 
 
 def values_of(tensor: torch.Tensor) -> torch.Tensor:
@@ -127,7 +127,7 @@ def read_for_forward(model: nn.Module) -> Iterator[None]:
         }
         replaced.append((module, lazy_parameters))
         for name, parameter in lazy_parameters.items():
-            module._parameters[name] = _with_values(parameter)  # type: ignore[assignment]
+            module._parameters[name] = _materialize_parameter(parameter)  # type: ignore[assignment]
 
     def end(*_: Any) -> None:
         module, lazy_parameters = replaced.pop()
@@ -152,7 +152,7 @@ class _Argument:
     read: Read
 
 
-def _with_values(lazy: LazyTensor) -> torch.Tensor:
+def _materialize_parameter(lazy: LazyTensor) -> torch.Tensor:
     """Materialize a lazy parameter, with its attributes. With autograd on, gradients flow to the lazy one."""
     is_linked = torch.is_grad_enabled() and lazy.requires_grad
     parameter = lazy.clone() if is_linked else nn.Parameter(values_of(lazy), lazy.requires_grad)
@@ -169,26 +169,26 @@ def _compute(func: Any, args: tuple, kwargs: dict) -> Any:
     return func(*args, **kwargs)
 
 
-def _written(func: Any, target: LazyTensor, args: tuple, kwargs: dict) -> LazyTensor:
+def _apply_in_place(func: Any, target: LazyTensor, args: tuple, kwargs: dict) -> LazyTensor:
     """Apply an in-place operator to a lazy tensor: at its next read if the source postpones, else now."""
     base = target.source.base
     while base is not None:
-        base.read, base = partial(_refuse, func), base.base
+        base.read, base = partial(_refuse_read, func), base.base
     before = target.source.read
     after = partial(_compute, func, (_Argument(lambda: before().clone()), *args[1:]), kwargs)
     target.source.read = after if target.source.postpones else _reader(after())
     return target
 
 
-def _refuse(func: Any) -> torch.Tensor:
+def _refuse_read(func: Any) -> torch.Tensor:
     raise UserError(f"{func} has changed a view of a parameter while the workers save the model: set evaluate_on=main")
 
 
-def _postponed(func: Any, args: tuple, kwargs: dict, compute: Callable[[], Any], device: torch.device) -> Any:
+def _postpone_operator(func: Any, args: tuple, kwargs: dict, compute: Callable[[], Any], device: torch.device) -> Any:
     """Return an operator's results as lazy tensors, or computed at once if their shapes depend on values."""
 
-    def on_meta(each: torch.Tensor) -> torch.Tensor:
-        return torch.empty_strided(each.shape, each.stride(), dtype=each.dtype, device="meta")
+    def on_meta(tensor: torch.Tensor) -> torch.Tensor:
+        return torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device="meta")
 
     meta_args, meta_kwargs = tree_map_only(torch.Tensor, on_meta, (args, kwargs))
     try:
@@ -198,8 +198,12 @@ def _postponed(func: Any, args: tuple, kwargs: dict, compute: Callable[[], Any],
     numbers = iter(range(len(tree_leaves(results))))
     base = args[0].source if func.is_view else None
 
-    def lazy(like: torch.Tensor) -> LazyTensor:
+    def make_lazy(meta_result: torch.Tensor) -> LazyTensor:
         number = next(numbers)
-        return LazyTensor(like, device, Source(lambda: tree_leaves(compute())[number], True, base))
+        return LazyTensor(meta_result, device, Source(lambda: tree_leaves(compute())[number], True, base))
 
-    return tree_map_only(torch.Tensor, lazy, results) if all(map(torch.is_tensor, tree_leaves(results))) else compute()
+    return (
+        tree_map_only(torch.Tensor, make_lazy, results)
+        if all(map(torch.is_tensor, tree_leaves(results)))
+        else compute()
+    )

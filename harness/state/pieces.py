@@ -36,10 +36,10 @@ def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements:
     [(2, 1), (3, 0)]
     """
     shape = [sum(map(len, ranges)) for ranges in indices]
-    boxes = [Piece((0,) * len(shape), local)] if elements is None else _boxes(local, shape, elements.start)
+    boxes = [Piece((0,) * len(shape), local)] if elements is None else _cut_into_boxes(local, shape, elements.start)
     pieces = []
     for box in boxes:
-        sides = [_overlaps(*each) for each in zip(indices, box.offsets, box.values.shape, strict=True)]
+        sides = [_list_overlaps(*each) for each in zip(indices, box.offsets, box.values.shape, strict=True)]
         pieces += [
             Piece(tuple(at for at, _ in corner), box.values[tuple(box_slice for _, box_slice in corner)])
             for corner in product(*sides)
@@ -47,21 +47,21 @@ def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements:
     return [piece for piece in pieces if piece.values.numel()]
 
 
-def _boxes(flat: torch.Tensor, shape: Sequence[int], start: int) -> list[Piece]:
+def _cut_into_boxes(flat: torch.Tensor, shape: Sequence[int], start: int) -> list[Piece]:
     """Cut consecutive elements of a tensor into the rest of a row, whole rows, and the beginning of a row."""
     if not len(flat) or not shape:
         return [Piece((), flat.view(()))] if len(flat) else []
     row, skipped = divmod(start, width := prod(shape[1:]))
     if skipped or len(flat) < width:
         count = min(len(flat), width - skipped)
-        first = [Piece((row, *at), values[None]) for at, values in _boxes(flat[:count], shape[1:], skipped)]
+        first = [Piece((row, *at), values[None]) for at, values in _cut_into_boxes(flat[:count], shape[1:], skipped)]
     else:
         count = len(flat) // width * width
         first = [Piece((row, *(0 for _ in shape[1:])), flat[:count].view(-1, *shape[1:]))]
-    return first + _boxes(flat[count:], shape, start + count)
+    return first + _cut_into_boxes(flat[count:], shape, start + count)
 
 
-def _overlaps(ranges: Sequence[range], start: int, size: int) -> Iterator[tuple[int, slice]]:
+def _list_overlaps(ranges: Sequence[range], start: int, size: int) -> Iterator[tuple[int, slice]]:
     """Yield a box's overlap with each range of a dimension: the unsharded index, and the slice of the box."""
     position = 0
     for span in ranges:

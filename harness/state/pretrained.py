@@ -35,9 +35,9 @@ def base_of(model: nn.Module) -> Any:
     The result has new modules and the same tensors. It lacks the wrappers of `torch.compile` and of peft, and has plain
     weights where a user has added a parametrization.
     """
-    if not is_a(_unwrapped(model), "PreTrainedModel"):
+    if not is_a(_unwrap_module(model), "PreTrainedModel"):
         return None
-    base = _bare_copy(model)
+    base = _copy_without_wrappers(model)
     if base._hf_peft_config_loaded:
         base._hf_peft_config_loaded, base._weight_conversions = False, None  # these may come from the adapter's file
     vars(base).pop("peft_config", None)
@@ -75,7 +75,7 @@ def save_pretrained(base: Any, folder: Path) -> None:
 def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
     """Return a file's tensors under the names of `base.state_dict()`. Those that do not fit are meta tensors."""
     loading = import_module("transformers.modeling_utils")
-    copy = _bare_copy(base)
+    copy = _copy_without_wrappers(base)
     config = loading.LoadStateDictConfig(weight_mapping=loading.get_model_conversion_mapping(copy))
     before = copy.state_dict(keep_vars=True)
     with silence_transformers():
@@ -87,7 +87,7 @@ def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.T
 
 def tokenizer_beside(model: nn.Module) -> Any:
     """Return the tokenizer in the folder that a model of transformers was loaded from; None if there is none."""
-    base = _unwrapped(model)
+    base = _unwrap_module(model)
     if is_a(base, "PreTrainedModel") and base.name_or_path:
         auto = import_module("transformers").AutoTokenizer
         with suppress(Exception), silence_transformers():  # tokenizer errors have no common base class
@@ -115,21 +115,23 @@ def silence_transformers() -> Iterator[None]:
         logging.set_tqdm_hook(hook)
 
 
-def _unwrapped(module: Any) -> Any:
+def _unwrap_module(module: Any) -> Any:
     module = uncompiled(module)
     if is_a(module, "PeftModel"):
-        return _unwrapped(module.get_base_model())
+        return _unwrap_module(module.get_base_model())
     if is_a(module, "BaseTunerLayer"):
-        return _unwrapped(module.get_base_layer())
-    return _unwrapped(module.original_module) if is_a(module, "AuxiliaryTrainingWrapper") else module
+        return _unwrap_module(module.get_base_layer())
+    return _unwrap_module(module.original_module) if is_a(module, "AuxiliaryTrainingWrapper") else module
 
 
-def _bare_copy(module: nn.Module) -> Any:
-    module = _unwrapped(module)
+def _copy_without_wrappers(module: nn.Module) -> Any:
+    module = _unwrap_module(module)
     if isinstance(module, torch.jit.ScriptModule):
         return module
     copy = object.__new__(type(module))
-    children = {name: None if child is None else _bare_copy(child) for name, child in module._modules.items()}
+    children = {
+        name: None if child is None else _copy_without_wrappers(child) for name, child in module._modules.items()
+    }
     vars(copy).update(vars(module), _modules=children, _parameters={**module._parameters}, _buffers={**module._buffers})
     return copy
 

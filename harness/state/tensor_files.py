@@ -90,7 +90,7 @@ def separate(state: Mapping[str, Any]) -> dict[str, torch.Tensor]:
             tensors[name] = tensor.clone()
         else:
             end = tensor.data_ptr() + tensor.nbytes
-        storages[name] = _own_storage(tensors[name])
+        storages[name] = _detach_storage(tensors[name])
     return storages
 
 
@@ -115,7 +115,7 @@ def _bytes(tensors: Mapping[str, torch.Tensor]) -> int:
     return sum(tensor.nbytes for tensor in tensors.values())
 
 
-def _own_storage(tensor: torch.Tensor) -> torch.Tensor:
+def _detach_storage(tensor: torch.Tensor) -> torch.Tensor:
     """Return the same memory under a separate storage, since savers mistake views of one vector for tied weights."""
     if not tensor.numel():
         return tensor

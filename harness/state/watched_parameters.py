@@ -78,7 +78,7 @@ class WatchedParameters:
         """Record the parameters of new models, which the algorithm has flattened or sharded by now."""
         for path, module in self.modules():
             if module._parameters and module not in self._seen:
-                self._seen[module] = list(self._record(path, module))
+                self._seen[module] = list(self._record_parameters(path, module))
         for key, record in self._guarded.items():
             if record.kind == "frozen" and key not in self._checksums:
                 self._checksums[key] = checksum(record.parameter)
@@ -89,7 +89,9 @@ class WatchedParameters:
             if any(_is_plain(weight) and id(weight) not in self._guarded for weight in module._parameters.values()):
                 guarded_ids = set(self._guarded)
                 self._copies += [
-                    record for record in self._record(path, module) if id(record.parameter) not in guarded_ids
+                    record
+                    for record in self._record_parameters(path, module)
+                    if id(record.parameter) not in guarded_ids
                 ]
 
     def check(self) -> None:
@@ -124,7 +126,7 @@ class WatchedParameters:
         """Return the modules that are still in memory, with their paths."""
         return (pair for modules in self._models for pair in modules.items())
 
-    def _record(self, path: str, module: nn.Module) -> Iterator[_Seen]:
+    def _record_parameters(self, path: str, module: nn.Module) -> Iterator[_Seen]:
         for attribute, parameter in module._parameters.items():
             if parameter is None or not _is_plain(parameter):
                 continue
@@ -171,31 +173,35 @@ def _get_parameter(module: nn.Module, attribute: str) -> nn.Parameter | None:
     return table[attribute] if attribute in table else None  # noqa: SIM401 - TorchScript's table has no `get`
 
 
-def _check_memory(seen: _Seen) -> None:
-    parameter = seen.parameter
-    if seen.version is not None:
-        if parameter._version != seen.version or parameter.untyped_storage() is not seen.storage:
-            raise _changed(seen)
-    elif seen.kind == "trainable" and parameter.untyped_storage() is not seen.storage:
+def _check_memory(record: _Seen) -> None:
+    parameter = record.parameter
+    if record.version is not None:
+        if parameter._version != record.version or parameter.untyped_storage() is not record.storage:
+            raise _changed(record)
+    elif record.kind == "trainable" and parameter.untyped_storage() is not record.storage:
         fix = "write `weight.data.copy_(new)` in place of `weight.data = new`"
-        raise UserError(f"the model replaces the parameter {seen.name} {_LATE}, so the optimizer would miss it: {fix}")
-    if seen.kind == "frozen" and parameter.requires_grad:
+        raise UserError(
+            f"the model replaces the parameter {record.name} {_LATE}, so the optimizer would miss it: {fix}"
+        )
+    if record.kind == "frozen" and parameter.requires_grad:
         fix = "leave it trainable from the start, and detach it for as long as it should stay frozen"
-        raise UserError(f"the model unfreezes the parameter {seen.name} {_LATE}, and no optimizer has it: {fix}")
+        raise UserError(f"the model unfreezes the parameter {record.name} {_LATE}, and no optimizer has it: {fix}")
 
 
-def _check_place(seen: _Seen, module: nn.Module) -> None:
-    if _get_parameter(module, seen.attribute) is not seen.parameter:
+def _check_place(record: _Seen, module: nn.Module) -> None:
+    if _get_parameter(module, record.attribute) is not record.parameter:
         fix = "write `weight.data.copy_(new)` in place of a new nn.Parameter"
-        raise UserError(f"the model replaces the parameter {seen.name}, so the run would lose the new one: {fix}")
-    if seen.gradient is not None and seen.parameter.grad is not seen.gradient:
+        raise UserError(f"the model replaces the parameter {record.name}, so the run would lose the new one: {fix}")
+    if record.gradient is not None and record.parameter.grad is not record.gradient:
         fix = "call no `zero_grad` there, and take inner gradients with torch.autograd.grad"
-        raise UserError(f"the loss replaces the gradient of {seen.name} {_LATE}, so the optimizer would miss it: {fix}")
+        raise UserError(
+            f"the loss replaces the gradient of {record.name} {_LATE}, so the optimizer would miss it: {fix}"
+        )
 
 
-def _changed(seen: _Seen) -> UserError:
-    cause = f"the forward pass changes the parameter {seen.name} {_LATE}"
-    return UserError(f"{cause}, which this algorithm would lose: {_FIXES[seen.kind]}")
+def _changed(record: _Seen) -> UserError:
+    cause = f"the forward pass changes the parameter {record.name} {_LATE}"
+    return UserError(f"{cause}, which this algorithm would lose: {_FIXES[record.kind]}")
 
 
 @cache

@@ -47,11 +47,13 @@ def save_weights(
     Raises:
         OSError: if a file cannot be written.
     """
-    state = _state(model)
+    state = _read_state(model)
     adapter = adapters.active_adapter(model)
     base = base_of(model) if adapter or not adapters.configs_of(model) else None
     rest = {
-        _plain(name): buffer for name, buffer in model.named_buffers() if name in changed and _plain(name) not in state
+        _strip_compile_prefix(name): buffer
+        for name, buffer in model.named_buffers()
+        if name in changed and _strip_compile_prefix(name) not in state
     }
     try:
         if base is None:
@@ -59,7 +61,7 @@ def save_weights(
         else:
             save_pretrained(base, folder)
             left_out = base._keys_to_ignore_on_save or ()
-            saved_ids = {id(tensor) for name, tensor in _state(base).items() if name not in left_out}
+            saved_ids = {id(tensor) for name, tensor in _read_state(base).items() if name not in left_out}
             rest |= {name: tensor for name, tensor in state.items() if id(tensor) not in saved_ids}
         if adapter:
             base_home = home or folder
@@ -69,7 +71,7 @@ def save_weights(
                 base_home /= BASE
             adapters.save_adapter(model, adapter, base, folder, base_home, is_original and not changed)
         if any(map(is_dense, rest.values())):
-            write(rest, _rest_of(folder / FILE))
+            write(rest, _locate_rest_file(folder / FILE))
     except SafetensorError as error:
         raise OSError(0, str(error)) from error
 
@@ -106,8 +108,8 @@ def delete_weights(folder: Path) -> None:
 
 def files_of(path: Path) -> list[Path]:
     """Return all files that `load_weights_` may read for a path."""
-    adapter = [_adapter_of(path), path.with_name(adapters.CONFIG)] if _has_adapter(path) else []
-    return [*shards_of(path), *([_rest_of(path)] if _rest_of(path).exists() else []), *adapter]
+    adapter = [_locate_adapter_file(path), path.with_name(adapters.CONFIG)] if _has_adapter(path) else []
+    return [*shards_of(path), *([_locate_rest_file(path)] if _locate_rest_file(path).exists() else []), *adapter]
 
 
 def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> None:
@@ -122,23 +124,23 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
     Raises:
         UserError: if a file cannot be read, or does not fit the model.
     """
-    state = _state(model)
+    state = _read_state(model)
     base = base_of(model)
     source = f"{field}={path}"
-    saved = {_plain(name): tensor for name, tensor in read(path, field).items()}
-    rest = read(_rest_of(path), field) if _rest_of(path).exists() else {}
+    saved = {_strip_compile_prefix(name): tensor for name, tensor in read(path, field).items()}
+    rest = read(_locate_rest_file(path), field) if _locate_rest_file(path).exists() else {}
     for name, buffer in model.named_buffers():
-        saved_buffer = None if _plain(name) in state else rest.pop(_plain(name), None)
+        saved_buffer = None if _strip_compile_prefix(name) in state else rest.pop(_strip_compile_prefix(name), None)
         # A buffer of another shape is a cache, or depends on the batch size, and is skipped.
         if saved_buffer is not None and saved_buffer.shape == buffer.shape:
             _assign_(buffer, saved_buffer)
-    base_state = {} if base is None else _state(base)
+    base_state = {} if base is None else _read_state(base)
     base_ids = set(map(id, base_state.values()))
     added_shapes = {name: tensor.shape for name, tensor in state.items() if id(tensor) not in base_ids}
     for config in adapters.configs_of(model).values():
         config.base_model_name_or_path = None  # the named base model may have other weights
     if base is None or added_shapes.keys() & saved.keys():  # the file has the model's own names
-        _copy_(state, state, saved, source, "choose the problem that wrote it")
+        _copy_values_(state, state, saved, source, "choose the problem that wrote it")
         return
     fix = "use problem.model=FOLDER"
     merges = _has_adapter(path) and not (
@@ -146,15 +148,15 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
         and added_shapes == {name: tensor.shape for name, tensor in rest.items()}
     )
     rest = {} if merges else {name: tensor for name, tensor in rest.items() if name in state}
-    _copy_(state, state | base_state, converted(base, saved) | rest, source, fix)
+    _copy_values_(state, state | base_state, converted(base, saved) | rest, source, fix)
     if merges:
         with forked_generators():
-            merged = adapters.merged_state(base, path.parent, read(_adapter_of(path), field), source)
-        _copy_(state, base_state, merged, f"{source}, with its adapters merged,", fix)
+            merged = adapters.merged_state(base, path.parent, read(_locate_adapter_file(path), field), source)
+        _copy_values_(state, base_state, merged, f"{source}, with its adapters merged,", fix)
 
 
-def _copy_(own: Tensors, targets: Tensors, values: Tensors, named: str, fix: str) -> None:
-    """Copy values into the targets of the same names. Refuse them unless they cover all tensors in `own`."""
+def _copy_values_(required: Tensors, targets: Tensors, values: Tensors, source: str, fix: str) -> None:
+    """Copy values into the targets of the same names. Refuse them unless they cover all tensors in `required`."""
     differences = []
     source_names = dict[int, str]()
     for name in sorted(values):
@@ -167,18 +169,18 @@ def _copy_(own: Tensors, targets: Tensors, values: Tensors, named: str, fix: str
             values[name], values[other]
         ):
             differences.append(f"has different values for {other} and {name}, which the model ties")
-    missing = [name for name, tensor in own.items() if id(tensor) not in source_names]
+    missing = [name for name, tensor in required.items() if id(tensor) not in source_names]
     differences[:0] = [
         f"lacks {name}" for name in missing if not any(part in name for part in _LORA_INPUTS + _LORA_OUTPUTS)
     ]
     if differences:
         others = f" (and {len(differences) - 1} more differences)" * (len(differences) > 1)
-        raise UserError(f"{named} {differences[0]}{others}: {fix}")
+        raise UserError(f"{source} {differences[0]}{others}: {fix}")
     for name in source_names.values():
         _assign_(targets[name], values[name])
     for name in missing:
         if any(part in name for part in _LORA_OUTPUTS):
-            own[name].detach().zero_()
+            required[name].detach().zero_()
 
 
 def _assign_(tensor: torch.Tensor, value: torch.Tensor) -> None:
@@ -187,26 +189,28 @@ def _assign_(tensor: torch.Tensor, value: torch.Tensor) -> None:
     tensor.detach().copy_(value.detach())
 
 
-def _differ(one: torch.Tensor, other: torch.Tensor) -> bool:
-    return not (one.is_meta or other.is_meta or torch.equal(one, other))
+def _differ(tensor: torch.Tensor, other: torch.Tensor) -> bool:
+    return not (tensor.is_meta or other.is_meta or torch.equal(tensor, other))
 
 
-def _state(model: nn.Module) -> dict[str, torch.Tensor]:
-    return {_plain(name): each for name, each in model.state_dict(keep_vars=True).items() if is_dense(each)}
+def _read_state(model: nn.Module) -> dict[str, torch.Tensor]:
+    return {
+        _strip_compile_prefix(name): each for name, each in model.state_dict(keep_vars=True).items() if is_dense(each)
+    }
 
 
-def _plain(name: str) -> str:
+def _strip_compile_prefix(name: str) -> str:
     return ".".join(part for part in name.split(".") if part != "_orig_mod")
 
 
-def _rest_of(path: Path) -> Path:
+def _locate_rest_file(path: Path) -> Path:
     path = path.with_name(FILE) if path.name == INDEX else path
     return path.with_name(f"{path.stem}.rest{path.suffix}")
 
 
-def _adapter_of(path: Path) -> Path:
+def _locate_adapter_file(path: Path) -> Path:
     return path.with_name(adapters.FILE if path.name == INDEX else f"adapter_{path.name}")
 
 
 def _has_adapter(path: Path) -> bool:
-    return _adapter_of(path).exists() and path.with_name(adapters.CONFIG).exists()
+    return _locate_adapter_file(path).exists() and path.with_name(adapters.CONFIG).exists()

@@ -37,7 +37,7 @@ def predicted(summary: dict[str, Any]) -> str:
     if "pipeline/bubble_frac" in summary and prediction.get("bubble_frac", 0) >= 0.0005:
         parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
     parts.append(f"peak memory {prediction['peak_memory_bytes_max'] / 2**30:.4g} GiB")
-    return ", ".join(parts) + _presumed(prediction)
+    return ", ".join(parts) + _describe_assumptions(prediction)
 
 
 def timed_as(summary: dict[str, Any]) -> str:
@@ -128,21 +128,21 @@ def pipeline(summary: dict[str, Any]) -> str:
     return f"{closed}; workers computed for {computing:.3g}% of the time"
 
 
-def _presumed(found: dict[str, Any]) -> str:
+def _describe_assumptions(prediction: dict[str, Any]) -> str:
     """Return the assumptions of a prediction.
 
-    >>> _presumed({"optimizer": "adam", "parameter_dtype": "float32", "compute_dtype": "bfloat16"})
+    >>> _describe_assumptions({"optimizer": "adam", "parameter_dtype": "float32", "compute_dtype": "bfloat16"})
     '; optimizer adam, float32 parameters, computed in bfloat16'
     """
-    if "parameter_dtype" not in found:
+    if "parameter_dtype" not in prediction:
         return ""
-    optimizer = f"optimizer {found['optimizer']}, " if "optimizer" in found else ""
-    computed = found["compute_dtype"] + (f" and {found['float8']} float8" if "float8" in found else "")
-    return f"; {optimizer}{found['parameter_dtype']} parameters, computed in {computed}{_load(found)}"
+    optimizer = f"optimizer {prediction['optimizer']}, " if "optimizer" in prediction else ""
+    computed = prediction["compute_dtype"] + (f" and {prediction['float8']} float8" if "float8" in prediction else "")
+    return f"; {optimizer}{prediction['parameter_dtype']} parameters, computed in {computed}{_describe_expert_load(prediction)}"
 
 
-def _load(found: dict[str, Any]) -> str:
-    if (skew := found.get("expert_skew")) is None:
+def _describe_expert_load(prediction: dict[str, Any]) -> str:
+    if (skew := prediction.get("expert_skew")) is None:
         return ""
     return (
         ", experts evenly loaded" if skew == 1 else f", the busiest worker's experts get {skew:g} times the mean load"

@@ -72,7 +72,7 @@ class Progress:
         """
         phase = self._phase = _Phase(name, total, self._clock, of, rate)
         terminal = self._screen or (self._console if self._console.is_interactive else None)
-        with self._bar(phase, terminal) if terminal else self._lines(phase) as draw:
+        with self._show_bar(phase, terminal) if terminal else self._show_lines(phase) as draw:
             try:
                 yield lambda done: phase.update(done, draw)
             finally:
@@ -82,7 +82,7 @@ class Progress:
                     self._line(phase)
 
     @contextmanager
-    def _bar(self, phase: "_Phase", terminal: Console) -> Iterator[Callable[[], None]]:
+    def _show_bar(self, phase: "_Phase", terminal: Console) -> Iterator[Callable[[], None]]:
         columns = (
             TextColumn("{task.description}", markup=False),
             BarColumn(bar_width=20),
@@ -105,7 +105,7 @@ class Progress:
 
             yield draw
 
-    def _lines(self, phase: "_Phase") -> AbstractContextManager[Callable[[], None]]:
+    def _show_lines(self, phase: "_Phase") -> AbstractContextManager[Callable[[], None]]:
         phase.due_s = LASTS_S
         return nullcontext(lambda: self._line(phase))
 
@@ -153,7 +153,7 @@ class _Phase:
         unit = _inflect(self._of, self.total if of_total else self.done)
         done = f"{self.done} %" if self._of == "%" else f"{self.done:,}{of_total} {unit}"
         parts = [done]
-        rate = self._rate()
+        rate = self._measure_rate()
         stalled_s = self.elapsed_s() - self._news_s
         if self.loss is not None:
             parts.append(f"train/loss {self.loss:.4g}")
@@ -171,7 +171,7 @@ class _Phase:
             parts.append(f"{duration(max(self.total - self.done, 0) / rate)} left")
         return ", ".join(parts)
 
-    def _rate(self) -> float:
+    def _measure_rate(self) -> float:
         """Return the work done per second since the work began; 0 if unknown."""
         before_s, before = self._first or self._last
         now_s, now = self._last

@@ -29,9 +29,9 @@ def describe_speedup(summary: dict[str, Any]) -> str:
     if "speedup/baseline_limit" in summary:
         return f"{throughput}, {against}"
     if "speedup/time_to_common_value" in summary:
-        return f"{best}{_at_common_value(summary)}, {against}; {_no_speedup(summary)}"
+        return f"{best}{_describe_common_value(summary)}, {against}; {_explain_no_speedup(summary)}"
     if "speedup/time_to_target" not in summary:
-        return f"{best}{throughput}, {against}; {_no_speedup(summary)}"
+        return f"{best}{throughput}, {against}; {_explain_no_speedup(summary)}"
     speedup = f"{_format_ratio(summary, 'speedup/time_to_target')}x to target{_describe_interval(summary)}"
     efficiency = f"{_format_ratio(summary, 'stat/efficiency_ratio')}x statistical efficiency"
     return f"{best}{speedup} = {throughput} x {efficiency}, {against}"
@@ -120,11 +120,11 @@ def describe_self_speedup(summary: dict[str, Any]) -> str:
     return "; ".join(filter(None, [ratio, summary.get("speedup/self_limit")]))
 
 
-def _at_common_value(summary: dict[str, Any]) -> str:
+def _describe_common_value(summary: dict[str, Any]) -> str:
     """Return the speedup at the best value that the run and its baseline both reach, and its two factors.
 
     >>> found = {"speedup/time_to_common_value": 1.5, "stat/efficiency_at_common_value": 0.5}
-    >>> _at_common_value(found | {"target/common_value": 0.41, "target/common_uncertainty_frac": 0.3})
+    >>> _describe_common_value(found | {"target/common_value": 0.41, "target/common_uncertainty_frac": 0.3})
     'about 1.5x to train/loss 0.41, the best that both reach = 3x throughput x 0.5x statistical efficiency'
     """
     speedup = summary["speedup/time_to_common_value"]
@@ -135,10 +135,10 @@ def _at_common_value(summary: dict[str, Any]) -> str:
     return f"{about}{written(speedup)}x to {value} = {factors}"
 
 
-def _no_speedup(summary: dict[str, Any]) -> str:
+def _explain_no_speedup(summary: dict[str, Any]) -> str:
     """Return why there is no speedup to the target.
 
-    >>> _no_speedup({"target/value": 0.4, "target/reached": False})
+    >>> _explain_no_speedup({"target/value": 0.4, "target/reached": False})
     'no speedup to the target, which was not reached'
     """
     if "target/value" not in summary:

@@ -57,27 +57,27 @@ def _list_results(summary: dict[str, Any]) -> list[tuple[str, str]]:
         ("timed as", timed_as(summary)),
         ("scaled by", summary.get("measured/note", "")),
         ("measured", describe_own_step(summary)),
-        ("target", _target(summary)),
-        ("statistics", "" if _has_sure_efficiency(summary) else _statistics(summary)),
+        ("target", _describe_target(summary)),
+        ("statistics", "" if _has_sure_efficiency(summary) else _describe_statistics(summary)),
         ("stopped", summary.get("run/stopped", "")),
-        ("metrics", _metrics(summary)),
-        ("replicas", _replicas(summary)),
+        ("metrics", _describe_metrics(summary)),
+        ("replicas", _describe_replicas(summary)),
         ("advice", summary.get("target/advice") or summary.get("speedup/advice", "")),
         ("changed", summary.get("run/changes", "")),
-        ("deaths", _deaths(summary)),
+        ("deaths", _describe_deaths(summary)),
         ("goodput", goodput(summary, seconds)),
         ("hardware", _hardware(summary)),
         ("sim error", summary.get("sim/accuracy", "")),
-        ("messages", _messages(summary)),
+        ("messages", _describe_messages(summary)),
         ("predicted", predicted(summary)),
         ("eager", summary.get("predicted/eager_note", "")),
         ("period", period(summary)),
         ("server", server(summary)),
         ("accuracy", known_error(summary)),
         ("pipeline", pipeline(summary)),
-        ("conflicts", _conflicts(summary)),
-        ("uneven", _uneven(summary)),
-        ("search", _search(summary)),
+        ("conflicts", _describe_conflicts(summary)),
+        ("uneven", _describe_imbalance(summary)),
+        ("search", _describe_search(summary)),
     ]
 
 
@@ -90,12 +90,12 @@ def _list_details(summary: dict[str, Any]) -> list[tuple[str, str]]:
     """Return the lines that a run leaves to `twinclock show`."""
     setup_s = summary.get("time/setup_s")
     return [
-        ("statistics", _statistics(summary) if _has_sure_efficiency(summary) else ""),
+        ("statistics", _describe_statistics(summary) if _has_sure_efficiency(summary) else ""),
         ("better", summary.get("speedup/better_problem", "")),
         ("spread", describe_spread(summary)),
         ("alone", describe_self_speedup(summary)),
-        ("servers", _servers(summary)),
-        ("network", _network(summary)),
+        ("servers", _describe_servers(summary)),
+        ("network", _describe_network(summary)),
         ("set-up", f"{seconds(setup_s, summary)}, off the clock" if setup_s else ""),
         ("baseline", describe_tuning(summary)),
         ("twin", _twin(summary)),
@@ -115,7 +115,7 @@ def show_lines(console: Console, title: str, lines: Iterable[tuple[str, str]]) -
             console.print(Text.assemble("  ", (f"{label:<10}", "bold"), "  ", text), soft_wrap=True)
 
 
-def _target(summary: dict[str, Any]) -> str:
+def _describe_target(summary: dict[str, Any]) -> str:
     if "train/loss" not in summary:
         return ""
     loss = f"train/loss {summary['train/loss']:.4g} at the end" if "train/loss" in summary else ""
@@ -132,16 +132,16 @@ def _target(summary: dict[str, Any]) -> str:
     return f"{goal} reached after {about}{seconds(summary['target/time_s'], summary)}{averaging}; {loss}"
 
 
-def _replicas(summary: dict[str, Any]) -> str:
+def _describe_replicas(summary: dict[str, Any]) -> str:
     metric = Target.of(summary).metric
     mean, worst = (summary.get(f"replicas/{kind}_{metric.replace('/', '_')}") for kind in ("mean", "worst"))
     return "" if mean is None else f"their own models end with a mean {metric} of {mean:.4g}, and {worst:.4g} at worst"
 
 
-def _metrics(summary: dict[str, Any]) -> str:
+def _describe_metrics(summary: dict[str, Any]) -> str:
     """Return the final model's metrics other than `train/loss`, and the means of those that workers measured.
 
-    >>> _metrics({"train/loss": 0.3, "eval/accuracy": 0.91234, "train/norm_mean": 2, "train/norm_max": 3})
+    >>> _describe_metrics({"train/loss": 0.3, "eval/accuracy": 0.91234, "train/norm_mean": 2, "train/norm_max": 3})
     'eval/accuracy 0.9123, train/norm_mean 2'
     """
     left_out = ("train/loss", "_p95", "_max", "_hist")  # for a distribution, show only the mean
@@ -171,10 +171,10 @@ def _hardware(summary: dict[str, Any]) -> str:
     return f"{rate}: {time_fractions(summary)}"
 
 
-def _servers(summary: dict[str, Any]) -> str:
+def _describe_servers(summary: dict[str, Any]) -> str:
     """Return how the algorithm's servers and the data servers spent their time.
 
-    >>> _servers({"perf/server_comm_frac": 0.1, "perf/server_idle_frac": 0.9, "perf/data_server_idle_frac": 1.0})
+    >>> _describe_servers({"perf/server_comm_frac": 0.1, "perf/server_idle_frac": 0.9, "perf/data_server_idle_frac": 1.0})
     '10% communication, 90% idle; for data 100% idle'
     """
     shares = time_fractions(summary, "perf/server_")
@@ -196,10 +196,10 @@ def time_fractions(summary: dict[str, Any], prefix: str = "perf/") -> str:
     return ", ".join(f"{fraction:.0%} {name}" for name, fraction in fractions.items() if fraction >= 0.005)
 
 
-def _deaths(summary: dict[str, Any]) -> str:
+def _describe_deaths(summary: dict[str, Any]) -> str:
     """Return which ranks died, and how much of the budget was lost.
 
-    >>> _deaths({"run/deaths": [{"rank": 1, "time_s": 2e-4}], "run/lost_samples": 140, "time/clock": "virtual"})
+    >>> _describe_deaths({"run/deaths": [{"rank": 1, "time_s": 2e-4}], "run/lost_samples": 140, "time/clock": "virtual"})
     'rank 1 at 200 virtual µs; the others went on, and 140 samples of the budget were never reported as processed'
     """
     if "run/deaths" not in summary:
@@ -220,10 +220,10 @@ LINKS = {  # patterns of link names, see hardware/simulated/network/topologies.p
 DIRECTIONS = {"out": "sends", "in": "receives", "up": "sends", "down": "receives"}
 
 
-def _network(summary: dict[str, Any]) -> str:
+def _describe_network(summary: dict[str, Any]) -> str:
     """Return the busiest link, and what it connects.
 
-    >>> _network({"sim/busiest_link": "device8.out", "sim/busiest_link_frac": 0.25})
+    >>> _describe_network({"sim/busiest_link": "device8.out", "sim/busiest_link_frac": 0.25})
     'busiest link device8.out (what a device sends within its host, such as over NVLink), in use 25% of the time'
     """
     if "sim/busiest_link" not in summary:
@@ -234,10 +234,10 @@ def _network(summary: dict[str, Any]) -> str:
     return f"busiest link {name}{meaning}, in use {100 * summary['sim/busiest_link_frac']:.0f}% of the time"
 
 
-def _messages(summary: dict[str, Any]) -> str:
+def _describe_messages(summary: dict[str, Any]) -> str:
     """Return how much of the payload between GPUs passed through the host.
 
-    >>> _messages({"comm/host_bytes_total": 2.5e6, "comm/bytes_total": 1e7})
+    >>> _describe_messages({"comm/host_bytes_total": 2.5e6, "comm/bytes_total": 1e7})
     '2.5 MB (25% of the payload) passed through the host over gloo, not from GPU to GPU'
     """
     if not (summary.get("comm/host_bytes_total") and summary.get("comm/bytes_total")):
@@ -248,7 +248,7 @@ def _messages(summary: dict[str, Any]) -> str:
     return f"{amount} passed through the host over gloo, not from GPU to GPU"
 
 
-def _statistics(summary: dict[str, Any]) -> str:
+def _describe_statistics(summary: dict[str, Any]) -> str:
     if "stat/epochs_to_target" not in summary:
         return ""
     text = f"{summary['stat/epochs_to_target']:.3g} epochs to target"
@@ -262,7 +262,7 @@ def _statistics(summary: dict[str, Any]) -> str:
     return text
 
 
-def _conflicts(summary: dict[str, Any]) -> str:
+def _describe_conflicts(summary: dict[str, Any]) -> str:
     """Return staleness, conflicts and lost additions, if known; a single worker has none."""
     if summary.get("run/num_workers") == 1:
         return ""
@@ -271,16 +271,16 @@ def _conflicts(summary: dict[str, Any]) -> str:
         parts.append(f"staleness {summary['async/staleness_mean']:.3g} updates (mean)")
     if "async/conflict_frac" in summary:
         frac = summary["async/conflict_frac"]
-        parts.append(f"{_percent(frac, 'update')} wrote coordinates that had changed since they were read")
+        parts.append(f"{_format_percent(frac, 'update')} wrote coordinates that had changed since they were read")
     if "async/lost_frac" in summary:
-        parts.append(f"{_percent(summary['async/lost_frac'], 'addition')} lost")
+        parts.append(f"{_format_percent(summary['async/lost_frac'], 'addition')} lost")
     return "; ".join(parts)
 
 
-def _uneven(summary: dict[str, Any]) -> str:
+def _describe_imbalance(summary: dict[str, Any]) -> str:
     """Return a line about the worker with the fewest batches, if it took less than half of the mean.
 
-    >>> _uneven({"async/worker_batches": [86, 4]})
+    >>> _describe_imbalance({"async/worker_batches": [86, 4]})
     'worker 1 took 4.4% of the batches, where an equal share is 50%'
     """
     batches = summary.get("async/worker_batches", [])
@@ -292,16 +292,16 @@ def _uneven(summary: dict[str, Any]) -> str:
     return f"worker {least} took {share:.2g}% of the batches, where an equal share is {equal:.2g}%"
 
 
-def _percent(fraction: float, what: str) -> str:
+def _format_percent(fraction: float, noun: str) -> str:
     """Return a fraction in words, such as `7% of additions`.
 
-    >>> _percent(0.004, "addition"), _percent(0.0, "update")
+    >>> _format_percent(0.004, "addition"), _percent(0.0, "update")
     ('0.4% of additions', 'no update')
     """
-    return f"{100 * fraction:.3g}% of {what}s" if fraction else f"no {what}"
+    return f"{100 * fraction:.3g}% of {noun}s" if fraction else f"no {noun}"
 
 
-def _search(summary: dict[str, Any]) -> str:
+def _describe_search(summary: dict[str, Any]) -> str:
     if "search/trials" not in summary:
         return ""
     trials = summary["search/trials"]

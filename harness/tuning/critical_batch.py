@@ -68,10 +68,10 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
     low = inside[0] if inside[0] > grid[0] else 0.0
     high = inside[-1] if inside[-1] < grid[-1] else math.inf
     errors = {batch: abs(least * (1 + best / batch) / geometric_mean(runs) - 1) for batch, runs in steps.items()}
-    holds = all(error <= max(TOLERANCE, _standard_error(steps[batch])) for batch, error in errors.items())
+    holds = all(error <= max(TOLERANCE, _compute_standard_error(steps[batch])) for batch, error in errors.items())
     return CriticalBatch(least, best, low, high, max(errors.values()), holds)
 
 
-def _standard_error(runs: Sequence[float]) -> float:
+def _compute_standard_error(runs: Sequence[float]) -> float:
     mean = math.log(geometric_mean(runs))
     return math.sqrt(sum((math.log(steps) - mean) ** 2 for steps in runs) / max(1, len(runs) - 1) / len(runs))

@@ -90,7 +90,7 @@ class RateSearch:
         self._start = point_of(rate)
         epochs = min(epochs, self._most_epochs)
         if is_near:
-            yield from self._try(self._around(self._start, 1, 1), SEEDS[:1], epochs)
+            yield from self._run_trials(self._list_points_around(self._start, 1, 1), SEEDS[:1], epochs)
         if not self._first(self._best()).reached:
             yield from self._approach(epochs)
         if self._first(self._best()).reached:
@@ -113,8 +113,8 @@ class RateSearch:
         left_before = 1.0
         reach = 1
         while True:
-            points = [point for point in self._around(centre, COARSE, reach) if point <= centre + COARSE]
-            yield from self._try(points, SEEDS[:1], epochs)
+            points = [point for point in self._list_points_around(centre, COARSE, reach) if point <= centre + COARSE]
+            yield from self._run_trials(points, SEEDS[:1], epochs)
             results = [self._first(point) for point in points]
             if any(result.reached for result in results) or all(result.is_refused for result in results):
                 return
@@ -140,26 +140,32 @@ class RateSearch:
         best = None
         reach = 1 if self._is_brief else 2
         while best != (best := self._best()):
-            yield from self._try(self._around(best, 1, reach), SEEDS[:1], HOPELESS * self._first(best).epochs)
+            yield from self._run_trials(
+                self._list_points_around(best, 1, reach), SEEDS[:1], HOPELESS * self._first(best).epochs
+            )
 
     def _confirm(self, best: int) -> Search[int]:
         epochs = self._first(best).epochs
         close = [point for point in self._points() if self._first(point).epochs <= CLOSE * epochs]
         points = sorted(close, key=lambda point: self._first(point).epochs)[: 2 if self._is_brief else 3]
         while True:
-            yield from self._try(points, SEEDS, UNLUCKY * epochs)
-            best = min(points, key=lambda point: (self._score(point, UNLUCKY * epochs) * self._doubt(point), point))
-            yield from self._try(self._around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
+            yield from self._run_trials(points, SEEDS, UNLUCKY * epochs)
+            best = min(
+                points, key=lambda point: (self._score(point, UNLUCKY * epochs) * self._estimate_error(point), point)
+            )
+            yield from self._run_trials(self._list_points_around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
             limit = CLOSE * self._score(best, UNLUCKY * epochs)
             new_points = [
-                point for point in self._around(best, 1, 1) if not self._is_brief and self._first(point).epochs <= limit
+                point
+                for point in self._list_points_around(best, 1, 1)
+                if not self._is_brief and self._first(point).epochs <= limit
             ]
             is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # a seed missed the target
             if not (new_points := sorted({*new_points, *([best - 1] if is_unsafe else [])} - set(points))):
                 return best
             points += new_points
 
-    def _try(self, points: Iterable[int], seeds: Iterable[int], epochs: float) -> Search[None]:
+    def _run_trials(self, points: Iterable[int], seeds: Iterable[int], epochs: float) -> Search[None]:
         """Run the trials for these points and seeds whose results at this length are not known yet."""
         epochs = float(
             f"{min(epochs, self._most_epochs):.3g}"
@@ -178,7 +184,7 @@ class RateSearch:
     def _make_trial(self, point: int, seed: int, epochs: float) -> Trial:
         return Trial(self._case, (*self._others, (RATE, rate_at(point))), seed, epochs)
 
-    def _around(self, centre: int, stride: int, reach: int) -> list[int]:
+    def _list_points_around(self, centre: int, stride: int, reach: int) -> list[int]:
         points = range(centre - reach * stride, centre + reach * stride + 1, stride)
         return [point for point in points if abs(point - self._start) <= FURTHEST]
 
@@ -196,7 +202,7 @@ class RateSearch:
     def _mean(self, point: int) -> float:
         return self._score(point, math.inf)
 
-    def _doubt(self, point: int) -> float:
+    def _estimate_error(self, point: int) -> float:
         """Return one standard error of a point's mean, as a factor. Seeds vary most near the limit of stability."""
         results = (self._results.get((point, seed), Result()) for seed in SEEDS)
         logarithms = [math.log(result.epochs) for result in results if result.reached]

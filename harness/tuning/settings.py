@@ -131,19 +131,19 @@ class _Candidate:
 
     def run(self, rate: float, epochs: float, is_near: bool) -> Search[None]:
         """Run the whole search for the learning rate; see `RateSearch.run`."""
-        yield from self._time((yield from self._search.run(rate, epochs, is_near)))
+        yield from self._time_rate((yield from self._search.run(rate, epochs, is_near)))
 
     def locate(self, rate: float, epochs: float, is_near: bool) -> Search[None]:
         """Find the best learning rate with one seed; see `RateSearch.locate`."""
-        yield from self._time((yield from self._search.locate(rate, epochs, is_near)))
+        yield from self._time_rate((yield from self._search.locate(rate, epochs, is_near)))
         self.first_s = self.found.time_s
 
     def confirm(self) -> Search[None]:
         """Choose among the best learning rates with all seeds."""
-        yield from self._time((yield from self._search.confirm()))
+        yield from self._time_rate((yield from self._search.confirm()))
         self.is_confirmed = True
 
-    def _time(self, best: BestRate) -> Search[None]:
+    def _time_rate(self, best: BestRate) -> Search[None]:
         """Keep a learning rate with its time. An epoch is timed once, if the trials ran on other hardware."""
         case = self.question.case
         timed = best.first
@@ -160,17 +160,19 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
     (best,) = tried
     while best.found.time_s < math.inf:
         leader = yield from _descend(best, tried)
-        yield from together([finalist.confirm() for finalist in _finalists(leader, tried) if not finalist.is_confirmed])
+        yield from together(
+            [finalist.confirm() for finalist in _list_finalists(leader, tried) if not finalist.is_confirmed]
+        )
         fastest = min(
             (candidate for candidate in tried if candidate.is_confirmed), key=lambda candidate: candidate.found.time_s
         )
         best = fastest if fastest.found.time_s < BETTER * leader.found.time_s else leader
         while best.found.time_s == math.inf and (
-            unconfirmed := _unconfirmed(tried)
+            unconfirmed := _list_unconfirmed(tried)
         ):  # a further seed has missed the target
             best = unconfirmed[0]
             yield from best.confirm()
-        if not any(_untried(best, key, tried) for key, _ in best.others):
+        if not any(_list_untried(best, key, tried) for key, _ in best.others):
             break
     return best.found
 
@@ -181,16 +183,16 @@ def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
     while before is not best:
         before = best
         for key, _ in best.others:
-            best = yield from _along(key, best, tried)
+            best = yield from _descend_along(key, best, tried)
     return best
 
 
-def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
+def _descend_along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
     """Move one setting for as long as a neighbour is clearly faster."""
     while True:
         candidates = []
         searches = []
-        for others in _untried(best, key, tried):
+        for others in _list_untried(best, key, tried):
             growth = dict(others)[key] / dict(best.others)[key] if key == BATCH else 1.0
             epochs = best.found.best.epochs * max(1.0, growth)
             rate = best.found.best.rate * math.sqrt(growth)  # a larger batch usually allows a larger rate
@@ -204,24 +206,24 @@ def _along(key: str, best: _Candidate, tried: list[_Candidate]) -> Search[_Candi
         best = fastest
 
 
-def _untried(centre: _Candidate, key: str, tried: Sequence[_Candidate]) -> list[Settings]:
+def _list_untried(centre: _Candidate, key: str, tried: Sequence[_Candidate]) -> list[Settings]:
     """Return the settings that differ from a candidate's by one step of one setting, and have not been tried."""
     values = dict(centre.others)
     near = [tuple((values | {key: value}).items()) for value in _list_next_values(key, values[key])]
     return [others for others in near if not any(_are_alike(others, candidate.others) for candidate in tried)]
 
 
-def _are_alike(one: Settings, other: Settings) -> bool:
-    pairs = ((1 - a, 1 - b) if _is_decay(key) else (a, b) for (key, a), (_, b) in zip(one, other, strict=True))
+def _are_alike(first: Settings, second: Settings) -> bool:
+    pairs = ((1 - a, 1 - b) if _is_decay(key) else (a, b) for (key, a), (_, b) in zip(first, second, strict=True))
     return all(math.isclose(a, b, rel_tol=0.02) for a, b in pairs)
 
 
-def _finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:
+def _list_finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:
     """Return the candidates that deserve more seeds: the leader, and its fastest unconfirmed rival if close."""
-    rivals = [candidate for candidate in _unconfirmed(tried) if candidate is not leader]
+    rivals = [candidate for candidate in _list_unconfirmed(tried) if candidate is not leader]
     return [leader, *(rival for rival in rivals[:1] if rival.first_s <= CLOSE * leader.first_s)]
 
 
-def _unconfirmed(tried: Sequence[_Candidate]) -> list[_Candidate]:
+def _list_unconfirmed(tried: Sequence[_Candidate]) -> list[_Candidate]:
     unconfirmed = (candidate for candidate in tried if candidate.first_s < math.inf and not candidate.is_confirmed)
     return sorted(unconfirmed, key=lambda candidate: candidate.first_s)

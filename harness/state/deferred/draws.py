@@ -28,7 +28,7 @@ def can_skip(draw: Draw, dtype: torch.dtype) -> bool:
         return False
     plain, jumping = (torch.Generator().manual_seed(1) for _ in range(2))
     expected = draw(torch.empty(2021, dtype=dtype), generator=plain)
-    _jump_(jumping, 1600 * _words(dtype))
+    _jump_(jumping, 1600 * _count_element_words(dtype))
     tail = draw(torch.empty(421, dtype=dtype), generator=jumping)
     return torch.equal(tail, expected[1600:]) and torch.equal(plain.get_state(), jumping.get_state())
 
@@ -44,7 +44,7 @@ def draw_part_(part: torch.Tensor, first: int, count: int, draw: Draw, generator
     start = min(first - first % _GROUP, last_group)
     stop = -(-(first + len(part)) // _GROUP) * _GROUP
     stop = count if stop > last_group else stop
-    if (words := start * _words(part.dtype)) >= _WORTH_A_JUMP:
+    if (words := start * _count_element_words(part.dtype)) >= _WORTH_A_JUMP:
         _jump_(generator, words)
     else:
         torch.empty(words, dtype=torch.float32).uniform_(generator=generator)
@@ -54,7 +54,7 @@ def draw_part_(part: torch.Tensor, first: int, count: int, draw: Draw, generator
         part.copy_(draw(part.new_empty(stop - start), generator=generator)[first - start :][: len(part)])
 
 
-def _words(dtype: torch.dtype) -> int:
+def _count_element_words(dtype: torch.dtype) -> int:
     return 2 if dtype == torch.float64 else 1
 
 
@@ -63,32 +63,32 @@ def _jump_(generator: torch.Generator, count: int) -> None:
     state = generator.get_state()
     jumped = (count // _N - 1) * _N
     words = state.numpy().view(np.uint64)[_WORDS]
-    words[:] = np.frombuffer(_jumped(words.astype(np.uint32).tobytes(), jumped), np.uint32)
+    words[:] = np.frombuffer(_compute_later_state(words.astype(np.uint32).tobytes(), jumped), np.uint32)
     generator.set_state(state)
     torch.empty(count - jumped, dtype=torch.float32).uniform_(generator=generator)
 
 
 @lru_cache(2048)  # dry runs build the same model several times
-def _jumped(words: bytes, count: int) -> bytes:
+def _compute_later_state(words: bytes, count: int) -> bytes:
     """Return the state `count` words later. States are summed `_DIGIT` at a time, from a table of all such sums."""
-    sequence = _continued(np.frombuffer(words, np.uint32))
+    sequence = _extend_sequence(np.frombuffer(words, np.uint32))
     length = _N + _DEGREE
     sums = np.zeros((2**_DIGIT, length), np.uint32)
     for bit in range(_DIGIT):
         np.bitwise_xor(sums[: 2**bit], sequence[bit : bit + length], out=sums[2**bit : 2 ** (bit + 1)])
     states = np.lib.stride_tricks.sliding_window_view(sums.ravel(), _N)
-    return reduce(xor, (np.bitwise_xor.reduce(states[offsets]) for offsets in _places(count))).tobytes()
+    return reduce(xor, (np.bitwise_xor.reduce(states[offsets]) for offsets in _locate_terms(count))).tobytes()
 
 
 @cache
-def _places(count: int) -> list[np.ndarray]:
-    """Return the offsets of a jump's terms in the table of `_jumped`, in groups that fit into a processor's cache."""
-    exponents = _exponents(_power(count))
+def _locate_terms(count: int) -> list[np.ndarray]:
+    """Return the offsets of a jump's terms in the table of `_compute_later_state`, in groups that fit into a processor's cache."""
+    exponents = _list_exponents(_reduce_power(count))
     digits = np.bincount(exponents // _DIGIT, 2 ** (exponents % _DIGIT)).astype(np.int64)
     return np.array_split(digits * (_N + _DEGREE) + np.arange(len(digits)) * _DIGIT, 32)
 
 
-def _continued(words: np.ndarray) -> np.ndarray:
+def _extend_sequence(words: np.ndarray) -> np.ndarray:
     """Return the words of a state, followed by at least `_DEGREE + _DIGIT` more words of the sequence."""
     step = _N - _M
     sequence = np.empty(_N + _DEGREE + step, np.uint32)
@@ -102,29 +102,29 @@ def _continued(words: np.ndarray) -> np.ndarray:
 
 
 @cache
-def _power(exponent: int) -> int:
+def _reduce_power(exponent: int) -> int:
     """Return t^exponent modulo the recurrence's polynomial, as an integer with one bit per coefficient."""
     if exponent < _DEGREE:
         return 1 << exponent
-    remainder = int(f"{_power(exponent // 2):b}", 4) << exponent % 2  # squaring doubles the exponents
-    *lower_powers, _ = _characteristic()
+    remainder = int(f"{_reduce_power(exponent // 2):b}", 4) << exponent % 2  # squaring doubles the exponents
+    *lower_powers, _ = _find_characteristic()
     while (excess := remainder.bit_length() - _DEGREE) > 0:
         shift = max(0, excess - (_DEGREE - lower_powers[-1]))
         top = remainder >> (_DEGREE + shift)
-        remainder ^= reduce(xor, (top << power for power in _characteristic())) << shift
+        remainder ^= reduce(xor, (top << power for power in _find_characteristic())) << shift
     return remainder
 
 
 @cache
-def _characteristic() -> list[int]:
+def _find_characteristic() -> list[int]:
     """Return the exponents of the recurrence's polynomial, by Horner's rule."""
     polynomial = 1
     for bit in range(32):
         is_upper = bit == 31  # only the top bit of the first word belongs to the state
         polynomial = (polynomial << (_N - 1 + is_upper)) ^ (polynomial << (_M - 1 + is_upper)) ^ (_A >> bit & 1)
-    return _exponents(polynomial).tolist()
+    return _list_exponents(polynomial).tolist()
 
 
-def _exponents(polynomial: int) -> np.ndarray:
+def _list_exponents(polynomial: int) -> np.ndarray:
     raw = np.frombuffer(polynomial.to_bytes(_DEGREE // 8 + 1, "little"), np.uint8)
     return np.flatnonzero(np.unpackbits(raw, bitorder="little"))

@@ -50,7 +50,7 @@ def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.M
         owner: if this process builds the model, it serves the file for as long as this object lives.
     """
     address = f"\0twinclock-model-{key}"
-    _offer(address, build, owner)
+    _offer_model(address, build, owner)
     with suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
         connection.connect(address)
         for descriptor in socket.recv_fds(connection, 1, 1)[1] if _is_own_user(connection) else ():
@@ -61,8 +61,8 @@ def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.M
     return build()  # the other process has failed, has run out of disk space, or has ended
 
 
-def _offer(address: str, build: Callable[[], nn.Module], owner: object) -> None:
-    listener, file = socket.socket(socket.AF_UNIX), tempfile.TemporaryFile()  # noqa: SIM115 - `_serve` closes them
+def _offer_model(address: str, build: Callable[[], nn.Module], owner: object) -> None:
+    listener, file = socket.socket(socket.AF_UNIX), tempfile.TemporaryFile()  # noqa: SIM115 - `_serve_file` closes them
     try:
         listener.bind(address)
         listener.listen(socket.SOMAXCONN)
@@ -75,11 +75,11 @@ def _offer(address: str, build: Callable[[], nn.Module], owner: object) -> None:
         if isinstance(error, OSError | RuntimeError):  # another process has bound the socket, or the disk is full
             return
         raise
-    threading.Thread(target=_serve, args=(listener, file), name="model of the host", daemon=True).start()
+    threading.Thread(target=_serve_file, args=(listener, file), name="model of the host", daemon=True).start()
     weakref.finalize(owner, listener.shutdown, socket.SHUT_RDWR)
 
 
-def _serve(listener: socket.socket, file: IO[bytes]) -> None:
+def _serve_file(listener: socket.socket, file: IO[bytes]) -> None:
     with listener, file, suppress(OSError):  # `shutdown` ends `accept` with an error
         while True:
             with listener.accept()[0] as connection, suppress(OSError):

@@ -40,16 +40,16 @@ class Memory:
     def computed(self, version: int, span: range, recent: Recent) -> torch.Tensor:
         """Return a range of the storage's bytes after `version` writes. The result may be cached in `recent`."""
         if (whole := recent.pop((self, version), None)) is None:
-            writes = self._needed(version, span)
+            writes = self._list_needed_writes(version, span)
             if all(isinstance(write, Fill) for write in writes):
-                return _replayed(writes, span, recent)
-            whole = _replayed(self._needed(version, range(self.nbytes)), range(self.nbytes), recent)
+                return _replay_writes(writes, span, recent)
+            whole = _replay_writes(self._list_needed_writes(version, range(self.nbytes)), range(self.nbytes), recent)
         recent[self, version] = whole
         for key in list(recent)[:-_RECENT]:
             del recent[key]
         return whole[span.start : span.stop]
 
-    def _needed(self, version: int, span: range) -> list["Fill | Call"]:
+    def _list_needed_writes(self, version: int, span: range) -> list["Fill | Call"]:
         needed = []
         for write in reversed(self.writes[:version]):
             written = write.target.span
@@ -148,19 +148,19 @@ class Call:
     def apply_(self, block: torch.Tensor, start: int, recent: Recent) -> None:
         """Apply the call to `block`, which must hold all bytes of the memory."""
 
-        def tensor_of(view: View) -> torch.Tensor:
+        def make_tensor(view: View) -> torch.Tensor:
             is_read = view.memory is not self.target.memory or self.overwrites
             return view.value(recent) if is_read else view.inside(block, start)
 
         target = self.target.inside(block, start)
         in_place = self.output is None
         args, kwargs = tree_map_only(torch.Tensor, torch.clone, (self.args[in_place:], self.kwargs))
-        args, kwargs = tree_map_only(View, tensor_of, (args, kwargs))
-        result = self._called((target, *args) if in_place else args, kwargs)
+        args, kwargs = tree_map_only(View, make_tensor, (args, kwargs))
+        result = self._call_operator((target, *args) if in_place else args, kwargs)
         if self.output is not None:
             target.copy_(tree_leaves(result)[self.output])
 
-    def _called(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    def _call_operator(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if self.state is None:
             return self.operator(*args, **kwargs)
         if any(argument.name == "generator" and argument.kwarg_only for argument in self.operator._schema.arguments):
@@ -181,7 +181,7 @@ def copy_part_(source: View, part: torch.Tensor, first: int) -> None:
     part.copy_(flat.box([first], part.shape).value({}))
 
 
-def _replayed(writes: Sequence[Fill | Call], span: range, recent: Recent) -> torch.Tensor:
+def _replay_writes(writes: Sequence[Fill | Call], span: range, recent: Recent) -> torch.Tensor:
     block = torch.empty(len(span), dtype=torch.uint8)
     for write in writes:
         write.apply_(block, span.start, recent)

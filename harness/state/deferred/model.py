@@ -64,19 +64,19 @@ class OnMeta:
         # Holds the old tensor too, so that its id is not reused.
         moved: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
 
-        def there(each: Any) -> Any:
-            if isinstance(each, torch.device) and each.type == "cpu":
+        def move_to_device(value: Any) -> Any:
+            if isinstance(value, torch.device) and value.type == "cpu":
                 return device
-            if type(each) is not torch.Tensor or not each.is_cpu:
-                return each
-            if id(each) not in moved:
-                moved[id(each)] = each, each.to(device)
-            return moved[id(each)][1]
+            if type(value) is not torch.Tensor or not value.is_cpu:
+                return value
+            if id(value) not in moved:
+                moved[id(value)] = value, value.to(device)
+            return moved[id(value)][1]
 
         for module in self.model.modules() if device.type != "cpu" else ():
             for table in (module._buffers, vars(module)) if attributes_too else (module._buffers,):
                 for name, value in list(table.items()):
-                    table[name] = there(value)
+                    table[name] = move_to_device(value)
         replace_parameters_(self.model, lambda name, weight: None if weight.is_meta else weight.data.to(device))
 
 

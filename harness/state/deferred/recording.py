@@ -73,10 +73,10 @@ class Recording(DispatchMode):
             return None
         storage = tensor.untyped_storage()
         if storage not in self._memories:
-            self._memories[storage] = self._of_file(storage)
+            self._memories[storage] = self._make_file_memory(storage)
         if (memory := self._memories[storage]) is None:
             return None
-        if not memory.is_of_file and (_bytes_of(storage)[:16] != _MARK).any():
+        if not memory.is_of_file and (_view_bytes(storage)[:16] != _MARK).any():
             raise NotRecorded("another thread, or native code, writes to its tensors")
         return View.of(tensor, memory)
 
@@ -107,31 +107,31 @@ class Recording(DispatchMode):
         if func.is_view or is_reshaped or name in _READS_NOTHING or str(kwargs.get("device")) == "meta":
             return func(*args, **kwargs)
         if name in _ALLOCATES:
-            return self._hollowed(func(*args, **kwargs))
-        if (filled := self._allocated_and_filled(name, args, kwargs)) is not None:
+            return self._make_hollow(func(*args, **kwargs))
+        if (filled := self._allocate_and_fill(name, args, kwargs)) is not None:
             return filled
         tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, Tensor)]
         written = [argument.name for argument in func._schema.arguments if argument.is_write]
         can_wait = all(is_plain(tensor) and (self.view_of(tensor) or not self._is_large(tensor)) for tensor in tensors)
         if not written and "batch_norm" not in name:  # `batch_norm` writes its statistics without declaring it
-            return self._computed(func, args, kwargs, tensors) if can_wait else self._now(func, args, kwargs)
+            return self._run_out_of_place(func, args, kwargs, tensors) if can_wait else self._now(func, args, kwargs)
         if can_wait and written == ["self"] and isinstance(args[0], Tensor) and not name.startswith("resize"):
             if func is aten.copy_.default and self.view_of(args[1]) and not self.view_of(args[0]):
                 self._adopt(args[0])
             if target := self.view_of(args[0]):
-                target.memory.writes.append(self._write(target, func, args, kwargs))
+                target.memory.writes.append(self._record_write(target, func, args, kwargs))
                 return args[0]
         for tensor in tensors[:1] if written == ["self"] and isinstance(args[0], Tensor) else tensors:
             self.settle(tensor)
         return self._now(func, args, kwargs)
 
-    def _allocated_and_filled(self, name: str, args: tuple, kwargs: dict) -> Tensor | None:
+    def _allocate_and_fill(self, name: str, args: tuple, kwargs: dict) -> Tensor | None:
         """Run an operator such as `randn` or `clone` as an allocation and a fill; None for other operators."""
         options = {key: value for key, value in kwargs.items() if key not in ("generator", "non_blocking")}
         if "out" in options or "names" in options or (args and isinstance(args[0], Tensor) and not is_plain(args[0])):
             return None
         if name in ("clone", "_to_copy") and self.view_of(args[0]):
-            tensor = self._hollowed(aten.empty_like(args[0], **options))
+            tensor = self._make_hollow(aten.empty_like(args[0], **options))
             return self._run(aten.copy_.default, (tensor, args[0]), {})
         if (fill_ := _FILLED_BY.get(name.removesuffix("_like"))) is None or options.get("layout") not in (
             None,
@@ -141,13 +141,13 @@ class Recording(DispatchMode):
         tensor = (aten.empty_like if name.endswith("_like") else aten.empty.memory_format)(*args, **options)
         if not self._is_large(tensor):
             return None
-        self._hollowed(tensor)
+        self._make_hollow(tensor)
         with self:
             return fill_(tensor, **{key: kwargs[key] for key in kwargs.keys() & {"generator"}})
 
-    def _write(self, target: View, func: Any, args: tuple, kwargs: dict) -> Fill | Call:
+    def _record_write(self, target: View, func: Any, args: tuple, kwargs: dict) -> Fill | Call:
         """Return the record of an operator that writes to its first argument, and advance its generator."""
-        state = _state_for(func, args, kwargs)
+        state = _read_generator_state(func, args, kwargs)
         is_contiguous = args[0].is_contiguous()
         if is_contiguous and state is not None and func in _DRAWS and can_skip(_DRAWS[func], target.dtype):
             count = args[0].numel()
@@ -156,7 +156,7 @@ class Recording(DispatchMode):
             def draw(part: Tensor, generator: torch.Generator) -> Tensor:
                 return func(part, *rest, generator=generator)
 
-            skip_(_generator_of(args, kwargs), draw, target.dtype, count)
+            skip_(_find_generator(args, kwargs), draw, target.dtype, count)
 
             return Fill(target, lambda part, first: draw_part_(part, first, count, draw, generator_in(state)))
         if is_contiguous and func in _CONSTANTS:
@@ -166,21 +166,27 @@ class Recording(DispatchMode):
         if is_copy and is_contiguous and args[1].is_contiguous() and (source := self.view_of(args[1])):
             return Fill(target, partial(copy_part_, source))
         call = Call(
-            target, func, self._kept(args), self._kept(kwargs), None, state, overwrites=is_copy and is_contiguous
+            target,
+            func,
+            self._freeze_arguments(args),
+            self._freeze_arguments(kwargs),
+            None,
+            state,
+            overwrites=is_copy and is_contiguous,
         )
         # Run the operator now as well, since it may advance a generator or raise an error.
         if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):
             self._now(func, (target.value({}), *args[1:]), kwargs)
         return call
 
-    def _computed(self, func: Any, args: tuple, kwargs: dict, tensors: list[Tensor]) -> Any:
+    def _run_out_of_place(self, func: Any, args: tuple, kwargs: dict, tensors: list[Tensor]) -> Any:
         """Return the results of an operator that writes to no argument. Large ones are hollow."""
         views = [view for view in map(self.view_of, tensors) if view]
         depth = max((view.memory.depth for view in views), default=0) + (torch.Tag.pointwise not in func.tags)
         if depth > _DEPTH:
             return self._now(func, args, kwargs)
-        state = _state_for(func, args, kwargs)
-        frozen = self._kept((args, kwargs))
+        state = _read_generator_state(func, args, kwargs)
+        frozen = self._freeze_arguments((args, kwargs))
         shapes = {tensor.shape for tensor in tensors if tensor.ndim}
         is_simple = torch.Tag.pointwise in func.tags and len(shapes) == 1 == len(func._schema.returns) and state is None
         if is_simple and all(tensor.is_contiguous() for tensor in tensors) and views:
@@ -193,10 +199,10 @@ class Recording(DispatchMode):
             result = self._now(func, args, kwargs)
         numbers = {id(leaf): number for number, leaf in enumerate(tree_leaves(result))}
 
-        def hollow(output: Tensor) -> Tensor:
+        def record_output(output: Tensor) -> Tensor:
             if not self._is_large(output):
                 return output
-            tensor = self._hollowed(
+            tensor = self._make_hollow(
                 torch.empty_strided(output.shape, output.stride(), dtype=output.dtype, device="cpu")
             )
             if (target := self.view_of(tensor)) is None:
@@ -207,7 +213,7 @@ class Recording(DispatchMode):
             target.memory.writes.append(Call(target, func, frozen[0], frozen[1] | dtype, numbers[id(output)], state))
             return tensor
 
-        return tree_map_only(Tensor, hollow, result) if any(map(self._is_large, tree_leaves(result))) else result
+        return tree_map_only(Tensor, record_output, result) if any(map(self._is_large, tree_leaves(result))) else result
 
     def _now(self, func: Any, args: tuple, kwargs: dict) -> Any:
         """Run an operator at once, on the computed values of its arguments."""
@@ -218,32 +224,32 @@ class Recording(DispatchMode):
         args, kwargs = tree_map_only(Tensor, value, (args, kwargs))
         return func(*args, **kwargs)
 
-    def _kept(self, arguments: Any) -> Any:
+    def _freeze_arguments(self, arguments: Any) -> Any:
         return tree_map_only(Tensor, lambda tensor: self.view_of(tensor) or tensor.detach().clone(), arguments)
 
     def _is_large(self, value: object) -> bool:
         return isinstance(value, Tensor) and is_plain(value) and value.untyped_storage().nbytes() >= self._min_bytes
 
-    def _hollowed(self, new: Tensor) -> Tensor:
+    def _make_hollow(self, new: Tensor) -> Tensor:
         """Make a large new tensor hollow, on mmap pages of its own. In malloc's heap its holes would fill up."""
         if self._is_large(new):
             pages = mmap.mmap(-1, new.untyped_storage().nbytes(), flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
             new.set_(torch.frombuffer(pages, dtype=torch.uint8).untyped_storage(), 0, new.shape, new.stride())
-            self._begin(new.untyped_storage())
+            self._begin_history(new.untyped_storage())
         return new
 
-    def _begin(self, storage: torch.UntypedStorage) -> None:
+    def _begin_history(self, storage: torch.UntypedStorage) -> None:
         self._memories[storage] = Memory(storage.nbytes())
-        _bytes_of(storage)[:16] = _MARK
+        _view_bytes(storage)[:16] = _MARK
 
     def _adopt(self, target: Tensor) -> None:
         """Make a tensor hollow before it is overwritten, since `copy.deepcopy` allocates without an operator."""
         storage = target.untyped_storage()
         is_whole = target.is_contiguous() and target.nbytes == storage.nbytes()
         if is_whole and storage.resizable() and self._is_large(target):
-            self._begin(storage)
+            self._begin_history(storage)
 
-    def _of_file(self, storage: torch.UntypedStorage) -> Memory | None:
+    def _make_file_memory(self, storage: torch.UntypedStorage) -> Memory | None:
         if storage.resizable() or (location := self._files.find(storage)) is None:
             return None
         memory = Memory(storage.nbytes(), is_of_file=True)
@@ -253,7 +259,7 @@ class Recording(DispatchMode):
     def _settle(self, storage: torch.UntypedStorage) -> None:
         memory, self._memories[storage] = self._memories.get(storage), None
         if memory is not None and (not memory.is_of_file or len(memory.writes) > 1):
-            _bytes_of(storage).copy_(memory.whole().value({}))
+            _view_bytes(storage).copy_(memory.whole().value({}))
 
 
 class _Exits(TorchFunctionMode):
@@ -278,14 +284,14 @@ def is_plain(tensor: Tensor) -> bool:
     return is_dense and tensor.is_cpu and not tensor.is_neg()
 
 
-def _bytes_of(storage: torch.UntypedStorage) -> Tensor:
+def _view_bytes(storage: torch.UntypedStorage) -> Tensor:
     return torch.empty(0, dtype=torch.uint8, device="cpu").set_(storage)
 
 
-def _generator_of(args: tuple, kwargs: dict) -> torch.Generator:
+def _find_generator(args: tuple, kwargs: dict) -> torch.Generator:
     generators = (argument for argument in (*args, *kwargs.values()) if isinstance(argument, torch.Generator))
     return next(generators, torch.default_generator)
 
 
-def _state_for(func: Any, args: tuple, kwargs: dict) -> Tensor | None:
-    return _generator_of(args, kwargs).get_state() if torch.Tag.nondeterministic_seeded in func.tags else None
+def _read_generator_state(func: Any, args: tuple, kwargs: dict) -> Tensor | None:
+    return _find_generator(args, kwargs).get_state() if torch.Tag.nondeterministic_seeded in func.tags else None
