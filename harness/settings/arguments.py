@@ -42,23 +42,21 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "budget.steps=1"])
     ['-m', 'algorithm=ddp,fsdp', 'budget.steps=1']
     """
-    overrides = {
-        argument: parsed([argument])[0] for argument in arguments if is_override(argument) and not of_hydra(argument)
-    }
+    of_run = [argument for argument in filter(is_override, arguments) if not of_hydra(argument)]
+    overrides = dict(zip(of_run, parsed(of_run), strict=True))
     varied = {_locate_settings(override) for override in overrides.values() if override.is_sweep_override()}
     if "algorithm" in varied:
         varied.add("problem")  # the default problem depends on the algorithm
-    varies_any = any(
-        override.key_or_group in ("experiment", "sweep") for override in overrides.values()
-    )  # a file may sweep
+    varied_prefixes = tuple(f"{choice}." for choice in varied)
+    # The file of an experiment or a sweep may vary any choice.
+    varies_any = any(override.key_or_group in ("experiment", "sweep") for override in overrides.values())
 
     def depends_on_choice(override: Override) -> bool:
         place = override.key_or_group.replace("/", ".")
-        return "." in place and (varies_any or any(place.startswith(f"{choice}.") for choice in varied))
+        return "." in place and (varies_any or place.startswith(varied_prefixes))
 
-    return [
-        argument for argument in arguments if argument not in overrides or not depends_on_choice(overrides[argument])
-    ]
+    left_out = {argument for argument, override in overrides.items() if depends_on_choice(override)}
+    return [argument for argument in arguments if argument not in left_out]
 
 
 def leave_presets_to_jobs() -> None:

@@ -52,9 +52,8 @@ def build(node: DictConfig, field: str) -> Any:
             return instantiate(*torch_part(name, arguments), field)
     cls = target_class(node, field)
     hints = {key: hints_of(cls)[name] for key, name in setting_names(cls).items()}
-    values = {
-        key: _read_setting(node, key, _join(field, key), hints.get(key)) for key in map(str, node) if key != "_target_"
-    }
+    keys = [key for key in map(str, node) if key != "_target_"]
+    values = {key: _read_setting(node, key, _join(field, key), hints.get(key)) for key in keys}
     if field.startswith(("algorithm", RECIPE_OPTIMIZER)):
         for key in values.keys() - hints.keys():
             if may_lack_setting(cls, key, node.get(key)):
@@ -78,8 +77,12 @@ def torch_part(name: str, arguments: Mapping[str, Any]) -> tuple[type, dict[str,
 
 def setting_names(cls: type) -> dict[str, str]:
     """Map each YAML key of a dataclass to its field. If `loss` is a method, the key `loss` maps to `loss_`."""
-    names = [setting.name for setting in fields(cls)]
-    return {name[:-1] if name.endswith("_") and callable(getattr(cls, name[:-1], 0)) else name: name for name in names}
+    names = {}
+    for setting in fields(cls):
+        is_method = setting.name.endswith("_") and callable(getattr(cls, setting.name[:-1], None))
+        key = setting.name[:-1] if is_method else setting.name
+        names[key] = setting.name
+    return names
 
 
 def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
@@ -138,10 +141,8 @@ def converted(value: Any, hint: Any, field: str) -> Any:
     if kind in (list, tuple):
         if not isinstance(value, list | tuple):
             raise UserError(f"{field} must be a list, such as [{value}], got {value}", field)
-        return kind(
-            converted(item, type_arguments[0] if type_arguments else Any, f"{field}[{i}]")
-            for i, item in enumerate(value)
-        )
+        item_type = type_arguments[0] if type_arguments else Any
+        return kind(converted(item, item_type, f"{field}[{index}]") for index, item in enumerate(value))
     if kind is dict:
         require(isinstance(value, dict), field, "must be a mapping, such as {10.0: 4.0}", value)
         key_type, value_type = type_arguments or (Any, Any)
@@ -179,9 +180,8 @@ def _convert_part(value: Any, kind: Any, field: str) -> Any:
     if isinstance(value, dict) and not isabstract(kind):
         return instantiate(kind, value, field)
     if isinstance(value, str | int):
-        raise UserError(
-            f"{field} {_explain_part(field, kind.__name__, str(value), [setting.name for setting in fields(kind)])}"
-        )
+        settings = [setting.name for setting in fields(kind)]
+        raise UserError(f"{field} {_explain_part(field, kind.__name__, str(value), settings)}")
     require(isinstance(value, kind), field, f"must be a {kind.__name__}", value)
     return value
 
@@ -319,10 +319,10 @@ def unknown_key(path: str, key: str, names: list[str]) -> str:
     'hardware.num_wrokers is not a setting: did you mean num_workers? (num_workers, strict)'
     """
     close = nearest(key, names)
-    hints = (
-        [f"did you mean {close}? ({', '.join(names)})" if close else f"use one of {', '.join(names)}"] if names else []
-    )
-    if owners := _name_options_with_setting(path):
+    listed = ", ".join(names)
+    advice = f"did you mean {close}? ({listed})" if close else f"use one of {listed}"
+    hints = [advice] if names else []
+    if owners := _name_owners(path):
         hints.insert(0, f"it belongs to {owners}")
     return f"{path} is not a setting" + (f": {'; here, '.join(hints)}" if hints else "")
 
@@ -334,14 +334,18 @@ def nearest(word: str, names: Sequence[str]) -> str:
     >>> nearest("dealy", names), nearest("lr", names), nearest("colour", names)
     ('delay', 'learning_rate', '')
     """
-    abbreviated = (name for name in names if word == "".join(part[:1] for part in name.split("_")))
-    return next(iter(difflib.get_close_matches(word, names, n=1)), next(abbreviated, ""))
+    if close := difflib.get_close_matches(word, names, n=1):
+        return close[0]
+    for name in names:
+        if word == "".join(part[:1] for part in name.split("_")):  # the user has typed the name's initials
+            return name
+    return ""
 
 
-def _name_options_with_setting(path: str) -> str:
+def _name_owners(path: str) -> str:
     """Return the options of a group that have this setting, as an override such as "data=streamed"; "" if none.
 
-    >>> _name_options_with_setting("data.num_servers"), _options_with("data.nonsense"), _options_with("algorithm.optimizer.momentum")
+    >>> _name_owners("data.num_servers"), _name_owners("data.nonsense"), _name_owners("algorithm.optimizer.momentum")
     ('data=streamed', '', 'algorithm/optimizer=momentum|muon|nesterov')
     """
     place, _, key = path.rpartition(".")

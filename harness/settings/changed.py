@@ -26,14 +26,10 @@ def changed_settings(algorithm: Algorithm, problem: Problem, option: str, source
         if key not in explicit and key not in defaults:  # an optional setting that the YAML file leaves out
             continue
         if is_dataclass(part):
-            changed |= _find_part_changes(
-                sources, key, {"_target_": class_path(part), **value}, _read_default(defaults, key)
-            )
+            settings = {"_target_": class_path(part), **value}
+            changed |= _find_part_changes(sources, key, settings, _read_default(defaults, key))
         elif isinstance(value, dict):
-            changed |= {
-                f"{key}.{name}": member
-                for name, member in _select_changes(value, _read_default(defaults, key) or {}).items()
-            }
+            changed |= _prefix_keys(key, _select_changes(value, _read_default(defaults, key) or {}))
         elif _read_default(defaults, key) != value:
             changed[key] = value
     _name_wrapped_rules_(find_combining(algorithm), "combining", changed)
@@ -65,21 +61,18 @@ def _find_part_changes(sources: Any, key: str, part: dict[str, Any], default: di
             options[name] = {"_target_": part["_target_"], **settings}  # the file names a class of torch.optim
 
     def nearest(component: dict[str, Any]) -> str:
-        same_class = [name for name, option in options.items() if option.get("_target_") == component["_target_"]]
-        return min(
-            same_class, key=lambda name: len(_select_changes(component, options[name])), default=component["_target_"]
-        )
+        target = component["_target_"]
+        same_class = [name for name, option in options.items() if option.get("_target_") == target]
+        return min(same_class, key=lambda name: len(_select_changes(component, options[name])), default=target)
 
     name = nearest(part)
     if name not in options:  # a component without an option group, such as a mesh
-        return {f"{key}.{field}": value for field, value in _select_changes(part, {**part, **(default or {})}).items()}
+        return _prefix_keys(key, _select_changes(part, {**part, **(default or {})}))
     default_name = nearest(default) if default is not None else ""
     choice = {} if default_name == name else {key: name}
     # Overrides in the algorithm's own file do not count as changes.
     file_overrides = _select_changes(default, options[default_name]) if default and default_name in options else {}
-    return choice | {
-        f"{key}.{field}": value for field, value in _select_changes(part, {**options[name], **file_overrides}).items()
-    }
+    return choice | _prefix_keys(key, _select_changes(part, options[name] | file_overrides))
 
 
 def _expand_inner_changes(sources: Any, inner: Any, changed: dict[str, Any]) -> dict[str, Any]:
@@ -89,11 +82,13 @@ def _expand_inner_changes(sources: Any, inner: Any, changed: dict[str, Any]) -> 
     for key in map(str, defaults):
         if is_dataclass(part := getattr(inner, key, None)) and not isinstance(part, type):
             changed.pop(f"inner.{key}", None)
-            of_part = _find_part_changes(
-                sources, key, {"_target_": class_path(part), **asdict(part)}, _read_default(defaults, key)
-            )
-            changed |= {f"inner.{name}": value for name, value in of_part.items()}
+            settings = {"_target_": class_path(part), **asdict(part)}
+            changed |= _prefix_keys("inner", _find_part_changes(sources, key, settings, _read_default(defaults, key)))
     return changed
+
+
+def _prefix_keys(prefix: str, settings: dict[str, Any]) -> dict[str, Any]:
+    return {f"{prefix}.{key}": value for key, value in settings.items()}
 
 
 def _select_changes(values: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
@@ -101,6 +96,7 @@ def _select_changes(values: dict[str, Any], defaults: dict[str, Any]) -> dict[st
 
 
 def _read_default(node: DictConfig, key: str) -> Any:
+    """Return a setting of an option's file in plain types; None if it cannot be resolved."""
     try:
         return OmegaConf.to_container(node[key], resolve=True) if OmegaConf.is_config(node[key]) else node[key]
     except OmegaConfBaseException:  # the value refers to settings outside the problem

@@ -69,11 +69,12 @@ def quoted(override: str) -> str:
     nesting.check_brackets(override, override.partition("=")[0][:60])
     if command := re.fullmatch(r"(\+*measured\.\w+=)(?!['\"])(.*=.*)", override, re.DOTALL):  # it holds settings itself
         return command[1] + _quote_text(command[2])
-    if re.match(r"[a-z_]+\.[\w.]+=\{", override):
+    if re.match(r"[a-z_]+\.[\w.]+=\{", override):  # a mapping
         return f"++{override}"
     if re.search(rf"[=,]\s*({HYDRA_FUNCTIONS})\(", override):
         return override
     calls_quoted = re.sub(r"(?<=[=,])([a-z_]+\([^()'\"]*\))", r"'\1'", override)
+    # Lists, mappings and overrides that have quotes already are left as they are.
     if not re.match(r"\+*[\w./@]+=(?![\[{])", calls_quoted) or re.search(r"[=,]\s*['\"]", calls_quoted):
         return calls_quoted
     return _UNUSUAL.sub(lambda value: _quote_text(os.path.expanduser(value[0])), calls_quoted)

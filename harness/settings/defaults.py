@@ -95,7 +95,9 @@ class Defaults:
         default = self._replaced.setdefault(key, before)
         OmegaConf.update(self.config, key, value)
         now = OmegaConf.select(self.config, key)
-        shown = f"{now:g}" if isinstance(now, float) else "null" if now is None else "false" if now is False else now
+        shown = f"{now:g}" if isinstance(now, float) else now
+        if now is None or now is False:
+            shown = "null" if now is None else "false"
         self.notes[key] = f"{key}={shown}{REPLACES}{reason}" if now != default else ""
         return bool(now != before)
 

@@ -58,11 +58,8 @@ def settings_from_environment(config: DictConfig) -> list[FromEnvironment]:
             with suppress(OmegaConfBaseException, TypeError):  # a mistake is reported when the component is built
                 if isinstance(text, str) and "${" in text:
                     value = plain(_resolve_setting(config, key))
-                    settings += (
-                        [FromEnvironment(key, value, f"{text} #{_hash_value(value)}", dict(variables))]
-                        if variables
-                        else []
-                    )
+                    if variables:
+                        settings.append(FromEnvironment(key, value, f"{text} #{_hash_value(value)}", dict(variables)))
     return settings
 
 
@@ -73,7 +70,8 @@ def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) ->
         built: the built components and top-level settings, by key. Their types show which values are strings.
     """
     typed = [_unhide_by_type(setting, built) for setting in settings]
-    for setting in (setting for setting in typed if is_hidden(setting.recorded)):
+    hidden = [setting for setting in typed if is_hidden(setting.recorded)]
+    for setting in hidden:
         for variable, value in setting.variables.items():
             hide(value, variable)
         for text in (text for _, text in leaves(setting.value) if isinstance(text, str)):
@@ -86,7 +84,8 @@ def recorded_config(config: Any, settings: Sequence[FromEnvironment], key: Key =
     """Return a resolved configuration as records store it. A hidden string is replaced under whichever key it has."""
     for setting in settings:
         is_distinct = is_hidden(setting.recorded) and isinstance(config, str) and len(config) >= SHORTEST
-        if (key == setting.key or (is_distinct and not _is_naming(key))) and plain(config) == setting.value:
+        may_replace = key == setting.key or (is_distinct and not _is_naming(key))
+        if may_replace and plain(config) == setting.value:
             return setting.recorded
     if settings and isinstance(config, Mapping):
         return {name: recorded_config(value, settings, (*key, name)) for name, value in config.items()}
@@ -105,7 +104,8 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
     """
 
     def written(_: Key, value: Any) -> Any:
-        return match[1] if isinstance(value, str) and (match := _HIDDEN.fullmatch(value)) else value
+        match = _HIDDEN.fullmatch(value) if isinstance(value, str) else None
+        return match[1] if match else value
 
     def read(key: Key, value: Any) -> Any:
         if key[-1] == "_target_" and isinstance(value, str) and not is_hidden(value):
@@ -173,6 +173,7 @@ def mapped(node: Any, change: Any, key: Key = ()) -> Any:
 
 
 def _unhide_by_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromEnvironment:
+    """Return a setting that is recorded with its value, unless the value has free text, which stays hidden."""
     value = built
     hint = None
     try:
@@ -185,7 +186,8 @@ def _unhide_by_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromE
         hint = None
     is_choice = any(get_origin(member) is Literal for member in (hint, *get_args(hint)))
     has_text = any(isinstance(part, str) for key, leaf in leaves(value) for part in (leaf, *key))
-    return setting if has_text and not (is_choice or _is_naming(setting.key)) else replace(setting, recorded=value)
+    stays_hidden = has_text and not (is_choice or _is_naming(setting.key))
+    return setting if stays_hidden else replace(setting, recorded=value)
 
 
 def _is_naming(key: Key) -> bool:

@@ -131,26 +131,28 @@ class _Repository(CachingConfigRepository):
 def _create_defaults_once(repo: _Repository, overrides_list: list[Override], **options: Any) -> DefaultsList:
     """Return the cached defaults list for the options that the overrides choose, with the remaining overrides."""
     values = Overrides(repo, overrides_list).config_overrides
-    choices = tuple(
-        override.input_line for override in overrides_list if not any(override is value for value in values)
-    )
+    value_ids = set(map(id, values))
+    choices = tuple(override.input_line for override in overrides_list if id(override) not in value_ids)
     key = repo.search_path, choices, *options.items()
     composition = _compositions.get(key)
-    if composition is None or any(
-        _read_in_all_sources(*lookup) != contents for lookup, contents in composition.contents.items()
-    ):
+    if composition is None or _have_files_changed(composition):
         token = _read.set(repo.contents)
         try:
-            composition = _Composition(
-                create_defaults_list(repo, overrides_list=overrides_list, **options), repo.contents
-            )
+            defaults = create_defaults_list(repo, overrides_list=overrides_list, **options)
         finally:
             _read.reset(token)
-        lists = [file.defaults_list or () for file in repo.loaded.values() if file]
-        if not any(_RESOLVER.search(str(entry)) for entries in (choices, *lists) for entry in entries):
+        composition = _Composition(defaults, repo.contents)
+        entries: list[object] = list(choices)
+        for file in filter(None, repo.loaded.values()):
+            entries += file.defaults_list or ()
+        if not any(_RESOLVER.search(str(entry)) for entry in entries):
             _store_in_cache(_compositions, key, composition)
     repo.composition = composition
     return replace(composition.defaults, config_overrides=values)
+
+
+def _have_files_changed(composition: _Composition) -> bool:
+    return any(_read_in_all_sources(*lookup) != contents for lookup, contents in composition.contents.items())
 
 
 def _merge_once(loader: ConfigLoaderImpl, defaults: list[Any], repo: _Repository) -> DictConfig:

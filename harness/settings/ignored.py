@@ -52,9 +52,12 @@ def _list_known_names() -> list[str]:
 
 def _find_used_names(files: Sequence[MergedFile], overrides: Sequence[str]) -> set[str]:
     """Return the known keys, and every word that follows the start of an interpolation."""
-    texts = [*overrides, *(str(value) for file in files if not file.is_ours for value in file.values.values())]
-    words = (word for text in texts for word in re.findall(r"[\w-]+", text.partition("${")[2]))
-    return {*_list_known_names(), *words}
+    texts = list(overrides)
+    for file in files:
+        if not file.is_ours:
+            texts += map(str, file.values.values())
+    interpolations = " ".join(text.partition("${")[2] for text in texts)
+    return {*_list_known_names(), *re.findall(r"[\w-]+", interpolations)}
 
 
 def _suggest_key(name: str) -> str:

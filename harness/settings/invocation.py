@@ -113,13 +113,17 @@ class Invocation:
     def arguments(self) -> list[str]:
         """The arguments of a command line that composes the run again."""
         search_paths = [override for override in self.hydra.overrides.hydra if override.startswith("hydra.searchpath=")]
-        flags = [("--config-dir", path) for path in self.config_dirs]
-        main_folders = (source.path for source in self.sources if source.provider == "main" and source.schema == "file")
-        flags += [("--config-path", path) for path in main_folders if Path(path).resolve() != CONF.resolve()]
-        flags += [("--config-name", name)] if (name := self.hydra.job.config_name) not in ("config", None) else []
+        flags = []
+        for path in self.config_dirs:
+            flags += ["--config-dir", path]
+        for source in self.sources:
+            if source.provider == "main" and source.schema == "file" and Path(source.path).resolve() != CONF.resolve():
+                flags += ["--config-path", source.path]
+        if self.hydra.job.config_name not in ("config", None):
+            flags += ["--config-name", self.hydra.job.config_name]
         pairs = zip(self.overrides, unless_read(self.hydra.overrides.task), strict=True)
         overrides = [resolved if "${now:" in written else written for written, resolved in pairs]
-        return [*(word for flag in flags for word in flag), *search_paths, *overrides]
+        return [*flags, *search_paths, *overrides]
 
     @property
     def varied(self) -> dict[str, Any]:

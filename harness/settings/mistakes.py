@@ -59,6 +59,11 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
         hint = f"did you mean {close}? ({options})" if close else f"use one of {options}"
         folder_hint = "" if folders(sys.argv[1:])[1:] else "; options of your own need --config-dir DIR"
         return f"{group}={option} is unknown: {hint}{folder_hint}"
+    return _explain_library_error(error, overrides)
+
+
+def _explain_library_error(error: BaseException, overrides: Sequence[str]) -> str:
+    """Reword an error of Hydra or OmegaConf about the command line. Any other keeps its text, on one line."""
     text = str(error) or str(error.__cause__)  # Hydra's error for an unparsable interpolation has no text
     override = re.search(r"Could not override '([^']+)'", text)
     if override and "No match in the defaults list" in text:
@@ -89,12 +94,10 @@ def _suggest_mapping(key: str, typed_value: str, overrides: Sequence[str]) -> st
         return "give a value of the kind that its file has"
     members = {str(name): value for name, value in default.items() if name != "_target_"}
     values = re.findall(r"[^\[\](),\s]+", typed_value)
-    shown_values = (
-        values if min(2, len(members)) <= len(values) <= len(members) else list(map(_as_typed, members.values()))
-    )
-    return (
-        f"write '{key}={{{', '.join(f'{name}: {value}' for name, value in zip(members, shown_values, strict=False))}}}'"
-    )
+    if not min(2, len(members)) <= len(values) <= len(members):  # the typed values do not fit the members
+        values = list(map(_as_typed, members.values()))
+    pairs = ", ".join(f"{name}: {value}" for name, value in zip(members, values, strict=False))
+    return f"write '{key}={{{pairs}}}'"
 
 
 def _as_typed(value: object) -> str:
@@ -109,9 +112,8 @@ def _explain_missing_part(key: str, overrides: Sequence[str]) -> str:
     choice = next((override for override in overrides if override.startswith(f"{parent}=")), f"this {parent}")
     if reason := _read_reason(parent, choice.partition("=")[2], name):
         return f"{choice} has no {key}: {reason}"
-    owners = {
-        path.stem for path in found(f"{parent}/*.yaml") if f"\n  - {part}: " in path.read_text("utf-8", "replace")
-    }
+    files = found(f"{parent}/*.yaml")
+    owners = {file.stem for file in files if f"\n  - {part}: " in file.read_text("utf-8", "replace")}
     alternatives = f", or use {parent}={'|'.join(sorted(owners))}" if owners else ""
     return f"{choice} has no {key}: leave it out{alternatives}"
 
@@ -119,23 +121,23 @@ def _explain_missing_part(key: str, overrides: Sequence[str]) -> str:
 def _read_reason(parent: str, option: str, part: str) -> str:
     """Return the reason why an option lacks a part, and what to use instead, from a comment in its file; "" if none."""
     files = found(f"{parent}/{option}.yaml") if option else []
-    comment = (
-        re.search(rf"^# no {re.escape(part)}: (.+)$", files[0].read_text("utf-8", "replace"), re.MULTILINE)
-        if files
-        else None
-    )
+    text = files[0].read_text("utf-8", "replace") if files else ""
+    comment = re.search(rf"^# no {re.escape(part)}: (.+)$", text, re.MULTILINE)
     return comment[1] if comment else ""
 
 
 def _explain_unknown_override(key: str, cause: BaseException | None) -> str:
+    """Return a message for an override of a key that the configuration lacks, with the key that may be meant."""
     parent = getattr(cause, "parent_node", None)
-    if isinstance(parent, DictConfig) and "." not in key:
-        return _explain_unknown_name(key, parent)
-    names = [str(name) for name in parent if name != "_target_"] if isinstance(parent, DictConfig) else []
-    if isinstance(parent, DictConfig) and key.count(".") > 1 and "_target_" not in parent:
-        return f"{key} is not among {', '.join(names)}: write +{key}=... to add it"
-    inner = parent.get("inner") if isinstance(parent, DictConfig) else None
     name = key.rpartition(".")[-1]
+    if not isinstance(parent, DictConfig):
+        return unknown_key(key, name, [])
+    if "." not in key:
+        return _explain_unknown_name(key, parent)
+    names = [str(sibling) for sibling in parent if sibling != "_target_"]
+    if key.count(".") > 1 and "_target_" not in parent:
+        return f"{key} is not among {', '.join(names)}: write +{key}=... to add it"
+    inner = parent.get("inner")
     if isinstance(inner, DictConfig) and name in inner:
         return f"{key} is not a setting: did you mean {key.removesuffix(name)}inner.{name}?"
     return unknown_key(key, name, names)

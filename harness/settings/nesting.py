@@ -54,17 +54,21 @@ def check_yaml(text: str, name: str) -> None:
                 opened.append([event.anchor, 1, 0])
             elif isinstance(event, yaml.CollectionEndEvent):
                 anchor, values, below = opened.pop()
-                anchors[anchor] = values, (levels := below + 1)
+                levels = below + 1
+                anchors[anchor] = values, levels
             elif isinstance(event, yaml.ScalarEvent):
-                anchors[event.anchor] = (values := 1 + len(event.value) // _CHARACTERS), 0
+                values = 1 + len(event.value) // _CHARACTERS
+                anchors[event.anchor] = values, 0
                 if "${" in event.value:
                     check_brackets(event.value, where)
             elif isinstance(event, yaml.AliasEvent):
                 if any(event.anchor == collection[0] for collection in opened):
                     raise UserError(f"{where} has the alias *{event.anchor} inside its own anchor: remove it")
                 values, levels = anchors.get(event.anchor, (0, 0))
-                REPEATED_VALUES.check(repeated := repeated + values, where, "use fewer aliases within aliases")
-            opened[-1][1:] = opened[-1][1] + values, max(opened[-1][2], levels)
+                repeated += values
+                REPEATED_VALUES.check(repeated, where, "use fewer aliases within aliases")
+            outer_anchor, outer_values, outer_levels = opened[-1]  # the innermost open collection gets the new values
+            opened[-1] = [outer_anchor, outer_values + values, max(outer_levels, levels)]
             LEVELS.check(len(opened) - 1 + levels, where, _FLATTEN)
 
 
@@ -88,7 +92,8 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
             node = nodes[keys]
             trail = (*trail, keys)
             parts = [size((*keys, key), trail) for key, _ in _list_children(node)]
-            parts += [(size(other, trail)[0],) * 2 for other in _list_references(node, keys) if other in nodes]
+            referred = [size(other, trail) for other in _list_references(node, keys) if other in nodes]
+            parts += [(values, values) for values, _ in referred]  # a reference repeats all values of its target
             own_values = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
             counted[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
         return counted[keys]
@@ -100,20 +105,26 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
 
 
 def _list_nodes(node: Any, keys: _Keys) -> list[tuple[_Keys, Any]]:
-    return [
-        (keys, node),
-        *(descendant for key, child in _list_children(node) for descendant in _list_nodes(child, (*keys, key))),
-    ]
+    nodes = [(keys, node)]
+    for key, child in _list_children(node):
+        nodes += _list_nodes(child, (*keys, key))
+    return nodes
 
 
 def _list_children(node: Any) -> list[tuple[str, Any]]:
-    items = node.items() if isinstance(node, dict) else enumerate(node) if isinstance(node, list) else ()
+    if not isinstance(node, dict | list):
+        return []
+    items = node.items() if isinstance(node, dict) else enumerate(node)
     return [(str(key), child) for key, child in items]
 
 
 def _list_references(node: Any, keys: _Keys) -> list[_Keys]:
-    references = _REFERENCE.findall(node) if isinstance(node, str) else ()
-    return [(*(keys[: -len(dots)] if dots else ()), *re.findall(r"[\w-]+", path)) for dots, path in references]
+    """Return the keys of the settings that the interpolations in a text refer to. `keys` lead to that text."""
+    references = []
+    for dots, path in _REFERENCE.findall(node) if isinstance(node, str) else ():
+        start = keys[: -len(dots)] if dots else ()  # each leading dot goes one level up from the setting
+        references.append((*start, *re.findall(r"[\w-]+", path)))
+    return references
 
 
 def _make_checking_loader() -> type:

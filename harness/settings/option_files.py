@@ -52,11 +52,11 @@ def _list_part_rows(group: str, part: str, option: str | None, place: str) -> Ro
     if option is None:
         return {typed: ("null", "")}
     others = ", ".join(name for name in list_files(part_group) if name != option)
-    row = option, description(find_file(part_group, option)).rstrip(".") + (f"; or {others}" if others else "")
-    is_within = part_group.startswith(f"{group}/")  # settings of other groups are listed only on request
-    return {typed: row} | (
-        list_settings(part_group, option, f"{place}.{key or part_group.rpartition('/')[2]}") if is_within else {}
-    )
+    comment = description(find_file(part_group, option)).rstrip(".") + (f"; or {others}" if others else "")
+    rows: Rows = {typed: (option, comment)}
+    if part_group.startswith(f"{group}/"):  # settings of other groups are listed only on request
+        rows |= list_settings(part_group, option, f"{place}.{key or part_group.rpartition('/')[2]}")
+    return rows
 
 
 def read_defaults(text: str) -> Iterator[tuple[str, str | None]]:

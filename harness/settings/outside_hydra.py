@@ -42,10 +42,9 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
         with read_write(stand_in.hydra), open_dict(stand_in.hydra):
             stand_in.hydra.runtime.choices = {group: stand_in.hydra.runtime.choices[group] for group in GROUPS}
             stand_in.hydra.job.config_name = None  # the files and overrides are unknown, so no default gives way
-            stand_in.hydra.mode, stand_in.hydra.runtime.output_dir = (
-                RunMode.RUN,
-                str(Path(stand_in.hydra.run.dir).absolute()),
-            )
+            directory = Path(stand_in.hydra.run.dir).absolute()
+            stand_in.hydra.mode = RunMode.RUN
+            stand_in.hydra.runtime.output_dir = str(directory)
         make_current(stand_in)
         yield
 
@@ -85,7 +84,8 @@ def _find_nearest_option(node: DictConfig, group: str) -> str:
     options = {file.stem: _convert_to_dict(with_parts(file, group)) for file in files}
     settings = _convert_to_dict(node)
     target = str(settings.get("_target_"))
-    if same_class := [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]:
+    same_class = [name for name, option in options.items() if is_same_class(option.get("_target_", ""), target)]
+    if same_class:
         return min(same_class, key=lambda name: len(list(differences(options[name], settings))))
     fix = "use twinclock.run(..., config_dir=FOLDER)"
     raise UserError(f"{group}._target_={settings.get('_target_')} is not that of an option in conf/: {fix}")

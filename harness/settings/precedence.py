@@ -27,8 +27,12 @@ def is_ours(source: Any) -> bool:
 
 
 def _find_source(self: ConfigRepository, config_path: str, object_type: ObjectType | None) -> Any:
+    """Return the source of a file as Hydra would, except that another folder's option goes before one in conf/."""
     first = _first_source(self, config_path, object_type)
     if first is None or object_type != ObjectType.CONFIG or "/" not in config_path:
         return first
-    others = (source for source in self.sources if source is not first and source.provider != "schema")
-    return next((source for source in others if source.is_config(config_path) and is_ours(first)), first)
+    for source in self.sources:
+        is_other = source is not first and source.provider != "schema"
+        if is_other and source.is_config(config_path) and is_ours(first):
+            return source
+    return first

@@ -79,21 +79,21 @@ def of_algorithm(name: str, default: Any, *, _root_: Any) -> Any:
 
 def workers_together(default: int, *, _root_: Any) -> int:
     """Return the number of workers per simulated site or host if the run spans several, else a default."""
-    per_host, per_site = (
-        OmegaConf.select(_root_, f"hardware.network.{key}") for key in ("devices_per_host", "hosts_per_site")
-    )
+    devices_per_host = OmegaConf.select(_root_, "hardware.network.devices_per_host") or 1
+    hosts_per_site = OmegaConf.select(_root_, "hardware.network.hosts_per_site") or 1
     workers = OmegaConf.select(_root_, "hardware.num_workers") or 0
-    sizes = ((per_host or 1) * (per_site or 1), per_host or 1)
-    return next((size for size in sizes if 1 < size < workers and workers % size == 0), default)
+    for size in (devices_per_host * hosts_per_site, devices_per_host):
+        if 1 < size < workers and workers % size == 0:
+            return size
+    return default
 
 
 def per_rack(gpus: int, *, _root_: Any) -> int:
     """Return the GPUs to use per rack: the largest power of two if the workers fit it evenly, else all."""
     workers = OmegaConf.select(_root_, "hardware.num_workers")
     power_of_two = 2 ** (gpus.bit_length() - 1)
-    return (
-        power_of_two if isinstance(workers, int) and (workers <= power_of_two or workers % power_of_two == 0) else gpus
-    )
+    fits_evenly = isinstance(workers, int) and (workers <= power_of_two or workers % power_of_two == 0)
+    return power_of_two if fits_evenly else gpus
 
 
 def calibrated(name: str, default: Any = None) -> Any:

@@ -66,13 +66,11 @@ class SavedCommand:
         given = list(_map_folders(given, os.path.abspath))
         saved = [self.move_paths(argument) for argument in _map_folders(self.arguments, self.places.found)]
         for flags in (CONFIG_DIR, CONFIG_PATH):
-            if any(argument in flags for argument in given):
-                saved = [
-                    argument
-                    for before, argument in zip(["", *saved], saved, strict=False)
-                    if not {before, argument} & set(flags)
-                ]
-        for flag in (argument.partition("=")[0] for argument in saved if argument.startswith("-")):
+            if any(argument in flags for argument in given):  # drop the saved flag and its value
+                pairs = pairwise(["", *saved])
+                saved = [argument for before, argument in pairs if {before, argument}.isdisjoint(flags)]
+        saved_flags = [argument.partition("=")[0] for argument in saved if argument.startswith("-")]
+        for flag in saved_flags:
             if flag not in (*HARMLESS, *CONFIG_DIR, *CONFIG_PATH):
                 raise UserError(f"{field} would pass {flag}, which resume= does not repeat: type the command yourself")
         working = self.places.found(self.places.working)
@@ -162,11 +160,15 @@ def _modules(arguments: Sequence[str]) -> Iterator[Path]:
 
 
 def _list_notes(saved: Sequence[str], typed: Sequence[str], working: Path) -> Iterator[str]:
+    """Yield what a resumed command imports and calls beyond the known packages, and where it works."""
     places = list(_list_code_folders([*saved, *typed], working))
     places += [path if path.is_dir() else path.parent for path in _list_code_paths(saved, working)]
     if places:
         yield f"imports code from {', '.join(dict.fromkeys(map(os.path.abspath, places)))}"
-    if targets := [name for argument in saved for name in _TARGET.findall(argument) if not name.startswith(_KNOWN)]:
+    targets = []
+    for argument in saved:
+        targets += [name for name in _TARGET.findall(argument) if not name.startswith(_KNOWN)]
+    if targets:
         yield f"calls {', '.join(dict.fromkeys(targets))}"
     if working != Path.cwd():
         yield f"works in {working}"

@@ -120,11 +120,12 @@ def folder_name(number: int, choices: Mapping[str, str], seed: object, varied: M
     >>> folder_name(3, choices, 0, {"algorithm": "ddp", "problem": "cnn", "hardware.network.latency_s": 0.001})
     '3-ddp-sim_ethernet-cnn-latency_s_0.001-s0'
     """
-    labels = [
-        str(value) if key in BY_OPTION else f"{re.split(r'[./@]', key)[-1]}_{value}"
-        for key, value in varied.items()
-        if key not in NAMED
-    ]
+    labels = []
+    for key, value in varied.items():
+        if key in BY_OPTION:
+            labels.append(str(value))
+        elif key not in NAMED:
+            labels.append(f"{re.split(r'[./@]', key)[-1]}_{value}")
     name = "-".join([str(number), choices["algorithm"], choices["hardware"], *labels, f"s{seed}"])
     return re.sub(r"[^A-Za-z0-9._-]+", "_", name)[:LONGEST_FOLDER]
 
