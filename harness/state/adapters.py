@@ -54,7 +54,8 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
         home: the folder of the saved base model. The adapter refers to it unless the original base is unchanged.
         is_original: whether the base's frozen weights and buffers are known to equal those of the pretrained model.
     """
-    model, config = uncompiled(model), copy.deepcopy(configs_of(model)[name])
+    model = uncompiled(model)
+    config = copy.deepcopy(configs_of(model)[name])
     state = import_module("peft").get_peft_model_state_dict(model, adapter_name=name, save_embedding_layers=False)
     prefix = "" if is_a(model, "PeftModel") else "base_model.model."
     write({prefix + _normalize_key(key): tensor for key, tensor in state.items()}, folder / FILE)
@@ -126,9 +127,8 @@ def merge_adapters_(module: nn.Module) -> None:
             merge_adapters_(layer)
             continue
         for part in layer.modules():
-            part._parameters |= {
-                key: nn.Parameter(weight.data.clone(), False) for key, weight in _list_own_parameters(part)
-            }
+            parameters = _list_own_parameters(part)
+            part._parameters |= {key: nn.Parameter(weight.data.clone(), False) for key, weight in parameters}
         if hasattr(layer, "unload_and_optionally_merge_module"):
             setattr(module, name, layer.unload_and_optionally_merge_module(True, False, None))
         else:

@@ -25,9 +25,8 @@ class ModuleAttributes:
         changed = {}
         extra = {}
         for path, module in self._modules.items():
-            names = [
-                name for name, version in _read_versions(module).items() if version != self._initial[path].get(name)
-            ]
+            versions = _read_versions(module)
+            names = [name for name, version in versions.items() if version != self._initial[path].get(name)]
             changed[path] = {name: state_of(getattr(module, name)) for name in names}
             if has_extra_state(module):
                 extra[path] = module.get_extra_state()
@@ -57,11 +56,8 @@ def counters(modules: Iterable[tuple[str, nn.Module]]) -> Counters:
     for path, module in modules:
         values |= {(path, name): value for name, value in vars(module).items() if type(value) in (bool, int, float)}
         for name, buffer in module._buffers.items():
-            if (
-                buffer is not None
-                and buffer.numel() == 1
-                and name not in ("num_batches_tracked", "running_mean", "running_var")
-            ):
+            is_of_batch_norm = name in ("num_batches_tracked", "running_mean", "running_var")
+            if buffer is not None and buffer.numel() == 1 and not is_of_batch_norm:
                 values[path, name] = buffer.item()
     return values
 

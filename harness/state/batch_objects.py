@@ -99,9 +99,9 @@ def find_tensors(value: Any) -> list[torch.Tensor]:
 
 def map_tensors(function: Callable[[torch.Tensor], torch.Tensor], value: Any) -> Any:
     """Return a deep copy of a value, with the function's result in place of each tensor."""
-    replacements = {
-        id(part): function(part) if isinstance(part, torch.Tensor) else part for part in _walk(value, set())
-    }
+    replacements = {}  # by the id of the original
+    for part in _walk(value, set()):
+        replacements[id(part)] = function(part) if isinstance(part, torch.Tensor) else part
     return copy.deepcopy(value, replacements)
 
 
@@ -118,6 +118,8 @@ def _walk(value: Any, visited_ids: set[int]) -> Iterator[Any]:
 
 
 def _list_parts(value: Any) -> list[Any]:
-    items = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple) else ()
+    items: Iterable[Any] = value if isinstance(value, list | tuple) else ()
+    if isinstance(value, Mapping):
+        items = value.values()
     slots = [name for kind in type(value).__mro__ for name in vars(kind).get("__slots__", ())]
     return [*items, *getattr(value, "__dict__", {}).values(), *(getattr(value, name, None) for name in slots)]

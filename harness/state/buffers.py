@@ -39,21 +39,19 @@ class ChangedBuffers:
         # Keep each module's `_buffers` dict: it shows replaced buffers too, and does not keep parameters alive.
         self._tables = {f"{path}." if path else "": module._buffers for path, module in model.named_modules()}
         self._initial = {name: _copy_to_cpu(buffer) for name, buffer in model.named_buffers(remove_duplicate=False)}
-        frozen = [
-            (name, weight) for name, weight in model.named_parameters() if frozen_too and not weight.requires_grad
-        ]
-        self._frozen = {name: (weight, checksum(weight)) for name, weight in frozen}
+        parameters = model.named_parameters() if frozen_too else ()
+        self._frozen = {name: (weight, checksum(weight)) for name, weight in parameters if not weight.requires_grad}
 
     def copies(self) -> dict[str, torch.Tensor]:
         """Return copies of the changed tensors, on the CPU."""
-        buffers = ((prefix + name, buffer) for prefix, table in self._tables.items() for name, buffer in table.items())
-        copies = {name: _copy_to_cpu(buffer) for name, buffer in buffers if buffer is not None}
+        copies: dict[str, torch.Tensor] = {}
+        for prefix, table in self._tables.items():
+            copies |= {prefix + name: _copy_to_cpu(buffer) for name, buffer in table.items() if buffer is not None}
         changed = {name: copy for name, copy in copies.items() if not _are_equal(copy, self._initial.get(name))}
-        return changed | {
-            name: _copy_to_cpu(weight)
-            for name, (weight, initial) in self._frozen.items()
-            if checksum(weight) != initial
-        }
+        for name, (weight, initial_checksum) in self._frozen.items():
+            if checksum(weight) != initial_checksum:
+                changed[name] = _copy_to_cpu(weight)
+        return changed
 
     @contextmanager
     def kept(self) -> Iterator[None]:
@@ -141,7 +139,7 @@ def _clone_buffers(buffers: Mapping[str, torch.Tensor | None]) -> Buffers:
 
 
 def _assign_(table: Any, values: Mapping[str, Any]) -> None:
-    """Set some items of a module's table. That of a TorchScript module is no dict, and has no `update`."""
+    """Set some items of a module's table, one by one, since the table of a TorchScript module has no `update`."""
     for name, value in values.items():
         table[name] = value
 

@@ -59,18 +59,20 @@ class BuiltModels:
             self._device = device or next(model.parameters()).device
             with self._off_the_clock():
                 self.contents = self.contents or ModelContents(model, seed, is_split=not self._frozen_too)
-        if any(module._buffers for module in model.modules()) or not all(
-            weight.requires_grad for weight in model.parameters()
-        ):
+        has_buffers = any(module._buffers for module in model.modules())
+        if has_buffers or not all(weight.requires_grad for weight in model.parameters()):
             with self._off_the_clock():
                 watched.append(ChangedBuffers(model, self._frozen_too))
 
     def changed(self) -> dict[int, Buffers]:
         """Return copies of the changed buffers, by seed. If several models share a seed, the first one wins."""
-        return {
-            seed: {name: copy for model_buffers in reversed(watched) for name, copy in model_buffers.copies().items()}
-            for seed, watched in self._by_seed.items()
-        }
+        changed: dict[int, Buffers] = {}
+        for seed, watched in self._by_seed.items():
+            copies: dict[str, torch.Tensor] = {}
+            for model_buffers in reversed(watched):
+                copies |= model_buffers.copies()
+            changed[seed] = copies
+        return changed
 
     def changed_in_first(self) -> Buffers:
         """Return copies of the changed buffers for the seed of the first model."""
@@ -82,34 +84,32 @@ class BuiltModels:
 
     def state_dict(self) -> dict[str, Any]:
         """Return the models' changed state, except their trainable parameters."""
-        buffers = {
-            seed: [model_buffers.copies() for model_buffers in watched] for seed, watched in self._by_seed.items()
-        }
-        return {
-            "buffers": buffers,
-            "attributes": [self._own(attributes.state_dict()) for attributes in self._attributes or ()],
-        }
+        buffers = {}
+        for seed, watched in self._by_seed.items():
+            buffers[seed] = [model_buffers.copies() for model_buffers in watched]
+        attributes = [self._own(model_attributes.state_dict()) for model_attributes in self._attributes or ()]
+        return {"buffers": buffers, "attributes": attributes}
 
     def merged(self, states: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
         """Build this rank's `state_dict` from the states of ranks in another layout. The first with a value wins."""
         buffers: dict[int, list[dict[str, Any]]] = {}
         attributes: dict[str, dict[str, Any]] = {"changed": {}, "extra": {}}
-        for state in reversed(states):
+        for state in reversed(states):  # only the first model of each list is taken
             for seed, copies in state["buffers"].items():
-                pairs = (pair for model_copies in copies[:1] for pair in model_copies.items())
-                local = {name: buffer for name, buffer in pairs if name.rpartition(".")[0] not in self.elsewhere}
+                of_first = copies[0] if copies else {}
+                local = {name: copy for name, copy in of_first.items() if name.rpartition(".")[0] not in self.elsewhere}
                 buffers.setdefault(seed, [{}])[0].update(local)
-            for key, by_path in (
-                pair for model_attributes in state["attributes"][:1] for pair in self._own(model_attributes).items()
-            ):
-                attributes[key] |= by_path
+            if state["attributes"]:
+                for key, by_path in self._own(state["attributes"][0]).items():
+                    attributes[key] |= by_path
         return {"buffers": buffers, "attributes": [attributes]}
 
     def _own(self, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        return {
-            key: {path: by_path[path] for path in by_path if path not in self.elsewhere}
-            for key, by_path in attributes.items()
-        }
+        """Return a `ModuleAttributes.state_dict` without the modules that only other pipeline stages run."""
+        local = {}
+        for key, by_path in attributes.items():
+            local[key] = {path: state for path, state in by_path.items() if path not in self.elsewhere}
+        return local
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore the models that have been built so far. Models built later, between batches, start afresh."""

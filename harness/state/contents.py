@@ -1,7 +1,9 @@
 """Lists the keys of a new model's `state_dict`, and later finds a rank's pieces of the untrained tensors."""
 
+import math
 import weakref
 from collections.abc import Collection, Iterator
+from itertools import chain
 from typing import Any
 
 import torch
@@ -40,22 +42,16 @@ class ModelContents:
         self.full_layout = layout_of(model, self.length)
         tensors = dict(model.named_buffers()) | dict(model.named_parameters())
         first_names = {id(tensor): plain_name(name) for name, tensor in tensors.items()}
-        state = model.state_dict(keep_vars=True)
-        self.names = {
-            plain_name(key): first_names.get(id(tensor), plain_name(key))
-            for key, tensor in state.items()
-            if is_dense(tensor)
-        }
+        state = {key: tensor for key, tensor in model.state_dict(keep_vars=True).items() if is_dense(tensor)}
+        self.names = {plain_name(key): first_names.get(id(tensor), plain_name(key)) for key, tensor in state.items()}
         self._modules = weakref.WeakValueDictionary(dict(model.named_modules()))
         untrained_names = set(self.names.values()) - {plain_name(slot.name) for slot in self.layout}
-        self._untrained = {  # a tied tensor may be held under any of its names
-            name: (first_names[id(tensor)], tensor.shape)
-            for name, tensor in [
-                *model.named_buffers(remove_duplicate=False),
-                *model.named_parameters(remove_duplicate=False),
-            ]
-            if first_names[id(tensor)] in untrained_names
-        }
+        # A tied tensor may be held under any of its names.
+        aliases = [*model.named_buffers(remove_duplicate=False), *model.named_parameters(remove_duplicate=False)]
+        self._untrained: dict[str, tuple[str, torch.Size]] = {}  # the tensor's first name and its shape
+        for name, tensor in aliases:
+            if first_names[id(tensor)] in untrained_names:
+                self._untrained[name] = first_names[id(tensor)], tensor.shape
         # Keep the model alive, since an algorithm with a native kernel drops it.
         self._model = model if self._untrained and not is_split else None
 
@@ -70,11 +66,8 @@ class ModelContents:
             module = None if path in elsewhere else self._modules.get(path)
             tensor = None if module is None else {**module._parameters, **module._buffers}.get(attribute)
             if tensor is not None and is_dense(tensor) and not tensor.is_meta:
-                yield (
-                    first_name,
-                    shape,
-                    _find_pieces(tensor.detach(), shape, vars(module).get(SHARDS, {}).get(attribute)),
-                )
+                shard = vars(module).get(SHARDS, {}).get(attribute)
+                yield first_name, shape, _find_pieces(tensor.detach(), shape, shard)
 
 
 def _find_pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
@@ -82,23 +75,27 @@ def _find_pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
     indices = [[range(size)] for size in shape]
     if shard is not None:
         indices[shard.dim] = shard.take_ranges(indices[shard.dim])
-    if hasattr(tensor, "to_local"):  # FSDP cuts along the last dimension of its mesh
+    if hasattr(tensor, "to_local"):  # a DTensor of FSDP, which cuts along the last dimension of its mesh
         mesh = tensor.device_mesh
         dim = tensor.placements[-1].dim
-        rows = [row for span in indices[dim] for row in span]
-        count = -(-len(rows) // mesh.size(-1))
-        indices[dim] = _group_into_ranges(rows[mesh.get_local_rank(mesh.ndim - 1) * count :][:count])
+        rows = list(chain(*indices[dim]))
+        rows_per_rank = math.ceil(len(rows) / mesh.size(-1))
+        first = mesh.get_local_rank(mesh.ndim - 1) * rows_per_rank
+        indices[dim] = _group_into_ranges(rows[first : first + rows_per_rank])
         tensor = tensor.to_local()
-    if (
-        list(tensor.shape) != [sum(map(len, ranges)) for ranges in indices]
-        or tensor.nbytes > tensor.untyped_storage().nbytes() == 0
-    ):
+    if list(tensor.shape) != [sum(map(len, ranges)) for ranges in indices]:
+        return []
+    if tensor.nbytes > 0 and tensor.untyped_storage().nbytes() == 0:  # its memory has been freed
         return []
     return pieces_of(tensor, indices) if shape.numel() else [Piece((0,) * len(shape), tensor)]
 
 
 def _group_into_ranges(numbers: list[int]) -> list[range]:
+    """Return each series of consecutive numbers as a range."""
     ranges: list[range] = []
     for number in numbers:
-        ranges.append(range(ranges.pop().start if ranges and ranges[-1].stop == number else number, number + 1))
+        if ranges and ranges[-1].stop == number:
+            ranges[-1] = range(ranges[-1].start, number + 1)
+        else:
+            ranges.append(range(number, number + 1))
     return ranges

@@ -153,6 +153,7 @@ class KeptAttributes:
         return value
 
     def _keep_contents(self, value: Any, undo: ExitStack) -> None:
+        """Note how changes inside an array, a container or a helper object are undone, and lend what it holds."""
         if type(value) is np.ndarray and value.flags.writeable and value.nbytes <= _COPIED_BYTES:
             undo.callback(np.copyto, value, value.copy())
         elif type(value) is tuple:
@@ -160,14 +161,17 @@ class KeptAttributes:
                 if not torch.is_tensor(item):
                     self._lend(item)
         elif isinstance(value, list | deque | dict | set) and type(value).__module__ in ("builtins", "collections"):
-            if self._tensors_too or len(value) <= _SEARCHED_ITEMS:
-                undo.callback(refill_, value, copy.copy(value))
-            if len(value) <= _SEARCHED_ITEMS and not isinstance(value, set):
-                for key in list(value) if isinstance(value, dict) else range(len(value)):
-                    if not (torch.is_tensor(value[key]) and _is_large(value[key])):
-                        value[key] = self._lend(value[key])
+            self._keep_items(value, undo)
         elif _is_helper(value):
             self._lend(vars(value))
+
+    def _keep_items(self, container: list | deque | dict | set, undo: ExitStack) -> None:
+        if self._tensors_too or len(container) <= _SEARCHED_ITEMS:
+            undo.callback(refill_, container, copy.copy(container))
+        if len(container) <= _SEARCHED_ITEMS and not isinstance(container, set):
+            for key in list(container) if isinstance(container, dict) else range(len(container)):
+                if not (torch.is_tensor(container[key]) and _is_large(container[key])):
+                    container[key] = self._lend(container[key])
 
 
 def _is_large(tensor: torch.Tensor) -> bool:
@@ -179,11 +183,8 @@ def _is_helper(value: Any) -> bool:
     kind = type(value)
     if kind is SimpleNamespace:
         return True
-    if (
-        kind.__module__ in sys.builtin_module_names
-        or isinstance(value, type | Dataset | Component)
-        or not kind.__dictoffset__
-    ):
+    is_builtin = kind.__module__ in sys.builtin_module_names
+    if is_builtin or isinstance(value, type | Dataset | Component) or not kind.__dictoffset__:
         return False
     file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
     return hasattr(kind, "load_state_dict") or not file.startswith(LIBRARIES)

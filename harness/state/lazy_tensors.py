@@ -122,12 +122,11 @@ def read_for_forward(model: nn.Module) -> Iterator[None]:
     replaced: list[tuple[nn.Module, dict[str, Any]]] = []
 
     def begin(module: nn.Module, _: Any) -> None:
-        lazy_parameters: dict[str, Any] = {
-            name: weight for name, weight in module._parameters.items() if isinstance(weight, LazyTensor)
-        }
+        table: dict[str, Any] = module._parameters
+        lazy_parameters = {name: weight for name, weight in table.items() if isinstance(weight, LazyTensor)}
         replaced.append((module, lazy_parameters))
         for name, parameter in lazy_parameters.items():
-            module._parameters[name] = _materialize_parameter(parameter)  # type: ignore[assignment]
+            table[name] = _materialize_parameter(parameter)
 
     def end(*_: Any) -> None:
         module, lazy_parameters = replaced.pop()
@@ -165,6 +164,7 @@ def _reader(tensor: torch.Tensor) -> Read:
 
 
 def _compute(func: Any, args: tuple, kwargs: dict) -> Any:
+    """Read the lazy arguments of an operator, and call it."""
     args, kwargs = tree_map_only(_Argument, lambda argument: argument.read(), (args, kwargs))
     return func(*args, **kwargs)
 
@@ -172,8 +172,9 @@ def _compute(func: Any, args: tuple, kwargs: dict) -> Any:
 def _apply_in_place(func: Any, target: LazyTensor, args: tuple, kwargs: dict) -> LazyTensor:
     """Apply an in-place operator to a lazy tensor: at its next read if the source postpones, else now."""
     base = target.source.base
-    while base is not None:
-        base.read, base = partial(_refuse_read, func), base.base
+    while base is not None:  # the write does not reach the tensors that the target is a view of
+        base.read = partial(_refuse_read, func)
+        base = base.base
     before = target.source.read
     after = partial(_compute, func, (_Argument(lambda: before().clone()), *args[1:]), kwargs)
     target.source.read = after if target.source.postpones else _reader(after())
@@ -202,8 +203,5 @@ def _postpone_operator(func: Any, args: tuple, kwargs: dict, compute: Callable[[
         number = next(numbers)
         return LazyTensor(meta_result, device, Source(lambda: tree_leaves(compute())[number], True, base))
 
-    return (
-        tree_map_only(torch.Tensor, make_lazy, results)
-        if all(map(torch.is_tensor, tree_leaves(results)))
-        else compute()
-    )
+    are_tensors = all(map(torch.is_tensor, tree_leaves(results)))
+    return tree_map_only(torch.Tensor, make_lazy, results) if are_tensors else compute()

@@ -95,6 +95,7 @@ class ModelCopies:
         shared = tuple(path for path, part in _list_parts(second) if _identify(part) in earlier)
         if not shared:
             return second, ()
+        # The builds share parts. A third one, with the second one's random numbers, shows whether a call edits them.
         before = _describe_model(second)
         of_second = {_identify(part): part for _, part in _list_members(second)}  # the values keep the ids unique
         generators.restore()
@@ -188,9 +189,10 @@ def _describe_model(model: nn.Module) -> dict[str, str]:
 
 
 def _identify(part: Any) -> int:
-    """Return an address. That of a trainable parameter is its memory's, which each `nn.Parameter(tensor)` shares."""
+    """Return a part's id. A trainable parameter gets its memory's address, which each `nn.Parameter(tensor)` shares."""
     with _disable_current_modes():
-        return (is_ordinary(part) and part.requires_grad and part.data_ptr()) or id(part)
+        address = part.data_ptr() if is_ordinary(part) and part.requires_grad else 0
+        return address or id(part)
 
 
 def _copy_model(model: nn.Module) -> nn.Module:

@@ -32,18 +32,19 @@ def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements:
         elements: the range of flat indices that the rank holds, if it has only a part of the shard; `local` is then
             flat.
 
-    >>> [each.offsets for each in pieces_of(torch.zeros(4), [[range(2, 4)], [range(3)]], range(1, 5))]
+    >>> [piece.offsets for piece in pieces_of(torch.zeros(4), [[range(2, 4)], [range(3)]], range(1, 5))]
     [(2, 1), (3, 0)]
     """
     shape = [sum(map(len, ranges)) for ranges in indices]
     boxes = [Piece((0,) * len(shape), local)] if elements is None else _cut_into_boxes(local, shape, elements.start)
     pieces = []
     for box in boxes:
-        sides = [_list_overlaps(*each) for each in zip(indices, box.offsets, box.values.shape, strict=True)]
-        pieces += [
-            Piece(tuple(at for at, _ in corner), box.values[tuple(box_slice for _, box_slice in corner)])
-            for corner in product(*sides)
-        ]
+        sides = zip(indices, box.offsets, box.values.shape, strict=True)
+        overlaps_by_dim = [_list_overlaps(ranges, start, size) for ranges, start, size in sides]
+        for overlaps in product(*overlaps_by_dim):
+            offsets = tuple(offset for offset, _ in overlaps)
+            slices = tuple(box_slice for _, box_slice in overlaps)
+            pieces.append(Piece(offsets, box.values[slices]))
     return [piece for piece in pieces if piece.values.numel()]
 
 
@@ -51,8 +52,9 @@ def _cut_into_boxes(flat: torch.Tensor, shape: Sequence[int], start: int) -> lis
     """Cut consecutive elements of a tensor into the rest of a row, whole rows, and the beginning of a row."""
     if not len(flat) or not shape:
         return [Piece((), flat.view(()))] if len(flat) else []
-    row, skipped = divmod(start, width := prod(shape[1:]))
-    if skipped or len(flat) < width:
+    width = prod(shape[1:])
+    row, skipped = divmod(start, width)
+    if skipped or len(flat) < width:  # a part of one row is cut along the next dimension
         count = min(len(flat), width - skipped)
         first = [Piece((row, *at), values[None]) for at, values in _cut_into_boxes(flat[:count], shape[1:], skipped)]
     else:

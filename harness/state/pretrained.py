@@ -39,7 +39,8 @@ def base_of(model: nn.Module) -> Any:
         return None
     base = _copy_without_wrappers(model)
     if base._hf_peft_config_loaded:
-        base._hf_peft_config_loaded, base._weight_conversions = False, None  # these may come from the adapter's file
+        base._hf_peft_config_loaded = False
+        base._weight_conversions = None  # these may come from the adapter's file
     vars(base).pop("peft_config", None)
     if any(map(parametrize.is_parametrized, base.modules())):
         _apply_added_parametrizations_(base)
@@ -49,11 +50,8 @@ def base_of(model: nn.Module) -> Any:
 def save_pretrained(base: Any, folder: Path) -> None:
     """Write the weights and the configuration of a result of `base_of`."""
     state = base.state_dict(keep_vars=True)
-    tied = {
-        name
-        for name, source in getattr(base, "all_tied_weights_keys", {}).items()
-        if state.get(name) is state.get(source)
-    }
+    ties = getattr(base, "all_tied_weights_keys", {})
+    tied = {name for name, source in ties.items() if state.get(name) is state.get(source)}
     generation = base.generation_config if base.can_generate() else None
     if generation is not None:  # transformers refuses to save with an invalid one, such as an unused temperature
         base.generation_config = type(generation)()
@@ -62,11 +60,8 @@ def save_pretrained(base: Any, folder: Path) -> None:
         base.save_pretrained(folder, state_dict={} if has_lazy(untied) else separate(untied), max_shard_size=2**62)
         if has_lazy(untied):  # transformers would read all lazy tensors at once
             (folder / FILE).unlink(missing_ok=True)
-            untied = {
-                name: tensor.detach()
-                for name, tensor in untied.items()
-                if name not in (base._keys_to_ignore_on_save or ())
-            }
+            left_out = base._keys_to_ignore_on_save or ()
+            untied = {name: tensor.detach() for name, tensor in untied.items() if name not in left_out}
             write(import_module("transformers.modeling_utils").revert_weight_conversion(base, untied), folder / FILE)
     if generation is not None:
         generation.to_json_file(folder / "generation_config.json")
@@ -129,9 +124,9 @@ def _copy_without_wrappers(module: nn.Module) -> Any:
     if isinstance(module, torch.jit.ScriptModule):
         return module
     copy = object.__new__(type(module))
-    children = {
-        name: None if child is None else _copy_without_wrappers(child) for name, child in module._modules.items()
-    }
+    children = {}
+    for name, child in module._modules.items():
+        children[name] = None if child is None else _copy_without_wrappers(child)
     vars(copy).update(vars(module), _modules=children, _parameters={**module._parameters}, _buffers={**module._buffers})
     return copy
 

@@ -28,7 +28,8 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
         return
     shards = [dict[str, torch.Tensor]()]
     total = 0
-    for name, tensor in ((name, tensor) for name, tensor in tensors.items() if is_dense(tensor)):
+    dense = {name: tensor for name, tensor in tensors.items() if is_dense(tensor)}
+    for name, tensor in dense.items():
         if shards[-1] and path.name == FILE and _bytes(shards[-1]) + tensor.nbytes > MAX_SHARD_BYTES:
             shards.append({})
         shards[-1][name] = tensor
@@ -37,12 +38,12 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
         write_one_by_one(shards[0], path)
         return
     files = {f"model-{number:05}-of-{len(shards):05}.safetensors": shard for number, shard in enumerate(shards, 1)}
+    weight_map: dict[str, str] = {}
     for file, shard in files.items():
         write_one_by_one(shard, path.with_name(file))
-    weight_map = {name: file for file, shard in files.items() for name in shard}
-    path.with_name(INDEX).write_text(
-        json.dumps({"metadata": {"total_size": total}, "weight_map": weight_map}, indent=2)
-    )
+        weight_map |= dict.fromkeys(shard, file)
+    index = {"metadata": {"total_size": total}, "weight_map": weight_map}
+    path.with_name(INDEX).write_text(json.dumps(index, indent=2))
 
 
 def has_lazy(tensors: Mapping[str, Any]) -> bool:
@@ -102,13 +103,15 @@ def write_one_by_one(tensors: Mapping[str, torch.Tensor], path: Path) -> None:
     for name, tensor in tensors.items():
         if (dtype := _DTYPES.get(str(tensor.dtype).removeprefix("torch."))) is None:
             raise OSError(0, f"safetensors has no {tensor.dtype}, which {name} is")
-        header[name] = {"dtype": dtype, "shape": list(tensor.shape), "data_offsets": [end, end := end + tensor.nbytes]}
+        header[name] = {"dtype": dtype, "shape": list(tensor.shape), "data_offsets": [end, end + tensor.nbytes]}
+        end += tensor.nbytes
     text = json.dumps(header).encode()
-    text += b" " * (-len(text) % 8)
+    text += b" " * (-len(text) % 8)  # pad the header to a multiple of 8 bytes
     with path.open("wb") as file:
         file.write(len(text).to_bytes(8, "little") + text)
-        for tensor in (tensor for tensor in tensors.values() if tensor.numel()):
-            file.write(values_of(tensor).detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
+        for tensor in tensors.values():
+            if tensor.numel():
+                file.write(values_of(tensor).detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
 
 
 def _bytes(tensors: Mapping[str, torch.Tensor]) -> int:

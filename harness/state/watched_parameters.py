@@ -88,11 +88,8 @@ class WatchedParameters:
         for path, module in self.modules():
             if any(_is_plain(weight) and id(weight) not in self._guarded for weight in module._parameters.values()):
                 guarded_ids = set(self._guarded)
-                self._copies += [
-                    record
-                    for record in self._record_parameters(path, module)
-                    if id(record.parameter) not in guarded_ids
-                ]
+                records = self._record_parameters(path, module)
+                self._copies += [record for record in records if id(record.parameter) not in guarded_ids]
 
     def check(self) -> None:
         """Refuse any write or replacement of a parameter since `begin`. Call it between two steps.
@@ -127,27 +124,22 @@ class WatchedParameters:
         return (pair for modules in self._models for pair in modules.items())
 
     def _record_parameters(self, path: str, module: nn.Module) -> Iterator[_Seen]:
+        """Yield a record of each plain parameter of a module, and guard those whose writes the algorithm would lose."""
         for attribute, parameter in module._parameters.items():
             if parameter is None or not _is_plain(parameter):
                 continue
             name = f"{path}.{attribute}".lstrip(".")
             kind: Kind = "trainable" if parameter.requires_grad else "frozen"
-            is_lost = kind in self._lost and not any(
-                _is_named(parameter, self._models, other) for other in self.rewritten()
-            )
-            record = _Seen(
-                name,
-                attribute,
-                parameter,
-                kind,
-                parameter._version if is_lost else None,
-                parameter.untyped_storage(),
-                parameter.grad,
-            )
+            is_lost = kind in self._lost and not self._is_rewritten(parameter)
+            version = parameter._version if is_lost else None
+            record = _Seen(name, attribute, parameter, kind, version, parameter.untyped_storage(), parameter.grad)
             if is_lost:
                 _wrap_data()
                 self._guarded.setdefault(id(parameter), record)
             yield record
+
+    def _is_rewritten(self, parameter: nn.Parameter) -> bool:
+        return any(_is_named(parameter, self._models, name) for name in self.rewritten())
 
 
 _of_this_rank: ContextVar[WatchedParameters | None] = ContextVar("watched parameters", default=None)
@@ -174,29 +166,29 @@ def _get_parameter(module: nn.Module, attribute: str) -> nn.Parameter | None:
 
 
 def _check_memory(record: _Seen) -> None:
+    """Refuse a parameter that has been written to, given other memory or unfrozen since it was recorded."""
     parameter = record.parameter
     if record.version is not None:
         if parameter._version != record.version or parameter.untyped_storage() is not record.storage:
             raise _changed(record)
     elif record.kind == "trainable" and parameter.untyped_storage() is not record.storage:
         fix = "write `weight.data.copy_(new)` in place of `weight.data = new`"
-        raise UserError(
-            f"the model replaces the parameter {record.name} {_LATE}, so the optimizer would miss it: {fix}"
-        )
+        cause = f"the model replaces the parameter {record.name} {_LATE}"
+        raise UserError(f"{cause}, so the optimizer would miss it: {fix}")
     if record.kind == "frozen" and parameter.requires_grad:
         fix = "leave it trainable from the start, and detach it for as long as it should stay frozen"
         raise UserError(f"the model unfreezes the parameter {record.name} {_LATE}, and no optimizer has it: {fix}")
 
 
 def _check_place(record: _Seen, module: nn.Module) -> None:
+    """Refuse a parameter that its module no longer holds, or whose gradient is another tensor by now."""
     if _get_parameter(module, record.attribute) is not record.parameter:
         fix = "write `weight.data.copy_(new)` in place of a new nn.Parameter"
         raise UserError(f"the model replaces the parameter {record.name}, so the run would lose the new one: {fix}")
     if record.gradient is not None and record.parameter.grad is not record.gradient:
         fix = "call no `zero_grad` there, and take inner gradients with torch.autograd.grad"
-        raise UserError(
-            f"the loss replaces the gradient of {record.name} {_LATE}, so the optimizer would miss it: {fix}"
-        )
+        cause = f"the loss replaces the gradient of {record.name} {_LATE}"
+        raise UserError(f"{cause}, so the optimizer would miss it: {fix}")
 
 
 def _changed(record: _Seen) -> UserError:

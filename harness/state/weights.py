@@ -50,11 +50,8 @@ def save_weights(
     state = _read_state(model)
     adapter = adapters.active_adapter(model)
     base = base_of(model) if adapter or not adapters.configs_of(model) else None
-    rest = {
-        _strip_compile_prefix(name): buffer
-        for name, buffer in model.named_buffers()
-        if name in changed and _strip_compile_prefix(name) not in state
-    }
+    buffers = {_strip_compile_prefix(name): buffer for name, buffer in model.named_buffers() if name in changed}
+    rest = {name: buffer for name, buffer in buffers.items() if name not in state}
     try:
         if base is None:
             write(state, folder / FILE)
@@ -109,7 +106,8 @@ def delete_weights(folder: Path) -> None:
 def files_of(path: Path) -> list[Path]:
     """Return all files that `load_weights_` may read for a path."""
     adapter = [_locate_adapter_file(path), path.with_name(adapters.CONFIG)] if _has_adapter(path) else []
-    return [*shards_of(path), *([_locate_rest_file(path)] if _locate_rest_file(path).exists() else []), *adapter]
+    rest = [_locate_rest_file(path)] if _locate_rest_file(path).exists() else []
+    return [*shards_of(path), *rest, *adapter]
 
 
 def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> None:
@@ -130,57 +128,68 @@ def load_weights_(model: nn.Module, path: Path, field: str = "weights.load") -> 
     saved = {_strip_compile_prefix(name): tensor for name, tensor in read(path, field).items()}
     rest = read(_locate_rest_file(path), field) if _locate_rest_file(path).exists() else {}
     for name, buffer in model.named_buffers():
-        saved_buffer = None if _strip_compile_prefix(name) in state else rest.pop(_strip_compile_prefix(name), None)
+        key = _strip_compile_prefix(name)
+        saved_buffer = None if key in state else rest.pop(key, None)  # only buffers that are not persistent
         # A buffer of another shape is a cache, or depends on the batch size, and is skipped.
         if saved_buffer is not None and saved_buffer.shape == buffer.shape:
             _assign_(buffer, saved_buffer)
+
+    # Find the tensors that the model has beyond its base model, such as adapters.
     base_state = {} if base is None else _read_state(base)
     base_ids = set(map(id, base_state.values()))
     added_shapes = {name: tensor.shape for name, tensor in state.items() if id(tensor) not in base_ids}
     for config in adapters.configs_of(model).values():
         config.base_model_name_or_path = None  # the named base model may have other weights
-    if base is None or added_shapes.keys() & saved.keys():  # the file has the model's own names
-        _copy_values_(state, state, saved, source, "choose the problem that wrote it")
+
+    # Case 1: the file has the model's own names.
+    if base is None or added_shapes.keys() & saved.keys():
+        _copy_values_(saved, into=state, required=state, source=source, fix="choose the problem that wrote it")
         return
+
+    # Case 2: the file has the base model's names. Saved adapters that fit, if any, are in `rest`.
     fix = "use problem.model=FOLDER"
-    merges = _has_adapter(path) and not (
-        adapters.is_scaled_alike(model, path.parent)
-        and added_shapes == {name: tensor.shape for name, tensor in rest.items()}
-    )
-    rest = {} if merges else {name: tensor for name, tensor in rest.items() if name in state}
-    _copy_values_(state, state | base_state, converted(base, saved) | rest, source, fix)
-    if merges:
-        with forked_generators():
-            merged = adapters.merged_state(base, path.parent, read(_locate_adapter_file(path), field), source)
-        _copy_values_(state, base_state, merged, f"{source}, with its adapters merged,", fix)
+    rest_shapes = {name: tensor.shape for name, tensor in rest.items()}
+    if not _has_adapter(path) or (adapters.is_scaled_alike(model, path.parent) and added_shapes == rest_shapes):
+        rest = {name: tensor for name, tensor in rest.items() if name in state}
+        _copy_values_(converted(base, saved) | rest, into=state | base_state, required=state, source=source, fix=fix)
+        return
+
+    # Case 3: the saved adapters do not fit those of the model, so they are merged into its base weights.
+    _copy_values_(converted(base, saved), into=state | base_state, required=state, source=source, fix=fix)
+    with forked_generators():
+        merged = adapters.merged_state(base, path.parent, read(_locate_adapter_file(path), field), source)
+    _copy_values_(merged, into=base_state, required=state, source=f"{source}, with its adapters merged,", fix=fix)
 
 
-def _copy_values_(required: Tensors, targets: Tensors, values: Tensors, source: str, fix: str) -> None:
-    """Copy values into the targets of the same names. Refuse them unless they cover all tensors in `required`."""
+def _copy_values_(values: Tensors, into: Tensors, required: Tensors, source: str, fix: str) -> None:
+    """Copy values into the tensors of the same names. Refuse them unless they cover all tensors in `required`."""
     differences = []
-    source_names = dict[int, str]()
+    value_names = dict[int, str]()  # by the id of the tensor that gets the value, since a tied one has several names
     for name in sorted(values):
-        if name not in targets:
+        if name not in into:
             differences.append(f"has {name}, which the model lacks")
-        elif (shape := tuple(values[name].shape)) != (needed := tuple(targets[name].shape)):
-            source_names[id(targets[name])] = name
-            differences.append(f"has {name} of shape {shape}, and the model needs {needed}")
-        elif (other := source_names.setdefault(id(targets[name]), name)) != name and _differ(
-            values[name], values[other]
-        ):
-            differences.append(f"has different values for {other} and {name}, which the model ties")
-    missing = [name for name, tensor in required.items() if id(tensor) not in source_names]
-    differences[:0] = [
-        f"lacks {name}" for name in missing if not any(part in name for part in _LORA_INPUTS + _LORA_OUTPUTS)
-    ]
+            continue
+        shape = tuple(values[name].shape)
+        first_name = value_names.setdefault(id(into[name]), name)
+        if shape != tuple(into[name].shape):
+            value_names[id(into[name])] = name
+            differences.append(f"has {name} of shape {shape}, and the model needs {tuple(into[name].shape)}")
+        elif first_name != name and _differ(values[name], values[first_name]):
+            differences.append(f"has different values for {first_name} and {name}, which the model ties")
+    missing = [name for name, tensor in required.items() if id(tensor) not in value_names]
+    differences = [f"lacks {name}" for name in missing if not _is_lora(name)] + differences
     if differences:
-        others = f" (and {len(differences) - 1} more differences)" * (len(differences) > 1)
+        others = f" (and {len(differences) - 1} more differences)" if len(differences) > 1 else ""
         raise UserError(f"{source} {differences[0]}{others}: {fix}")
-    for name in source_names.values():
-        _assign_(targets[name], values[name])
-    for name in missing:
+    for name in value_names.values():
+        _assign_(into[name], values[name])
+    for name in missing:  # a LoRA adapter changes nothing once one of its two factors is zero
         if any(part in name for part in _LORA_OUTPUTS):
             required[name].detach().zero_()
+
+
+def _is_lora(name: str) -> bool:
+    return any(part in name for part in _LORA_INPUTS + _LORA_OUTPUTS)
 
 
 def _assign_(tensor: torch.Tensor, value: torch.Tensor) -> None:
@@ -194,9 +203,8 @@ def _differ(tensor: torch.Tensor, other: torch.Tensor) -> bool:
 
 
 def _read_state(model: nn.Module) -> dict[str, torch.Tensor]:
-    return {
-        _strip_compile_prefix(name): each for name, each in model.state_dict(keep_vars=True).items() if is_dense(each)
-    }
+    state = model.state_dict(keep_vars=True)
+    return {_strip_compile_prefix(name): tensor for name, tensor in state.items() if is_dense(tensor)}
 
 
 def _strip_compile_prefix(name: str) -> str:

@@ -14,11 +14,14 @@ import torch
 
 Draw = Callable[..., torch.Tensor]  # fills a tensor, and takes the keyword `generator`
 
-_N, _M, _A, _DEGREE = 624, 397, 0x9908B0DF, 19937  # Matsumoto and Nishimura, ACM TOMACS 1998
+_N = 624  # the words of a state; N, M and A are named as by Matsumoto and Nishimura, ACM TOMACS 1998
+_M = 397  # the offset of the recurrence's middle word
+_A = 0x9908B0DF  # the last row of the recurrence's matrix
+_DEGREE = 19937  # the degree of the recurrence's polynomial
 _WORDS = slice(3, 3 + _N)  # the generator's words within torch's state, as 64-bit integers
 _GROUP = 16  # `normal_` transforms elements in groups of this size, and redraws a shorter last group
-_WORTH_A_JUMP = 2**19
-_DIGIT = 4
+_WORTH_A_JUMP = 2**19  # fewer words than this are skipped by drawing them
+_DIGIT = 4  # the coefficients of a polynomial that one look-up in a table of sums covers
 
 
 @cache
@@ -42,7 +45,7 @@ def draw_part_(part: torch.Tensor, first: int, count: int, draw: Draw, generator
     """Fill `part` with the slice from index `first` of a random tensor of `count` elements."""
     last_group = max(0, count // _GROUP - 1) * _GROUP
     start = min(first - first % _GROUP, last_group)
-    stop = -(-(first + len(part)) // _GROUP) * _GROUP
+    stop = (first + len(part) + _GROUP - 1) // _GROUP * _GROUP  # only whole groups are drawn
     stop = count if stop > last_group else stop
     if (words := start * _count_element_words(part.dtype)) >= _WORTH_A_JUMP:
         _jump_(generator, words)
@@ -82,7 +85,7 @@ def _compute_later_state(words: bytes, count: int) -> bytes:
 
 @cache
 def _locate_terms(count: int) -> list[np.ndarray]:
-    """Return the offsets of a jump's terms in the table of `_compute_later_state`, in groups that fit into a processor's cache."""
+    """Return the offsets of a jump's terms in the table of sums, in groups that fit into a processor's cache."""
     exponents = _list_exponents(_reduce_power(count))
     digits = np.bincount(exponents // _DIGIT, 2 ** (exponents % _DIGIT)).astype(np.int64)
     return np.array_split(digits * (_N + _DEGREE) + np.arange(len(digits)) * _DIGIT, 32)
@@ -95,9 +98,8 @@ def _extend_sequence(words: np.ndarray) -> np.ndarray:
     sequence[:_N] = words
     for at in range(0, _DEGREE, step):
         joined = (sequence[at : at + step] & 0x80000000) | (sequence[at + 1 : at + 1 + step] & 0x7FFFFFFF)
-        sequence[at + _N : at + _N + step] = (
-            sequence[at + _M : at + _N] ^ (joined >> 1) ^ ((joined & 1) * np.uint32(_A))
-        )
+        twisted = (joined >> 1) ^ ((joined & 1) * np.uint32(_A))
+        sequence[at + _N : at + _N + step] = sequence[at + _M : at + _N] ^ twisted
     return sequence
 
 
@@ -106,7 +108,8 @@ def _reduce_power(exponent: int) -> int:
     """Return t^exponent modulo the recurrence's polynomial, as an integer with one bit per coefficient."""
     if exponent < _DEGREE:
         return 1 << exponent
-    remainder = int(f"{_reduce_power(exponent // 2):b}", 4) << exponent % 2  # squaring doubles the exponents
+    # Squaring over GF(2) doubles every exponent, as reading the binary digits in base 4 does.
+    remainder = int(f"{_reduce_power(exponent // 2):b}", 4) << exponent % 2
     *lower_powers, _ = _find_characteristic()
     while (excess := remainder.bit_length() - _DEGREE) > 0:
         shift = max(0, excess - (_DEGREE - lower_powers[-1]))

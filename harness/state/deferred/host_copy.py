@@ -62,6 +62,7 @@ def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.M
 
 
 def _offer_model(address: str, build: Callable[[], nn.Module], owner: object) -> None:
+    """Build the model and serve its file at an address, unless another process has bound that address."""
     listener, file = socket.socket(socket.AF_UNIX), tempfile.TemporaryFile()  # noqa: SIM115 - `_serve_file` closes them
     try:
         listener.bind(address)

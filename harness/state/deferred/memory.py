@@ -50,6 +50,7 @@ class Memory:
         return whole[span.start : span.stop]
 
     def _list_needed_writes(self, version: int, span: range) -> list["Fill | Call"]:
+        """Return the writes that touch a range of bytes, from the last one on that overwrites all of it."""
         needed = []
         for write in reversed(self.writes[:version]):
             written = write.target.span
@@ -92,18 +93,16 @@ class View:
     def value(self, recent: Recent) -> torch.Tensor:
         """Compute the elements of the view."""
         start = self.span.start // _ALIGNMENT * _ALIGNMENT
-        stop = -(-self.span.stop // _ALIGNMENT) * _ALIGNMENT
+        stop = (self.span.stop + _ALIGNMENT - 1) // _ALIGNMENT * _ALIGNMENT
         if not self.span:
             return torch.empty(self.shape, dtype=self.dtype)
-        return self.inside(
-            self.memory.computed(self.version, range(start, min(stop, self.memory.nbytes)), recent), start
-        )
+        block = self.memory.computed(self.version, range(start, min(stop, self.memory.nbytes)), recent)
+        return self.inside(block, start)
 
     def inside(self, block: torch.Tensor, start: int) -> torch.Tensor:
         """Return this view as a tensor over `block`, which holds the memory's bytes from `start` on."""
-        return (
-            block[self.span.start - start : self.span.stop - start].view(self.dtype).as_strided(self.shape, self.stride)
-        )
+        view_bytes = block[self.span.start - start : self.span.stop - start]
+        return view_bytes.view(self.dtype).as_strided(self.shape, self.stride)
 
 
 @dataclass(frozen=True)
@@ -154,7 +153,8 @@ class Call:
 
         target = self.target.inside(block, start)
         in_place = self.output is None
-        args, kwargs = tree_map_only(torch.Tensor, torch.clone, (self.args[in_place:], self.kwargs))
+        inputs = self.args[1:] if in_place else self.args
+        args, kwargs = tree_map_only(torch.Tensor, torch.clone, (inputs, self.kwargs))
         args, kwargs = tree_map_only(View, make_tensor, (args, kwargs))
         result = self._call_operator((target, *args) if in_place else args, kwargs)
         if self.output is not None:

@@ -33,15 +33,15 @@ class OnMeta:
 
     def __init__(self, model: nn.Module, recording: Recording | None, is_reused: bool = False) -> None:
         movable = [weight for weight in model.parameters() if is_plain(weight)]
-        values = {id(weight): (recording and recording.view_of(weight)) or weight.data for weight in movable}
+        values: dict[int, View | torch.Tensor] = {}
+        for weight in movable:
+            view = recording.view_of(weight) if recording else None
+            values[id(weight)] = view or weight.data
         parameters = model.named_parameters(remove_duplicate=False)
-        self._values: dict[str, View | torch.Tensor] = {
-            name: values.get(id(weight), weight) for name, weight in parameters
-        }
+        self._values = {name: values.get(id(weight), weight) for name, weight in parameters}
         if is_reused:
-            model = copy.deepcopy(
-                model, {id(weight): nn.Parameter(weight.data, weight.requires_grad) for weight in movable}
-            )
+            aliases = {id(weight): nn.Parameter(weight.data, weight.requires_grad) for weight in movable}
+            model = copy.deepcopy(model, aliases)
         self.model = model
         replace_parameters_(model, lambda name, weight: _like(weight, "meta") if is_plain(weight) else None)
 

@@ -102,6 +102,7 @@ class Recording(DispatchMode):
             return self._run(func, args, kwargs or {})
 
     def _run(self, func: Any, args: tuple, kwargs: dict) -> Any:
+        """Record an operator if it can be replayed later, and run it otherwise."""
         name = func.overloadpacket.__name__
         is_reshaped = torch.Tag.inplace_view in func.tags and not name.startswith("resize")
         if func.is_view or is_reshaped or name in _READS_NOTHING or str(kwargs.get("device")) == "meta":
@@ -115,28 +116,29 @@ class Recording(DispatchMode):
         can_wait = all(is_plain(tensor) and (self.view_of(tensor) or not self._is_large(tensor)) for tensor in tensors)
         if not written and "batch_norm" not in name:  # `batch_norm` writes its statistics without declaring it
             return self._run_out_of_place(func, args, kwargs, tensors) if can_wait else self._now(func, args, kwargs)
-        if can_wait and written == ["self"] and isinstance(args[0], Tensor) and not name.startswith("resize"):
+        writes_self = written == ["self"] and isinstance(args[0], Tensor)
+        if can_wait and writes_self and not name.startswith("resize"):
             if func is aten.copy_.default and self.view_of(args[1]) and not self.view_of(args[0]):
                 self._adopt(args[0])
             if target := self.view_of(args[0]):
                 target.memory.writes.append(self._record_write(target, func, args, kwargs))
                 return args[0]
-        for tensor in tensors[:1] if written == ["self"] and isinstance(args[0], Tensor) else tensors:
+        # The write cannot be recorded, so the tensors that it may change get their values for good.
+        for tensor in tensors[:1] if writes_self else tensors:
             self.settle(tensor)
         return self._now(func, args, kwargs)
 
     def _allocate_and_fill(self, name: str, args: tuple, kwargs: dict) -> Tensor | None:
         """Run an operator such as `randn` or `clone` as an allocation and a fill; None for other operators."""
         options = {key: value for key, value in kwargs.items() if key not in ("generator", "non_blocking")}
-        if "out" in options or "names" in options or (args and isinstance(args[0], Tensor) and not is_plain(args[0])):
+        has_unusual_input = args and isinstance(args[0], Tensor) and not is_plain(args[0])
+        if "out" in options or "names" in options or has_unusual_input:
             return None
         if name in ("clone", "_to_copy") and self.view_of(args[0]):
             tensor = self._make_hollow(aten.empty_like(args[0], **options))
             return self._run(aten.copy_.default, (tensor, args[0]), {})
-        if (fill_ := _FILLED_BY.get(name.removesuffix("_like"))) is None or options.get("layout") not in (
-            None,
-            torch.strided,
-        ):
+        fill_ = _FILLED_BY.get(name.removesuffix("_like"))
+        if fill_ is None or options.get("layout") not in (None, torch.strided):
             return None
         tensor = (aten.empty_like if name.endswith("_like") else aten.empty.memory_format)(*args, **options)
         if not self._is_large(tensor):
@@ -157,7 +159,6 @@ class Recording(DispatchMode):
                 return func(part, *rest, generator=generator)
 
             skip_(_find_generator(args, kwargs), draw, target.dtype, count)
-
             return Fill(target, lambda part, first: draw_part_(part, first, count, draw, generator_in(state)))
         if is_contiguous and func in _CONSTANTS:
             constant = args[1:]
@@ -165,15 +166,9 @@ class Recording(DispatchMode):
         is_copy = func is aten.copy_.default and args[0].shape == args[1].shape
         if is_copy and is_contiguous and args[1].is_contiguous() and (source := self.view_of(args[1])):
             return Fill(target, partial(copy_part_, source))
-        call = Call(
-            target,
-            func,
-            self._freeze_arguments(args),
-            self._freeze_arguments(kwargs),
-            None,
-            state,
-            overwrites=is_copy and is_contiguous,
-        )
+        frozen_args = self._freeze_arguments(args)
+        frozen_kwargs = self._freeze_arguments(kwargs)
+        call = Call(target, func, frozen_args, frozen_kwargs, None, state, overwrites=is_copy and is_contiguous)
         # Run the operator now as well, since it may advance a generator or raise an error.
         if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):
             self._now(func, (target.value({}), *args[1:]), kwargs)
@@ -190,6 +185,7 @@ class Recording(DispatchMode):
         shapes = {tensor.shape for tensor in tensors if tensor.ndim}
         is_simple = torch.Tag.pointwise in func.tags and len(shapes) == 1 == len(func._schema.returns) and state is None
         if is_simple and all(tensor.is_contiguous() for tensor in tensors) and views:
+            # Arguments of one element give the result's dtype, so a large result need not be computed.
             tiny = tree_map_only(
                 Tensor, lambda tensor: tensor.new_ones(1) if tensor.ndim else tensor.new_ones(()), (args, kwargs)
             )
@@ -202,9 +198,8 @@ class Recording(DispatchMode):
         def record_output(output: Tensor) -> Tensor:
             if not self._is_large(output):
                 return output
-            tensor = self._make_hollow(
-                torch.empty_strided(output.shape, output.stride(), dtype=output.dtype, device="cpu")
-            )
+            tensor = torch.empty_strided(output.shape, output.stride(), dtype=output.dtype, device="cpu")
+            self._make_hollow(tensor)
             if (target := self.view_of(tensor)) is None:
                 return output
             target.memory.depth = depth
@@ -225,6 +220,7 @@ class Recording(DispatchMode):
         return func(*args, **kwargs)
 
     def _freeze_arguments(self, arguments: Any) -> Any:
+        """Return arguments that later writes cannot change: a `View` of each hollow tensor, and a copy of others."""
         return tree_map_only(Tensor, lambda tensor: self.view_of(tensor) or tensor.detach().clone(), arguments)
 
     def _is_large(self, value: object) -> bool:
@@ -250,6 +246,7 @@ class Recording(DispatchMode):
             self._begin_history(storage)
 
     def _make_file_memory(self, storage: torch.UntypedStorage) -> Memory | None:
+        """Return the history of a storage that is mapped from a file; None for any other storage."""
         if storage.resizable() or (location := self._files.find(storage)) is None:
             return None
         memory = Memory(storage.nbytes(), is_of_file=True)
