@@ -19,6 +19,5 @@ def goodput(summary: dict[str, Any], seconds: Callable[[float, dict[str, Any]], 
     events = " and ".join(f"{count:,} {noun}{'s' if count != 1 else ''}" for noun, count in counts.items())
     parts = {words: summary[f"goodput/{part}"] / run_s for part, words in WORDS.items()}
     losses = ", ".join(f"{fraction:.1%} {words}" for words, fraction in parts.items() if fraction)
-    return f"{summary['goodput/frac']:.1%} of {seconds(run_s, summary)}, with {events}" + (
-        f": {losses}" if losses else ""
-    )
+    text = f"{summary['goodput/frac']:.1%} of {seconds(run_s, summary)}, with {events}"
+    return f"{text}: {losses}" if losses else text

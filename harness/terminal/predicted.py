@@ -16,17 +16,14 @@ def predicted(summary: dict[str, Any]) -> str:
     if "predicted/step_s" not in summary:
         return ""
     prediction = {key.removeprefix("predicted/"): value for key, value in summary.items()}
-    parts = [
-        f"{seconds(prediction['step_s'], summary)} a step" + (" on average" if prediction.get("period", 1) > 1 else "")
-    ]
+    averaged = " on average" if prediction.get("period", 1) > 1 else ""
+    parts = [f"{seconds(prediction['step_s'], summary)} a step{averaged}"]
     if "tokens_per_s_per_device" in prediction:
         parts.append(f"{written(prediction['tokens_per_s_per_device'], digits=4)} tokens/s a device")
     if "mfu" in prediction:
-        remark = (
-            " (above 100%: what causal attention skips counts as work, but takes no time)"
-            if prediction["mfu"] > 1
-            else ""
-        )
+        remark = ""
+        if prediction["mfu"] > 1:
+            remark = " (above 100%: what causal attention skips counts as work, but takes no time)"
         if "float8" in prediction:
             remark = f" of the {prediction['compute_dtype']} peak"
         parts.append(f"MFU {100 * prediction['mfu']:.3g}%{remark}")
@@ -56,12 +53,12 @@ def period(summary: dict[str, Any]) -> str:
     >>> period({f"predicted/{key}": value for key, value in found.items()} | {"time/clock": "virtual"})
     '100 steps of 1 virtual s, and 200 virtual s more for the exchange; compute utilisation 33.1%'
     """
-    prediction = {
-        key.removeprefix("predicted/"): value for key, value in summary.items() if key.startswith("predicted/")
-    }
+    prefix = "predicted/"
+    prediction = {key.removeprefix(prefix): value for key, value in summary.items() if key.startswith(prefix)}
     if "round_s" in prediction:
         sent = f"{written(prediction['round_bytes'] / 1e9)} GB sent"
-        parts = f"a round of {seconds(prediction['round_s'], summary)} with {sent} (mean of {prediction['rounds']:.3g} rounds)"
+        duration = seconds(prediction["round_s"], summary)
+        parts = f"a round of {duration} with {sent} (mean of {prediction['rounds']:.3g} rounds)"
     elif "exchange_s" in prediction:
         inner, exchange = (seconds(prediction[key], summary) for key in ("inner_step_s", "exchange_s"))
         parts = f"{prediction['period']} steps of {inner}, and {exchange} more for the exchange"
@@ -110,7 +107,10 @@ def error_range(summary: Mapping[str, Any]) -> str:
     if "predicted/step_error_frac_low" not in summary:
         return f"up to {summary['predicted/step_error_frac_max']:.0%} too fast or too slow"
     low, high = (summary[f"predicted/step_error_frac_{end}"] for end in ("low", "high"))
-    return "from " + " to ".join(f"{abs(error):.0%} too {'fast' if error < 0 else 'slow'}" for error in (low, high))
+    ends = []
+    for error in (low, high):
+        ends.append(f"{abs(error):.0%} too {'fast' if error < 0 else 'slow'}")
+    return f"from {ends[0]} to {ends[1]}"
 
 
 def pipeline(summary: dict[str, Any]) -> str:
@@ -138,12 +138,13 @@ def _describe_assumptions(prediction: dict[str, Any]) -> str:
         return ""
     optimizer = f"optimizer {prediction['optimizer']}, " if "optimizer" in prediction else ""
     computed = prediction["compute_dtype"] + (f" and {prediction['float8']} float8" if "float8" in prediction else "")
-    return f"; {optimizer}{prediction['parameter_dtype']} parameters, computed in {computed}{_describe_expert_load(prediction)}"
+    load = _describe_expert_load(prediction)
+    return f"; {optimizer}{prediction['parameter_dtype']} parameters, computed in {computed}{load}"
 
 
 def _describe_expert_load(prediction: dict[str, Any]) -> str:
     if (skew := prediction.get("expert_skew")) is None:
         return ""
-    return (
-        ", experts evenly loaded" if skew == 1 else f", the busiest worker's experts get {skew:g} times the mean load"
-    )
+    if skew == 1:
+        return ", experts evenly loaded"
+    return f", the busiest worker's experts get {skew:g} times the mean load"

@@ -26,9 +26,12 @@ def primitives(summary: dict[str, Any]) -> list[str]:
     """
     matches = [re.fullmatch(r"primitives/(\w+)/(\d+)_bytes/sync_s_max", key) for key in summary]
     timed = [(match[1], match[2]) for match in matches if match]
-    lines = [f"  {'primitive':<16}{'bytes':>9}{'sync':>19}{'async: issue':>20}{'wait':>19}"] if timed else []
+    if not timed:
+        return []
+    lines = [f"  {'primitive':<16}{'bytes':>9}{'sync':>19}{'async: issue':>20}{'wait':>19}"]
     for name, size in sorted(timed, key=lambda pair: (pair[0], int(pair[1]))):
         times = (summary[f"primitives/{name}/{size}_bytes/{part}_s_max"] for part in ("sync", "issue", "wait"))
         sync, issue, wait = (seconds(value, summary) for value in times)
         lines.append(f"  {name:<16}{size:>9}{sync:>19}{issue:>20}{wait:>19}")
-    return [*lines, *(KEY if summary.get("time/clock") == "virtual" else KEY[:2])] if lines else []
+    legend = KEY if summary.get("time/clock") == "virtual" else KEY[:2]
+    return [*lines, *legend]

@@ -88,13 +88,9 @@ class Progress:
             BarColumn(bar_width=20),
             TextColumn("{task.fields[text]}", markup=False),
         )
-        has_own_screen = self._screen is not None  # other output goes to the log
-        options: dict[str, Any] = {
-            "transient": has_own_screen,
-            "redirect_stdout": not has_own_screen,
-            "redirect_stderr": not has_own_screen,
-        }
-        with RichBar(*columns, console=terminal, auto_refresh=False, **options) as bar:
+        redirects = self._screen is None  # if the bar has a screen of its own, other output goes to the log
+        options: dict[str, Any] = {"redirect_stdout": redirects, "redirect_stderr": redirects}
+        with RichBar(*columns, console=terminal, auto_refresh=False, transient=not redirects, **options) as bar:
             task = bar.add_task(phase.label, total=phase.total if phase.total < math.inf else None, text=phase.text())
             phase.due_s += REFRESH_S
 

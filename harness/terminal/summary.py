@@ -145,26 +145,20 @@ def _describe_metrics(summary: dict[str, Any]) -> str:
     'eval/accuracy 0.9123, train/norm_mean 2'
     """
     left_out = ("train/loss", "_p95", "_max", "_hist")  # for a distribution, show only the mean
-    return ", ".join(
-        f"{key} {value:.4g}"
-        for key, value in summary.items()
-        if key.startswith(("train/", "eval/")) and not key.endswith(left_out) and isinstance(value, int | float)
-    )
+    parts = []
+    for key, value in summary.items():
+        if key.startswith(("train/", "eval/")) and not key.endswith(left_out) and isinstance(value, int | float):
+            parts.append(f"{key} {value:.4g}")
+    return ", ".join(parts)
 
 
 def _hardware(summary: dict[str, Any]) -> str:
     if "perf/samples_per_s" not in summary:
         return ""
     if "predicted/period" in summary:  # show the fractions of whole periods, not of the whole run
-        summary = {key: value for key, value in summary.items() if not key.endswith("_frac")} | {
-            f"perf/{shown}_frac": summary[f"predicted/{source}_frac"]
-            for shown, source in (
-                ("compute", "compute"),
-                ("comm", "exposed_comm"),
-                ("idle", "bubble"),
-                ("other", "host"),
-            )
-        }
+        sources = {"compute": "compute", "comm": "exposed_comm", "idle": "bubble", "other": "host"}
+        fractions = {f"perf/{name}_frac": summary[f"predicted/{source}_frac"] for name, source in sources.items()}
+        summary = {key: value for key, value in summary.items() if not key.endswith("_frac")} | fractions
     rate = f"{written(summary['perf/samples_per_s'])} samples/s"
     if "perf/time_per_epoch_s" in summary:  # a prediction may not know the size of its data
         rate = f"{seconds(summary['perf/time_per_epoch_s'], summary)} an epoch, {rate}"
@@ -174,7 +168,8 @@ def _hardware(summary: dict[str, Any]) -> str:
 def _describe_servers(summary: dict[str, Any]) -> str:
     """Return how the algorithm's servers and the data servers spent their time.
 
-    >>> _describe_servers({"perf/server_comm_frac": 0.1, "perf/server_idle_frac": 0.9, "perf/data_server_idle_frac": 1.0})
+    >>> summary = {"perf/server_comm_frac": 0.1, "perf/server_idle_frac": 0.9, "perf/data_server_idle_frac": 1.0}
+    >>> _describe_servers(summary)
     '10% communication, 90% idle; for data 100% idle'
     """
     shares = time_fractions(summary, "perf/server_")
@@ -199,7 +194,8 @@ def time_fractions(summary: dict[str, Any], prefix: str = "perf/") -> str:
 def _describe_deaths(summary: dict[str, Any]) -> str:
     """Return which ranks died, and how much of the budget was lost.
 
-    >>> _describe_deaths({"run/deaths": [{"rank": 1, "time_s": 2e-4}], "run/lost_samples": 140, "time/clock": "virtual"})
+    >>> summary = {"run/deaths": [{"rank": 1, "time_s": 2e-4}], "run/lost_samples": 140, "time/clock": "virtual"}
+    >>> _describe_deaths(summary)
     'rank 1 at 200 virtual µs; the others went on, and 140 samples of the budget were never reported as processed'
     """
     if "run/deaths" not in summary:
@@ -295,7 +291,7 @@ def _describe_imbalance(summary: dict[str, Any]) -> str:
 def _format_percent(fraction: float, noun: str) -> str:
     """Return a fraction in words, such as `7% of additions`.
 
-    >>> _format_percent(0.004, "addition"), _percent(0.0, "update")
+    >>> _format_percent(0.004, "addition"), _format_percent(0.0, "update")
     ('0.4% of additions', 'no update')
     """
     return f"{100 * fraction:.3g}% of {noun}s" if fraction else f"no {noun}"

@@ -109,6 +109,7 @@ class RateSearch:
         return BestRate(rate_at(best), self._mean(best), self._first(best), tried)
 
     def _approach(self, epochs: float) -> Search[None]:
+        """Move coarse trials towards the lowest loss, and lengthen them until one reaches the target or none can."""
         centre = self._best()
         left_before = 1.0
         reach = 1
@@ -137,39 +138,38 @@ class RateSearch:
             epochs = min(GROWTH * epochs, self._most_epochs)
 
     def _refine(self) -> Search[None]:
+        """Try the neighbours of the best point, until the best point stays the same."""
         best = None
         reach = 1 if self._is_brief else 2
         while best != (best := self._best()):
-            yield from self._run_trials(
-                self._list_points_around(best, 1, reach), SEEDS[:1], HOPELESS * self._first(best).epochs
-            )
+            points = self._list_points_around(best, 1, reach)
+            yield from self._run_trials(points, SEEDS[:1], HOPELESS * self._first(best).epochs)
 
     def _confirm(self, best: int) -> Search[int]:
+        """Run all seeds for the best points and for neighbours that come close, and return the best over all seeds."""
         epochs = self._first(best).epochs
         close = [point for point in self._points() if self._first(point).epochs <= CLOSE * epochs]
         points = sorted(close, key=lambda point: self._first(point).epochs)[: 2 if self._is_brief else 3]
+        longest = UNLUCKY * epochs
         while True:
-            yield from self._run_trials(points, SEEDS, UNLUCKY * epochs)
-            best = min(
-                points, key=lambda point: (self._score(point, UNLUCKY * epochs) * self._estimate_error(point), point)
-            )
-            yield from self._run_trials(self._list_points_around(best, 1, 1), SEEDS[:1], HOPELESS * epochs)
-            limit = CLOSE * self._score(best, UNLUCKY * epochs)
-            new_points = [
-                point
-                for point in self._list_points_around(best, 1, 1)
-                if not self._is_brief and self._first(point).epochs <= limit
-            ]
-            is_unsafe = self._mean(best) == math.inf and best - 1 >= min(close) - 2  # a seed missed the target
-            if not (new_points := sorted({*new_points, *([best - 1] if is_unsafe else [])} - set(points))):
+            yield from self._run_trials(points, SEEDS, longest)
+            _, best = min((self._score(point, longest) * self._estimate_error(point), point) for point in points)
+            neighbours = self._list_points_around(best, 1, 1)
+            yield from self._run_trials(neighbours, SEEDS[:1], HOPELESS * epochs)
+            limit = CLOSE * self._score(best, longest)
+            rivals: set[int] = set()  # the points that deserve all seeds too
+            if not self._is_brief:
+                rivals = {point for point in neighbours if self._first(point).epochs <= limit}
+            if self._mean(best) == math.inf and best - 1 >= min(close) - 2:  # a seed missed the target
+                rivals.add(best - 1)
+            if rivals.issubset(points):
                 return best
-            points += new_points
+            points += sorted(rivals.difference(points))
 
     def _run_trials(self, points: Iterable[int], seeds: Iterable[int], epochs: float) -> Search[None]:
         """Run the trials for these points and seeds whose results at this length are not known yet."""
-        epochs = float(
-            f"{min(epochs, self._most_epochs):.3g}"
-        )  # rounded, so that a resumed search asks for exactly the same trials
+        # The length is rounded, so that a resumed search asks for exactly the same trials.
+        epochs = float(f"{min(epochs, self._most_epochs):.3g}")
         keys = [(point, seed) for point in points for seed in seeds]
         keys = [key for key in keys if not _is_known(self._results.get(key), epochs)]
         if keys:
@@ -210,13 +210,12 @@ class RateSearch:
 
     def _score(self, point: int, missed_epochs: float) -> float:
         """Return the geometric mean of a point's epochs over its seeds. A miss counts as twice `missed_epochs`."""
-        results = [self._results[key] for seed in SEEDS if (key := (point, seed)) in self._results]
+        keys = [(point, seed) for seed in SEEDS]
+        results = [self._results[key] for key in keys if key in self._results]
         epochs = [result.epochs if result.reached else 2 * missed_epochs for result in results]
-        return (
-            geometric_mean(epochs)
-            if epochs and 0 < min(epochs) <= max(epochs) < math.inf
-            else max(epochs, default=math.inf)
-        )
+        if epochs and 0 < min(epochs) <= max(epochs) < math.inf:
+            return geometric_mean(epochs)
+        return max(epochs, default=math.inf)
 
 
 def _is_known(result: Result | None, epochs: float) -> bool:

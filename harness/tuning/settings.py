@@ -160,16 +160,13 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
     (best,) = tried
     while best.found.time_s < math.inf:
         leader = yield from _descend(best, tried)
-        yield from together(
-            [finalist.confirm() for finalist in _list_finalists(leader, tried) if not finalist.is_confirmed]
-        )
-        fastest = min(
-            (candidate for candidate in tried if candidate.is_confirmed), key=lambda candidate: candidate.found.time_s
-        )
+        finalists = _list_finalists(leader, tried)
+        yield from together([finalist.confirm() for finalist in finalists if not finalist.is_confirmed])
+        confirmed = [candidate for candidate in tried if candidate.is_confirmed]
+        fastest = min(confirmed, key=lambda candidate: candidate.found.time_s)
         best = fastest if fastest.found.time_s < BETTER * leader.found.time_s else leader
-        while best.found.time_s == math.inf and (
-            unconfirmed := _list_unconfirmed(tried)
-        ):  # a further seed has missed the target
+        # If a further seed has missed the target, the next fastest candidate is confirmed.
+        while best.found.time_s == math.inf and (unconfirmed := _list_unconfirmed(tried)):
             best = unconfirmed[0]
             yield from best.confirm()
         if not any(_list_untried(best, key, tried) for key, _ in best.others):
