@@ -44,8 +44,9 @@ def claim(*packages: str) -> None:
         if package not in sys.modules:
             _load_module(_find_our_spec(package))  # its __init__.py calls `share`
             continue
-        for name in (f"{package}.{child}" for child in sorted(our_modules(package))):
-            if (module := sys.modules.get(name)) and not _is_ours(module) and module.__spec__:
+        for child in sorted(our_modules(package)):
+            module = sys.modules.get(f"{package}.{child}")
+            if module and not _is_ours(module) and module.__spec__:
                 raise NameClash.of(module.__spec__)
         share(package)
 

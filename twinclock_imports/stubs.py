@@ -6,6 +6,7 @@ exists only in the stubs. `setup.py` calls this module, which therefore imports 
 """
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -60,7 +61,7 @@ def _list_names(tree: ast.AST) -> Iterator[str]:
         if isinstance(node, ast.Name):
             yield node.id
         elif isinstance(node, ast.Constant) and isinstance(node.value, str) and not node.value.rstrip().endswith("."):
-            yield from "".join(char if char.isalnum() or char == "_" else " " for char in node.value).split()
+            yield from re.findall(r"\w+", node.value)
 
 
 def _prune_import(statement: ast.stmt, needless: set[str]) -> bool:

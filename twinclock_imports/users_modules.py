@@ -40,8 +40,9 @@ def users_package(package: str) -> ModuleSpec | None:
 def users_module(name: str) -> ModuleSpec | None:
     """Return the user's module with the first two parts of a dotted name, such as `algorithms.mine`, or None."""
     package, _, rest = name.partition(".")
-    folders = (spec.submodule_search_locations if rest and (spec := users_package(package)) else None) or ()
-    for folder in map(Path, folders):
+    parent = users_package(package) if rest else None
+    folders = parent.submodule_search_locations if parent else None
+    for folder in map(Path, folders or ()):
         path = folder / rest.partition(".")[0]
         child = f"{package}.{rest.partition('.')[0]}"
         if path.is_dir() and not (path / "__init__.py").exists() and not path.with_suffix(".py").exists():

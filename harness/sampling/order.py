@@ -44,7 +44,7 @@ class Order:
         self._device = device
         self._paused = paused
         self._epoch_rows = epoch_rows
-        self._epochs = max(1, -(-min(usual, block) // epoch_rows))
+        self._epochs = max(1, (min(usual, block) + epoch_rows - 1) // epoch_rows)  # the epochs of one block
         self._blocks: dict[int, torch.Tensor] = {}
         self._block(0)
 
@@ -81,7 +81,8 @@ class Order:
         numpy concatenates the blocks, since the simulator would charge for torch's operators.
         """
         span = self._epochs * self._epoch_rows
-        blocks = [self._block(index) for index in range(number, number + max(1, -(-end // span)))]
+        num_blocks = max(1, (end + span - 1) // span)
+        blocks = [self._block(index) for index in range(number, number + num_blocks)]
         if len(blocks) == 1:
             return blocks[0]
         return torch.from_numpy(np.concatenate([block.numpy(force=True) for block in blocks])).to(self._device)

@@ -130,9 +130,8 @@ class DataPolicy(Component, ABC):
         visits = sequence.visits()
         if drawn_length > length:
             visits = torch.from_numpy(visits.numpy()[:length])
-        return (
-            visits if share.own is None else torch.from_numpy(share.own[visits.numpy()])
-        )  # numpy indexes, so the simulator charges nothing
+        # numpy does the indexing, so that the simulator charges nothing for it.
+        return visits if share.own is None else torch.from_numpy(share.own[visits.numpy()])
 
 
 @dataclass(frozen=True)
@@ -232,7 +231,7 @@ class _Sequence:
 
     def _drawn(self) -> torch.Tensor:
         rows = self._rows
-        epochs = -(-self._length // self._rows)
+        epochs = (self._length + rows - 1) // rows
         visits = np.arange(rows, dtype=np.int32)[None]
         if epochs != 1:
             visits = visits.repeat(epochs, axis=0)

@@ -35,9 +35,8 @@ def add_own_steps(setup: Setup, progress: Progress) -> Setup:
         if stored_calibration.is_named():
             return setup
         try:
-            steps = [
-                step for step in _time_new_steps(list(needed_setups.values()), progress) if step.work in needed_setups
-            ]
+            timed = _time_new_steps(list(needed_setups.values()), progress)
+            steps = [step for step in timed if step.work in needed_setups]
         except TwinclockError as error:
             warning = f"the twin could not time its own step, so its computing has only the operators' prices: {error}"
             return replace(setup, scaling=replace(setup.scaling, steps=(), warning=scrubbed(warning)))
@@ -98,8 +97,7 @@ def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep
         with progress.phase("timing the run's own step on real cores", None, of="rounds", rate="") as update:
             timed = time_steps([*reference, *new_setups], update)
         speed = known_steps[timed[0].work].step_s / timed[0].step_s if reference else 1.0
-        steps = [
-            replace(step, step_s=speed * step.step_s, factor=speed * step.factor) for step in timed[len(reference) :]
-        ]
+        new_steps = timed[len(reference) :]
+        steps = [replace(step, step_s=speed * step.step_s, factor=speed * step.factor) for step in new_steps]
         add_shared_steps(steps)
     return [*known_steps.values(), *steps]
