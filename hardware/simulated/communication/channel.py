@@ -61,7 +61,7 @@ class Channel:
         simulated = fabric.simulated(self._devices)
         self._simulated = [ranks[index] for index in simulated]
         # each rank's index among the simulated ranks
-        self._places = {rank: place for place, rank in enumerate(simulated.tolist())}
+        self._places = {rank: index for index, rank in enumerate(simulated.tolist())}
         self._words = listed(ranks)
         self._group = frozenset(ranks)
         self._collectives: dict[int, Collective] = {}
@@ -112,20 +112,20 @@ class Channel:
             calls: dict[int, Call] = {}
             parts = partial(_parts, calls) if unequal else call.targets
             carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
-            words = f"{call}, collective {number} of ranks {self._words}"
+            description = f"{call}, collective {number} of ranks {self._words}"
             exchange = Exchange(self._simulated, carry, call.targets is not None)
-            collective = self._collectives[number] = Collective(words, exchange, rank, calls)
-        elif not call.agrees(first := collective.calls[collective.first]):
-            one, other = self.ranks[collective.first], self.ranks[rank]
+            collective = self._collectives[number] = Collective(description, exchange, rank, calls)
+        elif not call.agrees(first_call := collective.calls[collective.first]):
+            first_rank, this_rank = self.ranks[collective.first], self.ranks[rank]
             engine.fail(
-                f"ranks disagree on collective {number} of ranks {self._words}: rank {one} calls {first}, rank {other} "
-                f"calls {call} (rank {one}{first.place}; rank {other}{engine.place()})",
+                f"ranks disagree on collective {number} of ranks {self._words}: rank {first_rank} calls {first_call}, rank {this_rank} "
+                f"calls {call} (rank {first_rank}{first_call.place}; rank {this_rank}{engine.place()})",
                 placed=True,
             )
         collective.calls[rank] = call
-        place = self._places[rank]
+        index = self._places[rank]
         part = Part(kind, size_bytes, collective.description, self, fabric.why, fabric.breaks, collective.exchange)
-        collective.exchange.parts[place] = part
+        collective.exchange.parts[index] = part
         if call.operation != "monitored_barrier":  # the calling thread executes a monitored barrier itself
             part.threads = self.members[rank]
         if len(self.ranks) > 1:
@@ -141,7 +141,7 @@ class Channel:
     def _combine(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
         """Compute and copy the values of a collective."""
         engine = self._fabric.engine
-        calls = [collective.calls[i] for i in sorted(collective.calls)]
+        calls = [collective.calls[rank] for rank in sorted(collective.calls)]
         tensors = [tensor for call in calls for tensor in (*call.inputs, *call.outputs)]
         sent = (tensor for call in calls if call.gives for tensor in call.inputs)
         collective.exchange.is_made_up = any(getattr(tensor, MADE_UP, False) for tensor in sent)
@@ -170,16 +170,18 @@ class Channel:
             joins: whether it is in one batch with the message that this rank has posted before.
             size_bytes: the size with which it is timed; None for the tensor's size.
         """
-        fabric, engine, device = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
-        other = "anyone" if device is None else engine.named(device)
+        fabric, engine, global_peer = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
+        peer_name = "anyone" if global_peer is None else engine.named(global_peer)
         name = "send" if sends else "receive"
-        words = f"{name} {described(tensor)} {'to' if sends else 'from'} {other}, tag {tag}"
+        description = f"{name} {described(tensor)} {'to' if sends else 'from'} {peer_name}, tag {tag}"
         size_bytes = tensor.nbytes if size_bytes is None else size_bytes
-        if sends and device is not None:
-            fabric.count_sent(self.ranks[rank], size_bytes, frozenset((self.ranks[rank], device)))
+        if sends and global_peer is not None:
+            fabric.count_sent(self.ranks[rank], size_bytes, frozenset((self.ranks[rank], global_peer)))
             fabric.host_bytes[self.ranks[rank]] += size_bytes if route == "host" else 0
         lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
-        part = Part(name, size_bytes, words, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=device)
+        part = Part(
+            name, size_bytes, description, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=global_peer
+        )
         part.route, part.joins = route, joins
         if peer is None:
             part.senders = get_expected_senders(tensor)

@@ -178,7 +178,7 @@ class Part:
         if self.exchange is None and rank in self.watched:
             return True
         if self.exchange is None and self.senders:  # the receive depends on the sender that lives longest
-            dying = [each for _, each in self.breaks() if each in self.senders]
+            dying = [sender for _, sender in self.breaks() if sender in self.senders]
             return len(dying) == len(self.senders) and rank == dying[-1]
         return rank in self.missing(by_s) or (self.exchange is not None and rank in self.exchange.unended())
 

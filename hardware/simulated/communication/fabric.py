@@ -78,12 +78,12 @@ class Fabric:
         not mix with those of a new group of the same name.
         """
         channels = self._channels[key]
-        channel = next((one for one in channels if rank not in one.members), None)
+        channel = next((candidate for candidate in channels if rank not in candidate.members), None)
         if channel is None:
             channel = self._make_channel(key[1])
             channels.append(channel)
-        number = self.protocol.collectives_at_once
-        channel.members[rank] = None if number is None else GlooThreads(number)
+        num_threads = self.protocol.collectives_at_once
+        channel.members[rank] = None if num_threads is None else GlooThreads(num_threads)
         return channel
 
     def _make_channel(self, ranks: Sequence[int]) -> Channel:
@@ -126,8 +126,8 @@ class Fabric:
                 exchange.ended(indices, env.now)
 
             if self.sizing is not None and not payload_bytes:  # a `FREE` exchange only synchronizes ranks
-                passed = env.timeout(max(0.0, exchange.began_s - env.now))
-                passed.callbacks.append(lambda _: ended(np.arange(len(exchange.parts))))
+                timeout = env.timeout(max(0.0, exchange.began_s - env.now))
+                timeout.callbacks.append(lambda _: ended(np.arange(len(exchange.parts))))
                 return
             table = parts() if callable(parts) else parts
             if isinstance(table, np.ndarray) and (table == table[0, 0]).all():
@@ -176,9 +176,9 @@ class Fabric:
         if dead := self._dead(concerned, by_s):
             return self._deaths(dead)
         if missing:
-            who = f"{self.engine.named(missing[0])} has" if len(missing) == 1 else f"ranks {listed(missing)} have"
-            others = self._dead(anyone, by_s)  # the missing ranks may be waiting for these dead ranks
-            return f"{who} not come" + (f", and {self._deaths(others)}" if others else "")
+            subject = f"{self.engine.named(missing[0])} has" if len(missing) == 1 else f"ranks {listed(missing)} have"
+            dead_elsewhere = self._dead(anyone, by_s)  # the missing ranks may be waiting for these dead ranks
+            return f"{subject} not come" + (f", and {self._deaths(dead_elsewhere)}" if dead_elsewhere else "")
         broken = self.links.broken()
         return f"nothing passes link {', '.join(broken)}" if broken else ""
 
@@ -189,10 +189,10 @@ class Fabric:
         """
         if not (self.engine.deaths and (self.protocol.notices_deaths or part.route == "host")):  # that route is gloo's
             return []
-        known = part.missing(float("inf")) if part.exchange is None else part.exchange.ranks
-        me, heard = self.engine.current.rank, known or range(len(self.sent_bytes))
-        dying = [rank for rank in heard if rank in self.engine.deaths and rank != me]
-        return sorted((self.engine.deaths[rank] + self._latency_s(rank, me), rank) for rank in dying)
+        participants = part.missing(float("inf")) if part.exchange is None else part.exchange.ranks
+        this_rank, peers = self.engine.current.rank, participants or range(len(self.sent_bytes))
+        dying = [rank for rank in peers if rank in self.engine.deaths and rank != this_rank]
+        return sorted((self.engine.deaths[rank] + self._latency_s(rank, this_rank), rank) for rank in dying)
 
     def message_begins_s(self, exchange: Exchange, from_anyone: bool) -> float:
         """Return when the bytes of a message begin to flow."""

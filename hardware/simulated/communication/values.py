@@ -64,7 +64,7 @@ class Call:
         if self.operation != other.operation or len(self.matched) != len(other.matched):
             return False
         pairs = zip(self.matched, other.matched, strict=True)
-        return all([one.dtype == two.dtype and one.shape == two.shape for one, two in pairs])
+        return all([tensor.dtype == twin.dtype and tensor.shape == twin.shape for tensor, twin in pairs])
 
     def __str__(self) -> str:
         """Return a description such as "all_reduce(SUM) of float32[3]"."""
@@ -142,10 +142,10 @@ def factor(op: ReduceOp) -> float | torch.Tensor | None:
 
 def all_reduce(calls: Sequence[Call], by: Reduction) -> None:
     """Set every output to the reduction of the inputs with its index."""
-    for place in range(len(calls[0].inputs)):
-        result = _reduced([call.multiple(place) for call in calls], by)
+    for index in range(len(calls[0].inputs)):
+        reduced = _reduced([call.multiple(index) for call in calls], by)
         for call in calls:
-            _fill([call.outputs[place]], [result])
+            _fill([call.outputs[index]], [reduced])
 
 
 def all_reduce_sparse(calls: Sequence[Call]) -> None:
@@ -173,7 +173,7 @@ def broadcast(calls: Sequence[Call], root: int) -> None:
 def all_gather(calls: Sequence[Call]) -> None:
     """Set the outputs of every rank, for each index, to the inputs of all ranks with that index."""
     for call in calls:
-        _fill(call.outputs, [other.inputs[place] for place in range(len(call.inputs)) for other in calls])
+        _fill(call.outputs, [other.inputs[index] for index in range(len(call.inputs)) for other in calls])
 
 
 def gather(calls: Sequence[Call], root: int) -> None:
@@ -190,8 +190,8 @@ def scatter(calls: Sequence[Call], root: int) -> None:
 def reduce_scatter(calls: Sequence[Call], by: Reduction) -> None:
     """Set the output of rank i, for each index, to the reduction of all ranks' i-th inputs."""
     for rank, call in enumerate(calls):
-        mine = range(rank, len(call.inputs), len(calls))
-        _fill(call.outputs, [_reduced([other.multiple(index) for other in calls], by) for index in mine])
+        indices = range(rank, len(call.inputs), len(calls))
+        _fill(call.outputs, [_reduced([other.multiple(index) for other in calls], by) for index in indices])
 
 
 def all_to_all(calls: Sequence[Call]) -> None:
@@ -223,13 +223,13 @@ def nothing(calls: Sequence[Call]) -> None:
 
 
 def _reduced(tensors: Sequence[torch.Tensor], by: Reduction) -> torch.Tensor:
-    result = tensors[0].detach().clone()
+    reduced = tensors[0].detach().clone()
     for tensor in tensors[1:]:
-        by.fold(result, tensor)
+        by.fold(reduced, tensor)
     if not by.mean:
-        return result
-    rounding = None if result.is_floating_point() or result.is_complex() else "trunc"  # as NCCL's
-    return result.div_(len(tensors), rounding_mode=rounding)
+        return reduced
+    rounding = None if reduced.is_floating_point() or reduced.is_complex() else "trunc"  # as NCCL's
+    return reduced.div_(len(tensors), rounding_mode=rounding)
 
 
 def _fill(targets: Sequence[torch.Tensor], sources: Sequence[torch.Tensor]) -> None:

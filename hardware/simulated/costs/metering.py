@@ -160,8 +160,8 @@ class Meter(DispatchMode):
             if backward_pass > self.last_pass:
                 launch_s += roofline.backward_start_s + (roofline.warm_up_s if self.last_pass == -1 else 0.0)
                 self.last_pass = backward_pass
-        own_s = roofline.operator_launch_s
-        return launch_s + own_s.get(operator.overloadpacket.__name__, 0.0) if own_s else launch_s
+        extra_launch_s = roofline.operator_launch_s
+        return launch_s + extra_launch_s.get(operator.overloadpacket.__name__, 0.0) if extra_launch_s else launch_s
 
 
 class Reader(DispatchMode):
@@ -182,8 +182,8 @@ class Reader(DispatchMode):
 def _kind(operator: Any) -> tuple[bool, str]:
     """Return whether a process group charges an operator, and its name if it has no price of its own, else nothing."""
     name = operator.overloadpacket.__name__
-    shown = name if operator.namespace == "aten" else f"{operator.namespace}::{name}"
-    return operator.namespace == "_c10d_functional" and name not in _COPYING, "" if has_price(operator) else shown
+    full_name = name if operator.namespace == "aten" else f"{operator.namespace}::{name}"
+    return operator.namespace == "_c10d_functional" and name not in _COPYING, "" if has_price(operator) else full_name
 
 
 def is_on_meta(inputs: tuple, output: Any) -> bool:

@@ -81,8 +81,10 @@ class Account:
         if len(self.exchanges) < self.events_kept:
             came_s = min(part.arrived_s, begin_s) - part.call_s - part.skew_s
             begin_s -= part.call_s
-            call = part.description
-            self.exchanges.append(Exchanged(part.name, exchange.number, part.size_bytes, came_s, begin_s, end_s, call))
+            description = part.description
+            self.exchanges.append(
+                Exchanged(part.name, exchange.number, part.size_bytes, came_s, begin_s, end_s, description)
+            )
 
     def waited(self, name: str, begin_s: float, end_s: float) -> None:
         """Record a wait for the timeline, other than a wait for a collective or message."""
@@ -91,8 +93,8 @@ class Account:
 
     def on_run_clock(self, intervals: "Intervals", end_s: float = inf) -> np.ndarray:
         """Return the parts of intervals between `origin_s` and `end_s`, counted from `origin_s`."""
-        found = intervals.until(end_s)
-        return np.maximum(found[found[:, 1] > self.origin_s] - self.origin_s, 0.0) if self.origin_s else found
+        bounds = intervals.until(end_s)
+        return np.maximum(bounds[bounds[:, 1] > self.origin_s] - self.origin_s, 0.0) if self.origin_s else bounds
 
     def split(self, finish_s: float) -> Split:
         """Return how the time from `origin_s` to `finish_s` was spent.
@@ -108,8 +110,10 @@ class Account:
         compute_s = _covered_s(computing)
         communicate_s = _covered_s(communicating)
         busy_s = _covered_s(np.concatenate([computing, communicating]))
-        held = np.concatenate([computing, communicating, self.on_run_clock(self.waiting, finish_s)])
-        issuing_s = _covered_s(np.concatenate([held, self.on_run_clock(self.issuing, finish_s)])) - _covered_s(held)
+        occupied = np.concatenate([computing, communicating, self.on_run_clock(self.waiting, finish_s)])
+        issuing_s = _covered_s(np.concatenate([occupied, self.on_run_clock(self.issuing, finish_s)])) - _covered_s(
+            occupied
+        )
         hidden_s = compute_s + communicate_s - busy_s
         idle_s = finish_s - self.origin_s - busy_s - issuing_s
         rounding_s = ROUNDING * finish_s
@@ -146,19 +150,19 @@ class Intervals:
         """Return the seconds from `begin_s` to `end_s` that the intervals cover. They must be in the order of time."""
         self._store_last_end()
         total_s = 0.0
-        for place in reversed(range(bisect_left(self._begin_s, end_s))):
-            if self._end_s[place] <= begin_s:
+        for index in reversed(range(bisect_left(self._begin_s, end_s))):
+            if self._end_s[index] <= begin_s:
                 break
-            total_s += max(0.0, min(end_s, self._end_s[place]) - max(begin_s, self._begin_s[place]))
+            total_s += max(0.0, min(end_s, self._end_s[index]) - max(begin_s, self._begin_s[index]))
         return total_s
 
     def replace_between(self, begin_s: float, end_s: float, others: np.ndarray) -> None:
         """Replace all that lies between two times by other intervals, shape (intervals, 2)."""
-        own = self.until(inf)
-        own = np.concatenate([self.until(begin_s), others, np.maximum(own[own[:, 1] > end_s], end_s)])
-        self._begin_s = array("d", own[:, 0].tobytes())
-        self._end_s = array("d", own[:, 1].tobytes())
-        self._last_begin_s, self.last_end_s.value = own[-1].tolist() if len(own) else (inf, -inf)
+        intervals = self.until(inf)
+        intervals = np.concatenate([self.until(begin_s), others, np.maximum(intervals[intervals[:, 1] > end_s], end_s)])
+        self._begin_s = array("d", intervals[:, 0].tobytes())
+        self._end_s = array("d", intervals[:, 1].tobytes())
+        self._last_begin_s, self.last_end_s.value = intervals[-1].tolist() if len(intervals) else (inf, -inf)
 
     def until(self, end_s: float) -> np.ndarray:
         """Return the intervals that began before `end_s`, clipped to `end_s`, shape (intervals, 2)."""

@@ -160,9 +160,9 @@ class Stream(StreamCalls):
         while self.made_up < len(collectives) and collectives[self.made_up][1] <= self.behind_s:
             begin_s, end_s = collectives[self.made_up]
             self.made_up += 1
-            if beside_s := self.computing.within(begin_s, end_s):
+            if overlap_s := self.computing.within(begin_s, end_s):
                 # the catch-up computation is slowed too, until the collective ends
-                lost_s = share * min(beside_s / (1 - share), beside_s + max(0.0, end_s - self.end_s))
+                lost_s = share * min(overlap_s / (1 - share), overlap_s + max(0.0, end_s - self.end_s))
                 self.computing.add(self.end_s, self.end_s + lost_s)
                 self.end_s += lost_s
 
@@ -309,8 +309,8 @@ class StreamDevice(Device):
 
     @override
     def synchronize(self, collectives: bool = True) -> None:
-        spared = [self._lanes.get(part.lane) for part in self._open if not (collectives or part.is_message)]
-        for signal in [stream.mark() for stream in self.all_streams if stream not in spared]:
+        skipped_lanes = [self._lanes.get(part.lane) for part in self._open if not (collectives or part.is_message)]
+        for signal in [stream.mark() for stream in self.all_streams if stream not in skipped_lanes]:
             self.block(signal)
 
     @override

@@ -193,9 +193,9 @@ class Engine:
         give_up_s = activity.now() + timeout_s
         if not signal.happened:
             signal.then(activity.wake)
-            watched = timeout_s < float("inf") and (self._mortal or timeout_s not in USUAL_S)
-            while not signal.happened and (not watched or self.env.now < give_up_s):
-                if watched and not self.env.now < activity.alarm_s <= give_up_s:
+            can_time_out = timeout_s < float("inf") and (self._mortal or timeout_s not in USUAL_S)
+            while not signal.happened and (not can_time_out or self.env.now < give_up_s):
+                if can_time_out and not self.env.now < activity.alarm_s <= give_up_s:
                     activity.alarm_s = self._put(give_up_s, activity.rank, activity)
                 self._suspend(activity, reason)
         if not signal.happened or (timed and signal.at_s > give_up_s):
@@ -329,8 +329,8 @@ class Engine:
                 self._fail(WorkerFailed(f"deadlock at {env.now - self.origin_s:.6g} s of virtual time: {waits}"))
             except Exception as error:  # raised by an event, not by the activity that happens to run it
                 self._fail(describe_failure(error, "the simulation failed"))
-        unfinished = (each for each in self.activities if each.thread is not None and not each.finished)
-        return caller or next((each for each in unfinished if each not in self.stuck), None)
+        unfinished = (activity for activity in self.activities if activity.thread is not None and not activity.finished)
+        return caller or next((activity for activity in unfinished if activity not in self.stuck), None)
 
     def _pass_baton(self, activity: Activity | None) -> None:
         if activity is None:
@@ -376,8 +376,8 @@ class Engine:
         begun = [activity for activity in self.activities if activity.thread is not None]
         ended = sum(activity.finished for activity in begun)
         while begun and not self._over.wait(END_S):
-            before, ended = ended, sum(activity.finished for activity in begun)
-            if ended == before:
+            ended_before, ended = ended, sum(activity.finished for activity in begun)
+            if ended == ended_before:
                 self._give_up()
                 return
         for activity in begun:

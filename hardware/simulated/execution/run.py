@@ -34,8 +34,10 @@ def train(hardware: Description, program: Program, progress: Callable[[int], Non
     with switched(hardware.tf32):
         repeats = Repeats(hardware.devices)
         begin_s = time.perf_counter()
-        present = since(hardware, program.attempt.spent.total_s)
-        simulation = present.simulation(program.seed, name_ranks(hardware, program), num_servers=count_servers(program))
+        hardware_now = since(hardware, program.attempt.spent.total_s)
+        simulation = hardware_now.simulation(
+            program.seed, name_ranks(hardware, program), num_servers=count_servers(program)
+        )
         simulation.machine.repeats = repeats
         for place in simulation.places:
             place.keep_only_totals()
@@ -119,7 +121,7 @@ def _collect_execution(program: Program, simulation: Simulation, workers: list[W
     execution.may_hold_locks = any(not activity.finished for activity in machine.engine.stuck)
     if execution.failure is None:
         execution.workers = simulation.reports()
-    execution.observations = sorted(machine.observations, key=lambda seen: seen.samples)
+    execution.observations = sorted(machine.observations, key=lambda observation: observation.samples)
     host_s = time.perf_counter() - begin_s - machine.pause.total_s
     execution.metrics = collect_metrics(simulation, execution.run_s, host_s)
     if machine.models is not None and program.attempt.counted is not None:

@@ -170,27 +170,27 @@ class Links:
 
     def _lockstep_s(self, made: Program) -> float | None:
         changes_past = self._apply_past_changes()
-        known = self._lockstep.get(made)
-        if known is None or known[0] != changes_past:
-            known = self._lockstep[made] = changes_past, lockstep_s(made, self._state.links["capacity"])
-        return known[1]
+        cached = self._lockstep.get(made)
+        if cached is None or cached[0] != changes_past:
+            cached = self._lockstep[made] = changes_past, lockstep_s(made, self._state.links["capacity"])
+        return cached[1]
 
     def _apply_past_changes(self) -> int:
         """Apply the due bandwidth changes while the links are idle, and return the number of changes so far."""
         state = self._state
         if not len(state.change_s):
             return 0
-        before = int(state.counts[arrays.CHANGE])
-        passed = int(np.searchsorted(state.change_s, self._env.now, "right"))
-        for change in range(before, passed):
+        num_applied = int(state.counts[arrays.CHANGE])
+        num_due = int(np.searchsorted(state.change_s, self._env.now, "right"))
+        for change in range(num_applied, num_due):
             state.links["capacity"][state.change_link[change]] = state.change_capacity[change]
-        state.counts[arrays.CHANGE] = passed
-        return passed
+        state.counts[arrays.CHANGE] = num_due
+        return num_due
 
     def _next_change_s(self) -> float:
-        passed = self._state.counts.item(arrays.CHANGE)
+        num_applied = self._state.counts.item(arrays.CHANGE)
         change_s = self._state.change_s
-        return change_s.item(passed) if passed < len(change_s) else float("inf")
+        return change_s.item(num_applied) if num_applied < len(change_s) else float("inf")
 
     def _solve_alone(self) -> None:
         """Pass the program that was alone on the links to the solver."""
@@ -201,14 +201,14 @@ class Links:
 
     def _finish_alone(self, alone: _Alone) -> None:
         self._alone = None
-        made = alone.made
+        program = alone.made
         links = self._state.links
-        key = made, self._state.counts.item(arrays.CHANGE)
+        key = program, self._state.counts.item(arrays.CHANGE)
         if self._last_alone is None or self._last_alone[0] != key:  # most programs repeat one collective
-            self._last_alone = key, list(_traffic_alone(made, links))
-        for field, over, amounts in self._last_alone[1]:
-            links[field][over] += amounts
-        alone.ended(np.arange(made.plan.num_ranks))
+            self._last_alone = key, list(_traffic_alone(program, links))
+        for field, hop_links, amounts in self._last_alone[1]:
+            links[field][hop_links] += amounts
+        alone.ended(np.arange(program.plan.num_ranks))
 
     def _wake_at(self, time_s: float) -> None:
         self._turn += 1
@@ -234,8 +234,8 @@ class Links:
         self._wake_at(self._state.clock[0] if self._over else self._state.clock[1])
 
     def _call_ended(self) -> None:
-        over, self._over = self._over, []
-        for ended, ranks in over:
+        finished, self._over = self._over, []
+        for ended, ranks in finished:
             ended(ranks)
 
     def _run(self, until_s: float) -> None:
@@ -252,55 +252,55 @@ class Links:
     def _collect(self) -> None:
         """Collect the ranks that have ended, by job."""
         state = self._state
-        count = self._state.counts
-        slots = state.over[: count[arrays.OVER]]
-        count[arrays.OVER] = 0
+        counts = self._state.counts
+        slots = state.over[: counts[arrays.OVER]]
+        counts[arrays.OVER] = 0
         by_job = defaultdict[int, list[int]](list)
-        for owner, slot in sorted(zip(state.ranks["job"][slots].tolist(), slots.tolist(), strict=True)):
-            by_job[owner].append(slot)
-        firsts = state.jobs["first"]
+        for job, slot in sorted(zip(state.ranks["job"][slots].tolist(), slots.tolist(), strict=True)):
+            by_job[job].append(slot)
+        first_slots = state.jobs["first"]
         busy = state.jobs["busy"]
-        for owner, own_slots in by_job.items():
-            made, ended = self._jobs[owner]
-            first = firsts.item(owner)
-            busy[owner] = left = busy.item(owner) - len(own_slots)
-            if left == 0:
-                del self._jobs[owner]
-                heappush(self._free_jobs, owner)
-                self._slots[_size(made.plan.num_ranks)].append(first)
-            self._over.append((ended, np.array([slot - first for slot in own_slots])))
+        for job, ended_slots in by_job.items():
+            program, ended = self._jobs[job]
+            first_slot = first_slots.item(job)
+            busy[job] = num_busy = busy.item(job) - len(ended_slots)
+            if num_busy == 0:
+                del self._jobs[job]
+                heappush(self._free_jobs, job)
+                self._slots[_size(program.plan.num_ranks)].append(first_slot)
+            self._over.append((ended, np.array([slot - first_slot for slot in ended_slots])))
 
     def _add(self, made: Program, ended: Ended, begin_s: float) -> None:
         offsets, expect, until = self._store(made)
         num_ranks = made.plan.num_ranks
-        first = self._room(num_ranks)
-        number = heappop(self._free_jobs) if self._free_jobs else len(self._jobs)
-        if number == len(self._state.jobs):
+        first_slot = self._room(num_ranks)
+        job = heappop(self._free_jobs) if self._free_jobs else len(self._jobs)
+        if job == len(self._state.jobs):
             self._state = self._state._replace(jobs=arrays.longer(self._state.jobs))
         while self._state.window.shape[1] < made.plan.depth:
             self._state = arrays.wider_window(self._state)
         state = self._state
-        state.jobs[number] = (num_ranks, first, made.plan.depth, made.num_steps, offsets, expect, until, num_ranks)
-        self._jobs[number] = made, ended
+        state.jobs[job] = (num_ranks, first_slot, made.plan.depth, made.num_steps, offsets, expect, until, num_ranks)
+        self._jobs[job] = made, ended
         if state.counts[arrays.FREE] == 0:
             self._state = arrays.more_transfers(state)
-        solver.start(self._state, number, begin_s)
+        solver.start(self._state, job, begin_s)
 
     def _room(self, num_ranks: int) -> int:
         """Allocate consecutive rank slots in the solver's arrays, and return the first."""
         size = _size(num_ranks)
         if self._slots[size]:
             return self._slots[size].pop()
-        first, self._ranks_used = self._ranks_used, self._ranks_used + size
+        first_slot, self._ranks_used = self._ranks_used, self._ranks_used + size
         while self._ranks_used > len(self._state.ranks):
-            s = self._state
-            self._state = s._replace(
-                ranks=arrays.longer(s.ranks),
-                window=arrays.longer(s.window),
-                ready=arrays.longer(s.ready),
-                over=arrays.longer(s.over),
+            state = self._state
+            self._state = state._replace(
+                ranks=arrays.longer(state.ranks),
+                window=arrays.longer(state.window),
+                ready=arrays.longer(state.ready),
+                over=arrays.longer(state.over),
             )
-        return first
+        return first_slot
 
     def _store(self, made: Program) -> tuple[int, int, int]:
         """Store a program in the solver's arrays, and return its offsets there."""
@@ -327,14 +327,14 @@ class Links:
 
     def _forget(self) -> None:
         """Drop all stored programs except those of the jobs in flight."""
-        before, self._stored, self._appended = self._stored, {}, arrays.Appended()
+        old_starts, self._stored, self._appended = self._stored, {}, arrays.Appended()
         begins = np.zeros((len(self._state.jobs), 3), np.int64)
         shifts = np.zeros(len(self._state.jobs), np.int64)
-        for number, (made, _) in self._jobs.items():
-            if made not in self._stored:
-                self._append(made)
-            begins[number] = self._stored[made][:3]
-            shifts[number] = self._stored[made][3] - before[made][3]
+        for job, (program, _) in self._jobs.items():
+            if program not in self._stored:
+                self._append(program)
+            begins[job] = self._stored[program][:3]
+            shifts[job] = self._stored[program][3] - old_starts[program][3]
         arrays.moved(self._state, begins, shifts)
         self._kept_sends = max(self._kept_sends, 2 * self._appended.used["sends"])
 
@@ -347,14 +347,14 @@ def _traffic_alone(made: Program, links: np.ndarray) -> Iterator[Carried]:
     """Yield the traffic of each round of a program that has the links to itself."""
     for index, (_, times) in enumerate(made.plan.rounds):
         sends = made.sends[made.offsets[index, 0] : made.offsets[index, -1]]
-        used = np.repeat(np.arange(len(sends)), sends["hops"])
-        begin = sends["route"][0]
-        over = made.routes[begin : begin + len(used)]
-        wire_bytes = times * sends["wire_bytes"][used]
-        yield "payload_bytes", over, times * sends["payload_bytes"][used]
-        yield "wire_bytes", over, wire_bytes
-        yield "busy_s", over, wire_bytes / _rate(links, sends, used, over)
-        yield "load_s", over, wire_bytes / links["capacity"][over]
+        hop_sends = np.repeat(np.arange(len(sends)), sends["hops"])
+        first_hop = sends["route"][0]
+        hop_links = made.routes[first_hop : first_hop + len(hop_sends)]
+        wire_bytes = times * sends["wire_bytes"][hop_sends]
+        yield "payload_bytes", hop_links, times * sends["payload_bytes"][hop_sends]
+        yield "wire_bytes", hop_links, wire_bytes
+        yield "busy_s", hop_links, wire_bytes / _rate(links, sends, hop_sends, hop_links)
+        yield "load_s", hop_links, wire_bytes / links["capacity"][hop_links]
 
 
 def _rate(links: np.ndarray, sends: np.ndarray, used: np.ndarray, over: np.ndarray) -> np.ndarray:

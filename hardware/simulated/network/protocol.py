@@ -68,8 +68,8 @@ class Protocol(Component, ABC):
         name = self.algorithms.get(kind) or self.choice(kind, hosts, payload_bytes)
         if parts is not None:
             one_by_one = plans.unequal_all_to_all(parts)
-            made = plans.at_once(one_by_one) if name == "direct" else one_by_one
-            return self.priced(made, hosts, float(parts.sum(1).max()))
+            plan = plans.at_once(one_by_one) if name == "direct" else one_by_one
+            return self.priced(plan, hosts, float(parts.sum(1).max()))
         request = Request(hosts, payload_bytes, root, self.segment_bytes, self.segments, self.in_flight)
         return self.priced(ALGORITHMS[kind][name](len(hosts), payload_bytes, request), hosts, payload_bytes)
 
@@ -215,15 +215,15 @@ class Gloo(Protocol):
 
     @override
     def plan(self, kind: str, hosts: np.ndarray, payload_bytes: float, root: int, parts: np.ndarray | None) -> Plan:
-        made = super().plan(kind, hosts, payload_bytes, root, parts)
+        plan = super().plan(kind, hosts, payload_bytes, root, parts)
         sends_notices = self.rendezvous and self.transport == "gloo"
         if sends_notices and kind == "broadcast":  # all ranks post their receives when the broadcast begins
-            made = self.priced(plans.notified(made), hosts, payload_bytes)
+            plan = self.priced(plans.notified(plan), hosts, payload_bytes)
         elif sends_notices and kind != "message":  # `message_begins_s` accounts for the notice of a message
-            made = replace(made, trips=2)
+            plan = replace(plan, trips=2)
         priced_as = "reduce" if self.transport != "gloo" and kind in self.LEFT_TO_GLOO else kind
-        own_s = self.own_setup_s.get(priced_as, 0.0) + self.own_byte_s.get(priced_as, 0.0) * payload_bytes
-        return replace(made, setup_s=made.setup_s + own_s) if own_s and len(hosts) > 1 else made
+        extra_setup_s = self.own_setup_s.get(priced_as, 0.0) + self.own_byte_s.get(priced_as, 0.0) * payload_bytes
+        return replace(plan, setup_s=plan.setup_s + extra_setup_s) if extra_setup_s and len(hosts) > 1 else plan
 
     @override
     def priced(self, plan: Plan, hosts: np.ndarray, payload_bytes: float) -> Plan:
@@ -339,20 +339,20 @@ class Nccl(Protocol):
 
     @override
     def plan(self, kind: str, hosts: np.ndarray, payload_bytes: float, root: int, parts: np.ndarray | None) -> Plan:
-        made = super().plan(kind, hosts, payload_bytes, root, parts)
+        plan = super().plan(kind, hosts, payload_bytes, root, parts)
         is_inside = self._is_inside(hosts) and kind != "message"
         is_pairwise = is_inside and (len(hosts) == 2 or kind == "all_to_all")
-        made = replace(
-            made, efficiency=made.efficiency * (self.pair_efficiency if is_pairwise else self.link_efficiency)
+        plan = replace(
+            plan, efficiency=plan.efficiency * (self.pair_efficiency if is_pairwise else self.link_efficiency)
         )
         if not is_inside:
-            return replace(made, setup_s=made.setup_s + self._network_ramp_s(kind, hosts, payload_bytes))
+            return replace(plan, setup_s=plan.setup_s + self._network_ramp_s(kind, hosts, payload_bytes))
         if kind == "all_reduce" and kind not in self.algorithms and self.switch_efficiency:
             switched = plans.switched_all_reduce(len(hosts), payload_bytes)
             switched = replace(switched, setup_s=self.switch_s, efficiency=self.switch_efficiency)
-            made = min(made, switched, key=self._estimated_s)
+            plan = min(plan, switched, key=self._estimated_s)
         assert self.inside_bytes_per_s is not None
-        return replace(made, setup_s=made.setup_s + min(self.ramp_s, payload_bytes / self.inside_bytes_per_s))
+        return replace(plan, setup_s=plan.setup_s + min(self.ramp_s, payload_bytes / self.inside_bytes_per_s))
 
     def plan_across(
         self, kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes: float, root: int, window_bytes: float
@@ -361,8 +361,8 @@ class Nccl(Protocol):
         if kind in self.algorithms or kind not in ("all_reduce", "reduce_scatter", "all_gather"):
             tuned = replace(self, segment_bytes=max(self.segment_bytes, window_bytes / self.in_flight))
             return tuned.plan(kind, hosts, payload_bytes, root, None)
-        made = self.priced(hierarchy.across_sites(kind, hosts, sites, payload_bytes), hosts, payload_bytes)
-        return replace(made, efficiency=made.efficiency * self.link_efficiency)
+        plan = self.priced(hierarchy.across_sites(kind, hosts, sites, payload_bytes), hosts, payload_bytes)
+        return replace(plan, efficiency=plan.efficiency * self.link_efficiency)
 
     def _network_ramp_s(self, kind: str, hosts: np.ndarray, payload_bytes: float) -> float:
         if kind == "message" or (hosts == hosts[0]).all():
@@ -387,8 +387,10 @@ class Nccl(Protocol):
             return "rail_rings"
         if payload_bytes < self.tree_below_bytes:
             return "double_tree"
-        several = 1 < len(set(hosts.tolist())) < len(hosts)
-        return "hierarchical" if several and payload_bytes / len(hosts) < self.rings_above_bytes else "rail_rings"
+        has_two_levels = 1 < len(set(hosts.tolist())) < len(hosts)
+        return (
+            "hierarchical" if has_two_levels and payload_bytes / len(hosts) < self.rings_above_bytes else "rail_rings"
+        )
 
     def priced(self, plan: Plan, hosts: np.ndarray, payload_bytes: float) -> Plan:
         """Choose the wire protocol and add its costs.
@@ -397,12 +399,12 @@ class Nccl(Protocol):
         """
         if self._is_inside(hosts):
             # a limit of 0 disables a protocol
-            below = {"LL": self.ll_below_bytes, "LL128": self.ll128_below_bytes, "Simple": 1.0}
-            return min((self._by(wire, plan, hosts) for wire in below if below[wire]), key=self._estimated_s)
+            limits = {"LL": self.ll_below_bytes, "LL128": self.ll128_below_bytes, "Simple": 1.0}
+            return min((self._by(wire, plan, hosts) for wire in limits if limits[wire]), key=self._estimated_s)
         if payload_bytes < self.ll_below_bytes:
             return self._by("LL", plan, hosts)
         wires = ("LL128", "Simple") if payload_bytes < self.ll128_below_bytes else ("Simple",)
-        return min((self._by(wire, plan, hosts) for wire in wires), key=lambda each: each.least_s)
+        return min((self._by(wire, plan, hosts) for wire in wires), key=lambda candidate: candidate.least_s)
 
     def _by(self, wire: str, plan: Plan, hosts: np.ndarray) -> Plan:
         return replace(

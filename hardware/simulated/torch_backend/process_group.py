@@ -133,15 +133,15 @@ class SimulatedGroup(NamedGroup):
     def allgather_coalesced(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Give every rank the tensors of all ranks as one message; `outputs[rank][place]` receives them."""
         arguments.check_list("all_gather", "its list", outputs, self._num_ranks)
-        by_place = [row[place] for place in range(len(inputs)) for row in outputs]
-        for place, given in enumerate(inputs):
-            arguments.check_fit("all_gather", given, outputs[self._my_rank][place])
-        return self._all_gather(by_place, inputs)
+        by_index = [rank_outputs[index] for index in range(len(inputs)) for rank_outputs in outputs]
+        for index, tensor in enumerate(inputs):
+            arguments.check_fit("all_gather", tensor, outputs[self._my_rank][index])
+        return self._all_gather(by_index, inputs)
 
     def all_gather_single_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Give every rank the tensors of all ranks as one message, concatenated for each index."""
-        for given, output in zip(inputs, outputs, strict=True):
-            arguments.check_fit("all_gather_single", given, output, self._num_ranks)
+        for tensor, output in zip(inputs, outputs, strict=True):
+            arguments.check_fit("all_gather_single", tensor, output, self._num_ranks)
         return self._all_gather([chunk for output in outputs for chunk in self._chunks(output)], inputs)
 
     def allgather_into_tensor_coalesced(
@@ -163,12 +163,12 @@ class SimulatedGroup(NamedGroup):
         """Give rank i the reduction of all ranks' i-th tensors, whose size may depend on i."""
         arguments.check_list("reduce_scatter", "its list", inputs[0], self._num_ranks)
         arguments.check_fit("reduce_scatter", inputs[0][self._my_rank], outputs[0])
-        return self._reduce_scatter(outputs, inputs[0], opts.reduceOp, len({each.shape for each in inputs[0]}) > 1)
+        return self._reduce_scatter(outputs, inputs[0], opts.reduceOp, len({part.shape for part in inputs[0]}) > 1)
 
     def reduce_scatter_single_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any) -> dist.Work:
         """Give rank i the reductions of all ranks' i-th parts, as one message."""
-        for output, given in zip(outputs, inputs, strict=True):
-            arguments.check_fit("reduce_scatter_single", output, given, self._num_ranks)
+        for output, tensor in zip(outputs, inputs, strict=True):
+            arguments.check_fit("reduce_scatter_single", output, tensor, self._num_ranks)
         parts = [chunk for tensor in inputs for chunk in self._chunks(tensor)]
         return self._reduce_scatter(outputs, parts, opts.reduceOp)
 
@@ -271,8 +271,8 @@ class SimulatedGroup(NamedGroup):
         if not missing:
             return str(error)
         first, *others = missing
-        named = f"Ranks {', '.join(map(str, missing))}" if others and all_of_them else f"Rank {first}"
-        return f"{named} failed to pass monitored_barrier in {timeout_s * 1e3:.0f} ms of virtual time"
+        culprits = f"Ranks {', '.join(map(str, missing))}" if others and all_of_them else f"Rank {first}"
+        return f"{culprits} failed to pass monitored_barrier in {timeout_s * 1e3:.0f} ms of virtual time"
 
     def send(self, tensors: list[Tensor], dst_rank: int, tag: int = 0) -> dist.Work:
         """Send one tensor; the work ends when the tensor has arrived."""
@@ -339,8 +339,8 @@ class SimulatedGroup(NamedGroup):
     @property
     def _library(self) -> str:
         """The library that moves the bytes: the one the script has named, else the machine's own."""
-        asked = str(dist.get_backend(self))
-        return asked if asked in ("gloo", "nccl") else self._channel.library
+        backend = str(dist.get_backend(self))
+        return backend if backend in ("gloo", "nccl") else self._channel.library
 
     def _root(self, operation: str, opts: Any) -> int:
         arguments.check_root(operation, opts.rootRank, self._num_ranks)
@@ -360,8 +360,8 @@ class SimulatedGroup(NamedGroup):
         return list(tensor.detach().view(-1).chunk(self._num_ranks))
 
     def _rows(self, tensor: Tensor, sizes: list[int]) -> list[Tensor]:
-        equal = [len(tensor) // self._num_ranks] * self._num_ranks
-        return list(tensor.detach().split(sizes or equal))
+        equal_sizes = [len(tensor) // self._num_ranks] * self._num_ranks
+        return list(tensor.detach().split(sizes or equal_sizes))
 
 
 def _nbytes(tensors: Sequence[Tensor]) -> float:
