@@ -37,7 +37,7 @@ class Collective:
     calls: dict[int, Call]
 
 
-def _parts(calls: dict[int, Call]) -> np.ndarray:
+def _tabulate_sent_bytes(calls: dict[int, Call]) -> np.ndarray:
     """Return the bytes between all ranks, shape (ranks, ranks); a rank with one tensor sends it to every rank."""
     rows = [[nbytes(tensor) for tensor in calls[rank].inputs] for rank in sorted(calls)]
     return np.broadcast_to(np.array(rows, np.float64), (len(calls), len(calls)))
@@ -110,7 +110,7 @@ class Channel:
             call.place = engine.place()
         if collective is None:
             calls: dict[int, Call] = {}
-            parts = partial(_parts, calls) if unequal else call.targets
+            parts = partial(_tabulate_sent_bytes, calls) if unequal else call.targets
             carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
             description = f"{call}, collective {number} of ranks {self._words}"
             exchange = Exchange(self._simulated, carry, call.targets is not None)

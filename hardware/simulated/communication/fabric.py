@@ -121,7 +121,7 @@ class Fabric:
             exchange.number = next(self._numbers)
 
             def ended(indices: np.ndarray) -> None:
-                if self.engine.deaths and self._dead(exchange.unended(), env.now):
+                if self.engine.deaths and self._list_dead(exchange.unended(), env.now):
                     return  # dead ranks neither send nor receive
                 exchange.ended(indices, env.now)
 
@@ -173,12 +173,12 @@ class Fabric:
         missing = part.missing(by_s)
         anyone = range(len(self.sent_bytes))  # any rank may send to a receive that names no sender
         concerned = missing or (anyone if part.exchange is None else part.exchange.unended())
-        if dead := self._dead(concerned, by_s):
-            return self._deaths(dead)
+        if dead := self._list_dead(concerned, by_s):
+            return self._describe_deaths(dead)
         if missing:
             subject = f"{self.engine.named(missing[0])} has" if len(missing) == 1 else f"ranks {listed(missing)} have"
-            dead_elsewhere = self._dead(anyone, by_s)  # the missing ranks may be waiting for these dead ranks
-            return f"{subject} not come" + (f", and {self._deaths(dead_elsewhere)}" if dead_elsewhere else "")
+            dead_elsewhere = self._list_dead(anyone, by_s)  # the missing ranks may be waiting for these dead ranks
+            return f"{subject} not come" + (f", and {self._describe_deaths(dead_elsewhere)}" if dead_elsewhere else "")
         broken = self.links.broken()
         return f"nothing passes link {', '.join(broken)}" if broken else ""
 
@@ -227,11 +227,11 @@ class Fabric:
     def _wires(self) -> Wires:
         return self._network.wires(len(self.sent_bytes))
 
-    def _deaths(self, ranks: Sequence[int]) -> str:
+    def _describe_deaths(self, ranks: Sequence[int]) -> str:
         times_s = {rank: self.engine.deaths[rank] - self.engine.origin_s for rank in ranks}
         return ", ".join(f"{self.engine.named(rank)} died at {times_s[rank]:.6g} s" for rank in ranks)
 
-    def _dead(self, ranks: Sequence[int], by_s: float) -> list[int]:
+    def _list_dead(self, ranks: Sequence[int], by_s: float) -> list[int]:
         """Return the ranks in `ranks` that have died by `by_s`."""
         deaths = self.engine.deaths
         return [rank for rank in ranks if rank in deaths and deaths[rank] <= by_s]

@@ -143,7 +143,7 @@ def factor(op: ReduceOp) -> float | torch.Tensor | None:
 def all_reduce(calls: Sequence[Call], by: Reduction) -> None:
     """Set every output to the reduction of the inputs with its index."""
     for index in range(len(calls[0].inputs)):
-        reduced = _reduced([call.multiple(index) for call in calls], by)
+        reduced = _reduce_tensors([call.multiple(index) for call in calls], by)
         for call in calls:
             _fill([call.outputs[index]], [reduced])
 
@@ -160,7 +160,7 @@ def all_reduce_sparse(calls: Sequence[Call]) -> None:
 
 def reduce(calls: Sequence[Call], by: Reduction, root: int) -> None:
     """Set the root's outputs to the reductions."""
-    _fill(calls[root].outputs, [_reduced([call.multiple(0) for call in calls], by)])
+    _fill(calls[root].outputs, [_reduce_tensors([call.multiple(0) for call in calls], by)])
 
 
 def broadcast(calls: Sequence[Call], root: int) -> None:
@@ -191,7 +191,7 @@ def reduce_scatter(calls: Sequence[Call], by: Reduction) -> None:
     """Set the output of rank i, for each index, to the reduction of all ranks' i-th inputs."""
     for rank, call in enumerate(calls):
         indices = range(rank, len(call.inputs), len(calls))
-        _fill(call.outputs, [_reduced([other.multiple(index) for other in calls], by) for index in indices])
+        _fill(call.outputs, [_reduce_tensors([other.multiple(index) for other in calls], by) for index in indices])
 
 
 def all_to_all(calls: Sequence[Call]) -> None:
@@ -222,7 +222,7 @@ def nothing(calls: Sequence[Call]) -> None:
     """Do nothing: a barrier moves no values."""
 
 
-def _reduced(tensors: Sequence[torch.Tensor], by: Reduction) -> torch.Tensor:
+def _reduce_tensors(tensors: Sequence[torch.Tensor], by: Reduction) -> torch.Tensor:
     reduced = tensors[0].detach().clone()
     for tensor in tensors[1:]:
         by.fold(reduced, tensor)

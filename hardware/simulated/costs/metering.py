@@ -88,7 +88,7 @@ class Meter(DispatchMode):
             if self._roofline.view_s and func is not DETACH and not self._free():
                 self._charge(self._roofline.view_s, 0.0)
         elif not (func.namespace in _UNLAUNCHED or self._free()):
-            self.charge(Price(func, 0.0) if on_host else self._priced(func, args, kwargs or {}, output))
+            self.charge(Price(func, 0.0) if on_host else self._compute_price(func, args, kwargs or {}, output))
         if self._roofline.streams and not on_host and waits(func, args, kwargs):
             self._read()
         return output
@@ -118,7 +118,7 @@ class Meter(DispatchMode):
             return Price(operator, None)
         if self._roofline.streams and self.steps.concern(operator, inputs, output):
             return Price(operator, 0.0)
-        price = self._priced(operator, inputs, options, output)
+        price = self._compute_price(operator, inputs, options, output)
         if "tf32" in self._roofline.flops_per_s and (product := counted(operator)) is not None:
             allowed = allows_tf32(product)
             price.holds = lambda: allows_tf32(product) == allowed
@@ -139,10 +139,10 @@ class Meter(DispatchMode):
             return 0.0 if price.operator is DETACH else self._roofline.view_s
         return self._launch_s(price.operator)
 
-    def _priced(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
+    def _compute_price(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         if operator is SPEND and not is_on_meta(inputs, output):
             return Price(operator, 1e-9 * inputs[1])
-        is_free, unpriced = _kind(operator)
+        is_free, unpriced = _classify_operator(operator)
         if is_free or is_on_meta(inputs, output):
             return Price(operator, 0.0)  # the process group charges it, or nothing is written
         if unpriced and operator.overloadpacket.__name__ in self._roofline.operator_efficiency:
@@ -179,7 +179,7 @@ class Reader(DispatchMode):
 
 
 @cache
-def _kind(operator: Any) -> tuple[bool, str]:
+def _classify_operator(operator: Any) -> tuple[bool, str]:
     """Return whether a process group charges an operator, and its name if it has no price of its own, else nothing."""
     name = operator.overloadpacket.__name__
     full_name = name if operator.namespace == "aten" else f"{operator.namespace}::{name}"

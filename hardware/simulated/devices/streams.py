@@ -266,15 +266,15 @@ class StreamDevice(Device):
         blocks: bool = False,
     ) -> dist.Work:
         self.charge(self._launch_s, 0.0)
-        lane, issued_s, dies_s = self._lane(part.lane), self.host_s(), self._engine.current.dies_s
+        lane, issued_s, dies_s = self._get_lane(part.lane), self.host_s(), self._engine.current.dies_s
         self._open[part] = timeout_s
-        part.ended.then(partial(self._ended, part))
+        part.ended.then(partial(self._record_end, part))
         if not part.joins:
             lane.wait_stream(self.current_stream())
             self._launched = lane.mark()
         launched = self._launched
         if part.buffered:  # a buffered send queues only behind earlier sends to its peer
-            lane = self._lane((part.lane, "buffer", part.peer))
+            lane = self._get_lane((part.lane, "buffer", part.peer))
             lane.put(launched)
             launched = lane.mark()
 
@@ -286,7 +286,7 @@ class StreamDevice(Device):
         lane.put(part.ended)
         return self._make_work(part, tensors, source, timeout_s, partial(self._let_stream_wait, part, blocks))
 
-    def _lane(self, key: Hashable) -> Stream:
+    def _get_lane(self, key: Hashable) -> Stream:
         if key not in self._lanes:
             self._lanes[key] = self.new_stream(carries=True)
         return self._lanes[key]
@@ -353,12 +353,12 @@ class StreamDevice(Device):
         while True:
             part, timeout_s = next(iter(self._open.items()), (None, inf))
             try:
-                self._engine.wait(signal, self._busy_with, timeout_s=timeout_s)
+                self._engine.wait(signal, self._describe_wait, timeout_s=timeout_s)
                 return
             except TimedOut:
                 self._engine.sync()
             if part is not None and not part.ended.happened:  # otherwise the device is still computing
-                raise self._aborted(part, timeout_s)
+                raise self._abort_exchange(part, timeout_s)
 
     def hold(self, part: Part, timeout_s: float) -> None:
         """Block the host until the result tensors of an operation are filled, without spending virtual time.
@@ -369,11 +369,11 @@ class StreamDevice(Device):
         if part.gives:
             return
         if part.ended.happened and not part.valued.happened:
-            raise self._aborted(part, timeout_s)
+            raise self._abort_exchange(part, timeout_s)
         try:
             self._engine.wait(part.valued, part.waited_for, timed=False, timeout_s=timeout_s)
         except TimedOut:
-            raise self._aborted(part, timeout_s) from None
+            raise self._abort_exchange(part, timeout_s) from None
 
     def _let_stream_wait(self, part: Part, blocks: bool, timeout_s: float) -> None:
         """Make the current stream wait for an exchange, and for a barrier the host too, as ProcessGroupNCCL does."""
@@ -383,18 +383,18 @@ class StreamDevice(Device):
         if blocks:
             stream.synchronize()
 
-    def _aborted(self, part: Part, timeout_s: float) -> ExchangeTimedOut:
+    def _abort_exchange(self, part: Part, timeout_s: float) -> ExchangeTimedOut:
         """Abort an exchange, as ProcessGroupNCCL's watchdog does, so that the stream continues."""
         error = ExchangeTimedOut(part, timeout_s, self.host_s())
         if not part.ended.happened:
             part.ended.happen(self.host_s())
         return error
 
-    def _busy_with(self) -> str:
+    def _describe_wait(self) -> str:
         part = next(iter(self._open), None)
         return "its device" if part is None else f"its device, which waits for {part.waited_for()}"
 
-    def _ended(self, part: Part) -> None:
+    def _record_end(self, part: Part) -> None:
         del self._open[part]
         self.account.exchanged(part)
         if self.share and part.slows_kernels and part.began_s < part.ended.at_s:

@@ -138,7 +138,7 @@ class Engine:
         """
         with small_stacks(), old_objects_at_rest(), unlocked_cached_properties():
             try:
-                self._pass_baton(self._next(None))
+                self._pass_baton(self._find_next(None))
                 while not self._over.wait(LOOK_S) and not self._stopping:
                     look()
             except BaseException as error:
@@ -230,7 +230,7 @@ class Engine:
         """
         self._fail(failure)
         self.stuck.append(activity)
-        self._pass_baton(self._next(None))
+        self._pass_baton(self._find_next(None))
 
     def place(self) -> object:
         """Return where in the user's code the current activity is."""
@@ -292,7 +292,7 @@ class Engine:
             raise Aborted
         activity.waits_for = reason
         activity.uncharged += 1  # the events that this activity runs here belong to other activities
-        following = self._next(activity)
+        following = self._find_next(activity)
         activity.uncharged -= 1
         if following is not activity:
             if self.after_turn is not None:
@@ -307,7 +307,7 @@ class Engine:
             activity.local_s = activity.dies_s
             raise Died
 
-    def _next(self, caller: Activity | None) -> Activity | None:
+    def _find_next(self, caller: Activity | None) -> Activity | None:
         """Process events until an activity is ready, and return it.
 
         Once the run is stopping, return the caller; without a caller, return any unfinished activity, or None.
@@ -340,13 +340,15 @@ class Engine:
             self.before_turn(activity.rank)
         self.current = activity
         if activity.thread is None:
-            activity.thread = threading.Thread(target=self._live, args=(activity,), name=activity.name, daemon=True)
+            activity.thread = threading.Thread(
+                target=self._run_activity, args=(activity,), name=activity.name, daemon=True
+            )
             activity.thread.start()
         else:
             self.running[0] = activity.thread_id
             activity.baton.release()
 
-    def _live(self, activity: Activity) -> None:
+    def _run_activity(self, activity: Activity) -> None:
         """Run an activity in its thread, from its first turn to its end."""
         self.running[0] = activity.thread_id = threading.get_native_id()
         if self._core:
@@ -365,7 +367,7 @@ class Engine:
         activity.finished = True
         if activity not in self.stuck:  # the baton was taken from a stuck activity
             self._alive -= 1
-            self._pass_baton(self._next(None) if self._alive else None)
+            self._pass_baton(self._find_next(None) if self._alive else None)
 
     def _interrupt(self) -> None:
         """Interrupt the running activity, wherever its Python code is, unless the run soon ends by itself."""

@@ -17,15 +17,15 @@ from harness.environment.sizes import SIMULATED_RANKS
 
 
 def build_simulation(
-    hardware: Description, seed: int, named: Callable[[int], str] = "rank {}".format, num_servers: int = 0
+    hardware: Description, seed: int, name_rank: Callable[[int], str] = "rank {}".format, num_servers: int = 0
 ) -> Simulation:
     """Return a new simulation of all ranks.
 
     Args:
-        named: returns the name of a rank for messages.
+        name_rank: returns the name of a rank for messages.
         num_servers: how many of the last ranks are servers.
     """
-    fabric = build_fabric(hardware, named)
+    fabric = build_fabric(hardware, name_rank)
     paces = build_paces(hardware, fabric, seed, num_servers)
     return Simulation(build_machine(hardware, fabric, paces, num_servers), paces, seed)
 
@@ -37,16 +37,16 @@ BUILDER: ContextVar[Callable[[Description, int, Callable[[int], str], int], Simu
 )
 
 
-def build_engine(hardware: Description, named: Callable[[int], str], num_simulated: int) -> Engine:
+def build_engine(hardware: Description, name_rank: Callable[[int], str], num_simulated: int) -> Engine:
     """Return an engine for `num_simulated` ranks, and refuse more ranks than this process can have threads."""
     SIMULATED_RANKS.check(num_simulated, "hardware.num_workers", "lower it, or keep the ranks symmetric")
-    return Engine(hardware.deaths, hardware.network.breaks, named)
+    return Engine(hardware.deaths, hardware.network.breaks, name_rank)
 
 
-def build_fabric(hardware: Description, named: Callable[[int], str]) -> Fabric:
+def build_fabric(hardware: Description, name_rank: Callable[[int], str]) -> Fabric:
     """Return the connection between all ranks, with a new engine."""
     num_ranks = hardware.workers_offered
-    engine = build_engine(hardware, named, num_ranks)
+    engine = build_engine(hardware, name_rank, num_ranks)
     return Fabric(engine, hardware.network, hardware.protocol.crowded(hardware.workers_per_core), num_ranks)
 
 

@@ -129,7 +129,7 @@ class Links:
                 self._wake_at(self._alone.end_s)
                 return
         self._solve_alone()
-        self._add(made, ended, begin_s)
+        self._start_job(made, ended, begin_s)
         self._wake_at(self._env.now)
 
     def schedule_changes(self, origin_s: float) -> None:
@@ -168,11 +168,11 @@ class Links:
             self._programs_bytes += self._programs[key].nbytes + plan.nbytes
         return self._programs[key]
 
-    def _lockstep_s(self, made: Program) -> float | None:
+    def _lockstep_s(self, program: Program) -> float | None:
         changes_past = self._apply_past_changes()
-        cached = self._lockstep.get(made)
+        cached = self._lockstep.get(program)
         if cached is None or cached[0] != changes_past:
-            cached = self._lockstep[made] = changes_past, lockstep_s(made, self._state.links["capacity"])
+            cached = self._lockstep[program] = changes_past, lockstep_s(program, self._state.links["capacity"])
         return cached[1]
 
     def _apply_past_changes(self) -> int:
@@ -196,7 +196,7 @@ class Links:
         """Pass the program that was alone on the links to the solver."""
         if self._alone is not None:
             alone, self._alone = self._alone, None
-            self._add(alone.made, alone.ended, alone.begin_s)
+            self._start_job(alone.made, alone.ended, alone.begin_s)
             self._run(self._env.now)
 
     def _finish_alone(self, alone: _Alone) -> None:
@@ -205,7 +205,7 @@ class Links:
         links = self._state.links
         key = program, self._state.counts.item(arrays.CHANGE)
         if self._last_alone is None or self._last_alone[0] != key:  # most programs repeat one collective
-            self._last_alone = key, list(_traffic_alone(program, links))
+            self._last_alone = key, list(_count_traffic_alone(program, links))
         for field, hop_links, amounts in self._last_alone[1]:
             links[field][hop_links] += amounts
         alone.ended(np.arange(program.plan.num_ranks))
@@ -245,11 +245,11 @@ class Links:
             if status == arrays.PAUSED:
                 return
             if status == arrays.ENDED:
-                self._collect()
+                self._collect_ended()
             else:
                 self._state = arrays.more_transfers(self._state)
 
-    def _collect(self) -> None:
+    def _collect_ended(self) -> None:
         """Collect the ranks that have ended, by job."""
         state = self._state
         counts = self._state.counts
@@ -267,28 +267,37 @@ class Links:
             if num_busy == 0:
                 del self._jobs[job]
                 heappush(self._free_jobs, job)
-                self._slots[_size(program.plan.num_ranks)].append(first_slot)
+                self._slots[_round_up_to_power_of_two(program.plan.num_ranks)].append(first_slot)
             self._over.append((ended, np.array([slot - first_slot for slot in ended_slots])))
 
-    def _add(self, made: Program, ended: Ended, begin_s: float) -> None:
-        offsets, expect, until = self._store(made)
-        num_ranks = made.plan.num_ranks
-        first_slot = self._room(num_ranks)
+    def _start_job(self, program: Program, ended: Ended, begin_s: float) -> None:
+        offsets, expect, until = self._store(program)
+        num_ranks = program.plan.num_ranks
+        first_slot = self._allocate_slots(num_ranks)
         job = heappop(self._free_jobs) if self._free_jobs else len(self._jobs)
         if job == len(self._state.jobs):
             self._state = self._state._replace(jobs=arrays.longer(self._state.jobs))
-        while self._state.window.shape[1] < made.plan.depth:
+        while self._state.window.shape[1] < program.plan.depth:
             self._state = arrays.wider_window(self._state)
         state = self._state
-        state.jobs[job] = (num_ranks, first_slot, made.plan.depth, made.num_steps, offsets, expect, until, num_ranks)
-        self._jobs[job] = made, ended
+        state.jobs[job] = (
+            num_ranks,
+            first_slot,
+            program.plan.depth,
+            program.num_steps,
+            offsets,
+            expect,
+            until,
+            num_ranks,
+        )
+        self._jobs[job] = program, ended
         if state.counts[arrays.FREE] == 0:
             self._state = arrays.more_transfers(state)
         solver.start(self._state, job, begin_s)
 
-    def _room(self, num_ranks: int) -> int:
+    def _allocate_slots(self, num_ranks: int) -> int:
         """Allocate consecutive rank slots in the solver's arrays, and return the first."""
-        size = _size(num_ranks)
+        size = _round_up_to_power_of_two(num_ranks)
         if self._slots[size]:
             return self._slots[size].pop()
         first_slot, self._ranks_used = self._ranks_used, self._ranks_used + size
@@ -302,30 +311,30 @@ class Links:
             )
         return first_slot
 
-    def _store(self, made: Program) -> tuple[int, int, int]:
+    def _store(self, program: Program) -> tuple[int, int, int]:
         """Store a program in the solver's arrays, and return its offsets there."""
-        if made not in self._stored:
+        if program not in self._stored:
             if self._appended.used["sends"] > self._kept_sends:
-                self._forget()
-            self._append(made)
-        return self._stored[made][:3]
+                self._drop_unused_programs()
+            self._append(program)
+        return self._stored[program][:3]
 
-    def _append(self, made: Program) -> None:
+    def _append(self, program: Program) -> None:
         used = self._appended.used
-        self._stored[made] = used["offsets"], used["expect"], used["until"], used["routes"]
-        sends = made.sends.copy()
-        offsets = made.offsets.ravel() + used["sends"]
+        self._stored[program] = used["offsets"], used["expect"], used["until"], used["routes"]
+        sends = program.sends.copy()
+        offsets = program.offsets.ravel() + used["sends"]
         sends["route"] += used["routes"]
         self._state = self._appended.append(
             arrays.more_hops(self._state, int(sends["hops"].max(initial=0))),
             sends=sends,
-            routes=made.routes,
+            routes=program.routes,
             offsets=offsets,
-            expect=made.expect.ravel(),
-            until=made.until,
+            expect=program.expect.ravel(),
+            until=program.until,
         )
 
-    def _forget(self) -> None:
+    def _drop_unused_programs(self) -> None:
         """Drop all stored programs except those of the jobs in flight."""
         old_starts, self._stored, self._appended = self._stored, {}, arrays.Appended()
         begins = np.zeros((len(self._state.jobs), 3), np.int64)
@@ -339,26 +348,28 @@ class Links:
         self._kept_sends = max(self._kept_sends, 2 * self._appended.used["sends"])
 
 
-def _size(num_ranks: int) -> int:
+def _round_up_to_power_of_two(num_ranks: int) -> int:
     return 1 << (num_ranks - 1).bit_length()
 
 
-def _traffic_alone(made: Program, links: np.ndarray) -> Iterator[Carried]:
+def _count_traffic_alone(program: Program, links: np.ndarray) -> Iterator[Carried]:
     """Yield the traffic of each round of a program that has the links to itself."""
-    for index, (_, times) in enumerate(made.plan.rounds):
-        sends = made.sends[made.offsets[index, 0] : made.offsets[index, -1]]
+    for index, (_, times) in enumerate(program.plan.rounds):
+        sends = program.sends[program.offsets[index, 0] : program.offsets[index, -1]]
         hop_sends = np.repeat(np.arange(len(sends)), sends["hops"])
         first_hop = sends["route"][0]
-        hop_links = made.routes[first_hop : first_hop + len(hop_sends)]
+        hop_links = program.routes[first_hop : first_hop + len(hop_sends)]
         wire_bytes = times * sends["wire_bytes"][hop_sends]
         yield "payload_bytes", hop_links, times * sends["payload_bytes"][hop_sends]
         yield "wire_bytes", hop_links, wire_bytes
-        yield "busy_s", hop_links, wire_bytes / _rate(links, sends, hop_sends, hop_links)
+        yield "busy_s", hop_links, wire_bytes / _compute_hop_rates(links, sends, hop_sends, hop_links)
         yield "load_s", hop_links, wire_bytes / links["capacity"][hop_links]
 
 
-def _rate(links: np.ndarray, sends: np.ndarray, used: np.ndarray, over: np.ndarray) -> np.ndarray:
+def _compute_hop_rates(
+    links: np.ndarray, sends: np.ndarray, hop_sends: np.ndarray, hop_links: np.ndarray
+) -> np.ndarray:
     """Return the rate of each hop's transfer in bytes/s, which is the rate of the transfer's narrowest link."""
     rate = sends["most"].copy()
-    np.minimum.at(rate, used, links["capacity"][over])
-    return rate[used]
+    np.minimum.at(rate, hop_sends, links["capacity"][hop_links])
+    return rate[hop_sends]

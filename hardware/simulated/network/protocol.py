@@ -350,7 +350,7 @@ class Nccl(Protocol):
         if kind == "all_reduce" and kind not in self.algorithms and self.switch_efficiency:
             switched = plans.switched_all_reduce(len(hosts), payload_bytes)
             switched = replace(switched, setup_s=self.switch_s, efficiency=self.switch_efficiency)
-            plan = min(plan, switched, key=self._estimated_s)
+            plan = min(plan, switched, key=self._estimate_s)
         assert self.inside_bytes_per_s is not None
         return replace(plan, setup_s=plan.setup_s + min(self.ramp_s, payload_bytes / self.inside_bytes_per_s))
 
@@ -375,7 +375,7 @@ class Nccl(Protocol):
         """Return whether all ranks are on one host, and the rate of the links inside the host is known."""
         return self.inside_bytes_per_s is not None and len(hosts) > 1 and bool((hosts == hosts[0]).all())
 
-    def _estimated_s(self, plan: Plan) -> float:
+    def _estimate_s(self, plan: Plan) -> float:
         assert self.inside_bytes_per_s is not None
         return plan.estimated_s(self.inside_bytes_per_s)
 
@@ -400,13 +400,15 @@ class Nccl(Protocol):
         if self._is_inside(hosts):
             # a limit of 0 disables a protocol
             limits = {"LL": self.ll_below_bytes, "LL128": self.ll128_below_bytes, "Simple": 1.0}
-            return min((self._by(wire, plan, hosts) for wire in limits if limits[wire]), key=self._estimated_s)
+            return min(
+                (self._price_on_wire(wire, plan, hosts) for wire in limits if limits[wire]), key=self._estimate_s
+            )
         if payload_bytes < self.ll_below_bytes:
-            return self._by("LL", plan, hosts)
+            return self._price_on_wire("LL", plan, hosts)
         wires = ("LL128", "Simple") if payload_bytes < self.ll128_below_bytes else ("Simple",)
-        return min((self._by(wire, plan, hosts) for wire in wires), key=lambda candidate: candidate.least_s)
+        return min((self._price_on_wire(wire, plan, hosts) for wire in wires), key=lambda candidate: candidate.least_s)
 
-    def _by(self, wire: str, plan: Plan, hosts: np.ndarray) -> Plan:
+    def _price_on_wire(self, wire: str, plan: Plan, hosts: np.ndarray) -> Plan:
         return replace(
             plan,
             setup_s=self.setup_s[wire],

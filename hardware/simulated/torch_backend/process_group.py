@@ -92,9 +92,9 @@ class SimulatedGroup(NamedGroup):
         """Reduce tensors in place on every rank."""
         if tensors[0].layout is not torch.strided:
             return self._all_reduce_sparse(tensors, values.reduction(opts.reduceOp))
-        by, factor = self._reduction(opts.reduceOp, tensors)
+        by, factor = self._read_reduction(opts.reduceOp, tensors)
         call = Call(f"all_reduce({by.name})", tensors, tensors, tensors, factor=factor)
-        return self._meet(call, partial(values.all_reduce, by=by), "all_reduce", _nbytes(tensors))
+        return self._meet(call, partial(values.all_reduce, by=by), "all_reduce", _count_bytes(tensors))
 
     def _all_reduce_sparse(self, tensors: list[Tensor], by: Reduction) -> dist.Work:
         """Sum sparse tensors as gloo does: every rank gathers all indices and values, and sums them."""
@@ -111,14 +111,14 @@ class SimulatedGroup(NamedGroup):
         """Copy the root's tensors to every rank."""
         root = self._root("broadcast", opts)
         call = Call(f"broadcast(root {root})", tensors, tensors, tensors, self._my_rank == root)
-        return self._meet(call, partial(values.broadcast, root=root), "broadcast", _nbytes(tensors), root)
+        return self._meet(call, partial(values.broadcast, root=root), "broadcast", _count_bytes(tensors), root)
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Reduce tensors into those of the root."""
         root = self._root("reduce", opts)
-        by, factor = self._reduction(opts.reduceOp, tensors)
+        by, factor = self._read_reduction(opts.reduceOp, tensors)
         call = Call(f"reduce({by.name}, root {root})", tensors, tensors, tensors, self._my_rank != root, factor)
-        return self._meet(call, partial(values.reduce, by=by, root=root), "reduce", _nbytes(tensors), root)
+        return self._meet(call, partial(values.reduce, by=by, root=root), "reduce", _count_bytes(tensors), root)
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Give every rank the tensors of all ranks, which may differ in size."""
@@ -128,7 +128,7 @@ class SimulatedGroup(NamedGroup):
         if len({tensor.shape for tensor in outputs[0]}) == 1:
             return self._all_gather(outputs[0], inputs)
         call = Call("all_gather", outputs[0], inputs, outputs[0])
-        return self._meet(call, values.all_gather, "all_gather", _nbytes(outputs[0]), unequal=True)
+        return self._meet(call, values.all_gather, "all_gather", _count_bytes(outputs[0]), unequal=True)
 
     def allgather_coalesced(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
         """Give every rank the tensors of all ranks as one message; `outputs[rank][place]` receives them."""
@@ -142,7 +142,7 @@ class SimulatedGroup(NamedGroup):
         """Give every rank the tensors of all ranks as one message, concatenated for each index."""
         for tensor, output in zip(inputs, outputs, strict=True):
             arguments.check_fit("all_gather_single", tensor, output, self._num_ranks)
-        return self._all_gather([chunk for output in outputs for chunk in self._chunks(output)], inputs)
+        return self._all_gather([chunk for output in outputs for chunk in self._split_evenly(output)], inputs)
 
     def allgather_into_tensor_coalesced(
         self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
@@ -152,12 +152,12 @@ class SimulatedGroup(NamedGroup):
 
     def _all_gather(self, outputs: list[Tensor], inputs: list[Tensor]) -> dist.Work:
         call = Call("all_gather", inputs, inputs, outputs)
-        return self._meet(call, values.all_gather, "all_gather", _nbytes(inputs) * self._num_ranks)
+        return self._meet(call, values.all_gather, "all_gather", _count_bytes(inputs) * self._num_ranks)
 
     def all_gather_single(self, output: Tensor, input: Tensor, opts: Any = None) -> dist.Work:
         """Give every rank the tensors of all ranks, back to back."""
         arguments.check_fit("all_gather_single", input, output, self._num_ranks)
-        return self._all_gather(self._chunks(output), [input])
+        return self._all_gather(self._split_evenly(output), [input])
 
     def reduce_scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
         """Give rank i the reduction of all ranks' i-th tensors, whose size may depend on i."""
@@ -169,18 +169,22 @@ class SimulatedGroup(NamedGroup):
         """Give rank i the reductions of all ranks' i-th parts, as one message."""
         for output, tensor in zip(outputs, inputs, strict=True):
             arguments.check_fit("reduce_scatter_single", output, tensor, self._num_ranks)
-        parts = [chunk for tensor in inputs for chunk in self._chunks(tensor)]
+        parts = [chunk for tensor in inputs for chunk in self._split_evenly(tensor)]
         return self._reduce_scatter(outputs, parts, opts.reduceOp)
 
     def reduce_scatter_tensor_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any) -> dist.Work:
         """Do what `reduce_scatter_single_coalesced` does, under its older name."""
         return self.reduce_scatter_single_coalesced(outputs, inputs, opts)
 
-    def _reduce_scatter(self, outputs: list[Tensor], inputs: list[Tensor], op: Any, differ: bool = False) -> dist.Work:
-        by, factor = self._reduction(op, outputs)
-        call = Call(f"reduce_scatter({by.name})", inputs if differ else outputs, inputs, outputs, factor=factor)
-        unequal = differ and self._channel.library != "gloo"  # gloo all-reduces all parts, whatever their sizes
-        return self._meet(call, partial(values.reduce_scatter, by=by), "reduce_scatter", _nbytes(inputs), 0, unequal)
+    def _reduce_scatter(
+        self, outputs: list[Tensor], inputs: list[Tensor], op: Any, shapes_differ: bool = False
+    ) -> dist.Work:
+        by, factor = self._read_reduction(op, outputs)
+        call = Call(f"reduce_scatter({by.name})", inputs if shapes_differ else outputs, inputs, outputs, factor=factor)
+        unequal = shapes_differ and self._channel.library != "gloo"  # gloo all-reduces all parts, whatever their sizes
+        return self._meet(
+            call, partial(values.reduce_scatter, by=by), "reduce_scatter", _count_bytes(inputs), 0, unequal
+        )
 
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Give rank i the reduction of all ranks' i-th parts."""
@@ -193,7 +197,7 @@ class SimulatedGroup(NamedGroup):
             arguments.check_list("gather", "its list", outputs[0], self._num_ranks)
             arguments.check_shapes("gather", outputs[0], inputs[0])
         call = Call(f"gather(root {root})", inputs, inputs, outputs[0] if outputs else (), self._my_rank != root)
-        payload_bytes = _nbytes(inputs) * self._num_ranks
+        payload_bytes = _count_bytes(inputs) * self._num_ranks
         return self._meet(call, partial(values.gather, root=root), "gather", payload_bytes, root)
 
     def gather_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
@@ -207,7 +211,7 @@ class SimulatedGroup(NamedGroup):
             arguments.check_list("scatter", "its list", inputs[0], self._num_ranks)
             arguments.check_shapes("scatter", inputs[0], outputs[0])
         call = Call(f"scatter(root {root})", outputs, inputs[0] if inputs else (), outputs)
-        payload_bytes = _nbytes(outputs) * self._num_ranks
+        payload_bytes = _count_bytes(outputs) * self._num_ranks
         return self._meet(call, partial(values.scatter, root=root), "scatter", payload_bytes, root)
 
     def alltoall(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> dist.Work:
@@ -226,21 +230,21 @@ class SimulatedGroup(NamedGroup):
         arguments.check_split(output, output_sizes, self._num_ranks)
         if not (output_sizes or input_sizes):
             arguments.check_fit("all_to_all_single", input, output)
-            parts = self._chunks(input)
-            call = Call("all_to_all", parts, parts, self._chunks(output))
-            return self._meet(call, values.all_to_all, "all_to_all", _nbytes(parts))
+            parts = self._split_evenly(input)
+            call = Call("all_to_all", parts, parts, self._split_evenly(output))
+            return self._meet(call, values.all_to_all, "all_to_all", _count_bytes(parts))
         return self._all_to_all("all_to_all_single", self._rows(output, output_sizes), self._rows(input, input_sizes))
 
     def permute(self, output: Tensor, input: Tensor, targets: tuple[int, ...]) -> dist.Work:
         """Give rank `targets[i]` the tensor of rank i; see harness/core/declarations/permutations.py."""
         call = Call(f"all_to_all to ranks {list(targets)}", [input], [input], [output], targets=targets)
-        return self._meet(call, values.permute, "all_to_all", _nbytes([input]))
+        return self._meet(call, values.permute, "all_to_all", _count_bytes([input]))
 
     def _all_to_all(self, name: str, outputs: list[Tensor], inputs: list[Tensor]) -> dist.Work:
         arguments.check_fit(name, inputs[self._my_rank], outputs[self._my_rank])
         operation = f"{name} of {inputs[0].dtype} in parts".replace("torch.", "")
         call = Call(operation, inputs=inputs, outputs=outputs)
-        return self._meet(call, values.all_to_all, "all_to_all", _nbytes(inputs), unequal=True)
+        return self._meet(call, values.all_to_all, "all_to_all", _count_bytes(inputs), unequal=True)
 
     def barrier(self, opts: Any = None) -> dist.Work:
         """Let every rank wait for all others."""
@@ -264,14 +268,16 @@ class SimulatedGroup(NamedGroup):
         try:
             self._device.host_work(part, (), lambda: 0, timeout_s).wait()
         except (ConnectionLost, ExchangeTimedOut) as error:
-            raise RuntimeError(self._not_passed(error, timeout_s, wait_all_ranks)) from None
+            raise RuntimeError(self._describe_missing_ranks(error, timeout_s, wait_all_ranks)) from None
 
-    def _not_passed(self, error: ConnectionLost | ExchangeTimedOut, timeout_s: float, all_of_them: bool) -> str:
+    def _describe_missing_ranks(
+        self, error: ConnectionLost | ExchangeTimedOut, timeout_s: float, names_all: bool
+    ) -> str:
         missing = [self._channel.ranks.index(rank) for rank in error.missing]
         if not missing:
             return str(error)
         first, *others = missing
-        culprits = f"Ranks {', '.join(map(str, missing))}" if others and all_of_them else f"Rank {first}"
+        culprits = f"Ranks {', '.join(map(str, missing))}" if others and names_all else f"Rank {first}"
         return f"{culprits} failed to pass monitored_barrier in {timeout_s * 1e3:.0f} ms of virtual time"
 
     def send(self, tensors: list[Tensor], dst_rank: int, tag: int = 0) -> dist.Work:
@@ -346,7 +352,7 @@ class SimulatedGroup(NamedGroup):
         arguments.check_root(operation, opts.rootRank, self._num_ranks)
         return opts.rootRank
 
-    def _reduction(self, op: Any, tensors: list[Tensor]) -> tuple[Reduction, float | Tensor | None]:
+    def _read_reduction(self, op: Any, tensors: list[Tensor]) -> tuple[Reduction, float | Tensor | None]:
         """Return the reduction, and the factor by which this rank's inputs are multiplied before it."""
         by = values.reduction(op)
         if by.name in arguments.EVERYWHERE:
@@ -354,7 +360,7 @@ class SimulatedGroup(NamedGroup):
         arguments.check_reduction(by, tensors, self._library)
         return by, values.factor(op)
 
-    def _chunks(self, tensor: Tensor) -> list[Tensor]:
+    def _split_evenly(self, tensor: Tensor) -> list[Tensor]:
         if values.is_fake(tensor):
             return [tensor]  # its parts have no values either
         return list(tensor.detach().view(-1).chunk(self._num_ranks))
@@ -364,11 +370,11 @@ class SimulatedGroup(NamedGroup):
         return list(tensor.detach().split(sizes or equal_sizes))
 
 
-def _nbytes(tensors: Sequence[Tensor]) -> float:
+def _count_bytes(tensors: Sequence[Tensor]) -> float:
     return float(sum([tensor.nbytes for tensor in tensors]))
 
 
-def _missing(name: str) -> Callable[..., NoReturn]:
+def _make_unsupported_method(name: str) -> Callable[..., NoReturn]:
     def missing(self: SimulatedGroup, *arguments: object, **options: object) -> NoReturn:
         raise NotImplementedError(f"the simulator has no {name} yet: use one of the collectives it has")
 
@@ -379,10 +385,10 @@ for _name in (
     "merge_remote_group",
     "split_group",
 ):
-    setattr(SimulatedGroup, _name, _missing(_name))
+    setattr(SimulatedGroup, _name, _make_unsupported_method(_name))
 
 
-def _create(options: Any, backend_options: object) -> SimulatedGroup:
+def _create_group(options: Any, backend_options: object) -> SimulatedGroup:
     world = current_world()
     ranks = tuple(options.global_ranks_in_group) or tuple(range(options.group_size))
     channel = world.fabric.channel((options.group_id, ranks), options.group_rank)
@@ -394,4 +400,4 @@ python_groups.unwrap_arguments(SimulatedGroup, filter(_WITH_TENSORS.match, list(
 python_groups.accept_short_forms(SimulatedGroup)
 python_groups.adapt_functions()
 hand_batches_to_groups()
-dist.Backend.register_backend(BACKEND, _create, extended_api=True, devices=["cpu", "cuda"])
+dist.Backend.register_backend(BACKEND, _create_group, extended_api=True, devices=["cpu", "cuda"])
