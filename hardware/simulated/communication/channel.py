@@ -1,6 +1,9 @@
-"""Matches the collectives of one group's ranks by their order, and computes their values once all ranks have called."""
+"""Matches the collectives of one group's ranks by their order, and computes their values once all ranks have called.
 
-from collections.abc import Callable, Sequence
+Here `rank` is a rank in the group, and `ranks[rank]` is its global rank. Sends and receives are matched in mailbox.py.
+"""
+
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
@@ -57,14 +60,16 @@ class Channel:
     def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
         self.ranks = ranks
         self.members: dict[int, GlooThreads | None] = {}
-        self._fabric, self._devices, self.sizing = fabric, np.array(ranks), fabric.sizing
+        self.sizing = fabric.sizing  # `Messages` reads it here
+        self._fabric = fabric
+        self._devices = np.array(ranks)
+        # A collapsed prediction simulates only some ranks, which stand for all. Other runs simulate every rank.
         simulated = fabric.simulated(self._devices)
-        self._simulated = [ranks[index] for index in simulated]
-        # each rank's index among the simulated ranks
-        self._places = {rank: index for index, rank in enumerate(simulated.tolist())}
+        self._simulated = [ranks[rank] for rank in simulated]  # their global ranks
+        self._places = {rank: index for index, rank in enumerate(simulated.tolist())}  # their indices in an exchange
         self._words = listed(ranks)
         self._group = frozenset(ranks)
-        self._collectives: dict[int, Collective] = {}
+        self._collectives: dict[int, Collective] = {}  # by number, those that some rank has yet to call
         self._mailbox = Mailbox(fabric, ranks)
 
     @property
@@ -91,64 +96,85 @@ class Channel:
         root: int,
         unequal: bool,
     ) -> Part:
-        """Call the group's collective `number` as group rank `rank`. The rank's device reaches it later.
-
-        If another rank has called something else at this number, the run ends.
+        """Record a rank's call of a collective, and return the rank's part in it, which its device starts later.
 
         Args:
+            number: how many collectives the rank has called in this group before.
+            combine: writes the results into the tensors of all ranks' calls.
+            kind, payload_bytes, root: determine the plan of the transfers; see `Protocol.plan`.
             unequal: whether the parts that a rank sends to the others differ in size.
         """
-        engine, fabric, size_bytes = self._fabric.engine, self._fabric, call.sent_bytes
-        if fabric.sizing and (size := fabric.sizing(kind, self.ranks, (payload_bytes, size_bytes))):
-            (payload_bytes, size_bytes), unequal = size, False
+        fabric = self._fabric
+        engine = fabric.engine
+        global_rank = self.ranks[rank]
+
+        # Find the sizes with which the call is timed and counted.
+        size_bytes = call.sent_bytes
+        if fabric.sizing and (new_sizes := fabric.sizing(kind, self.ranks, (payload_bytes, size_bytes))):
+            payload_bytes, size_bytes = new_sizes
+            unequal = False
         if kind in ROOTED and len(self._simulated) < len(self.ranks):
-            size_bytes = size_bytes * len(self._simulated) // len(self.ranks)  # the ranks that it stands for share it
-        if number == 0:
-            engine.at(engine.env.now, self.ranks[rank], partial(self._mailbox.join, rank))
+            # A simulated root also stands for ranks that are no roots, so its bytes are averaged over them.
+            size_bytes = size_bytes * len(self._simulated) // len(self.ranks)
+
+        if number == 0:  # NCCL creates the group's communicator once all ranks have used it
+            engine.at(engine.env.now, global_rank, partial(self._mailbox.join, rank))
+
+        # The first rank to call creates the collective. All later ranks must make the same call.
         collective = self._collectives.get(number)
-        if collective is None or unequal:
+        if collective is None or unequal:  # an error may have to name the line of this call later
             call.place = engine.place()
         if collective is None:
             calls: dict[int, Call] = {}
-            parts = partial(_tabulate_sent_bytes, calls) if unequal else call.targets
+            parts = partial(_tabulate_sent_bytes, calls) if unequal else call.targets  # read when all have called
             carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
             description = f"{call}, collective {number} of ranks {self._words}"
-            exchange = Exchange(self._simulated, carry, call.targets is not None)
+            exchange = Exchange(self._simulated, carry, is_permutation=call.targets is not None)
             collective = self._collectives[number] = Collective(description, exchange, rank, calls)
-        elif not call.agrees(first_call := collective.calls[collective.first]):
-            first_rank, this_rank = self.ranks[collective.first], self.ranks[rank]
+        elif not call.agrees(collective.calls[collective.first]):
+            first_rank = self.ranks[collective.first]
+            first_call = collective.calls[collective.first]
             engine.fail(
-                f"ranks disagree on collective {number} of ranks {self._words}: rank {first_rank} calls {first_call}, rank {this_rank} "
-                f"calls {call} (rank {first_rank}{first_call.place}; rank {this_rank}{engine.place()})",
+                f"ranks disagree on collective {number} of ranks {self._words}: "
+                f"rank {first_rank} calls {first_call}, rank {global_rank} calls {call} "
+                f"(rank {first_rank}{first_call.place}; rank {global_rank}{engine.place()})",
                 placed=True,
             )
+
+        # Add this rank's part. Its lane is this channel, since an accelerator runs a group's collectives in order.
         collective.calls[rank] = call
-        index = self._places[rank]
-        part = Part(kind, size_bytes, collective.description, self, fabric.why, fabric.breaks, collective.exchange)
-        collective.exchange.parts[index] = part
-        if call.operation != "monitored_barrier":  # the calling thread executes a monitored barrier itself
-            part.threads = self.members[rank]
+        exchange = collective.exchange
+        part = Part(kind, size_bytes, collective.description, self, fabric.why, fabric.breaks, exchange)
+        exchange.parts[self._places[rank]] = part
+        # The calling thread executes a monitored barrier itself, and needs none of gloo's threads.
+        part.threads = None if call.operation == "monitored_barrier" else self.members[rank]
         if len(self.ranks) > 1:
-            fabric.count_sent(self.ranks[rank], size_bytes, self._group)
+            fabric.count_sent(global_rank, size_bytes, self._group)
+
+        # The last rank to call computes the values for all.
         if len(collective.calls) == len(self._simulated):
             del self._collectives[number]
-            collective.exchange.has_values = not any(rank_call.is_fake for rank_call in collective.calls.values())
-            if collective.exchange.has_values:
+            exchange.has_values = not any(rank_call.is_fake for rank_call in collective.calls.values())
+            if exchange.has_values:
                 self._combine(collective, combine)
-            collective.exchange.moved(engine.env.now)
+            exchange.moved(engine.env.now)
         return part
 
     def _combine(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
-        """Compute and copy the values of a collective."""
+        """Compute the results of a collective into the tensors of all ranks, at no cost in virtual time."""
         engine = self._fabric.engine
         calls = [collective.calls[rank] for rank in sorted(collective.calls)]
-        tensors = [tensor for call in calls for tensor in (*call.inputs, *call.outputs)]
-        sent = (tensor for call in calls if call.gives for tensor in call.inputs)
+        tensors: list[torch.Tensor] = []
+        sent: list[torch.Tensor] = []
+        for call in calls:
+            tensors += [*call.inputs, *call.outputs]
+            if call.gives:
+                sent += call.inputs
         collective.exchange.is_made_up = any(getattr(tensor, MADE_UP, False) for tensor in sent)
         with torch.no_grad(), engine.uncharged(), unwatched(tensors):
             try:
                 combine(calls)
-            except WorkerFailed as disagreement:
+            except WorkerFailed as disagreement:  # its message names the lines of both calls
                 engine.fail(str(disagreement), placed=True)
             except Exception as error:
                 engine.fail(f"{collective.description} cannot be computed: {describe_error(error)}")
@@ -167,28 +193,42 @@ class Channel:
         """Post a send or a receive now. Its exchange is created once the other side has been posted too.
 
         Args:
+            peer: the group rank on the other side; None for a receive from any rank.
             joins: whether it is in one batch with the message that this rank has posted before.
             size_bytes: the size with which it is timed; None for the tensor's size.
         """
-        fabric, engine, global_peer = self._fabric, self._fabric.engine, None if peer is None else self.ranks[peer]
+        fabric = self._fabric
+        engine = fabric.engine
+        global_rank = self.ranks[rank]
+        global_peer = None if peer is None else self.ranks[peer]
         peer_name = "anyone" if global_peer is None else engine.named(global_peer)
         name = "send" if sends else "receive"
         description = f"{name} {described(tensor)} {'to' if sends else 'from'} {peer_name}, tag {tag}"
         size_bytes = tensor.nbytes if size_bytes is None else size_bytes
         if sends and global_peer is not None:
-            fabric.count_sent(self.ranks[rank], size_bytes, frozenset((self.ranks[rank], global_peer)))
-            fabric.host_bytes[self.ranks[rank]] += size_bytes if route == "host" else 0
-        lane = self if route == "group" else (self, peer) if route == "pair" else (self, sends, peer)
-        part = Part(
-            name, size_bytes, description, lane, self._mailbox.why, fabric.breaks, gives=sends, peer=global_peer
-        )
-        part.route, part.joins = route, joins
-        if peer is None:
+            fabric.count_sent(global_rank, size_bytes, frozenset((global_rank, global_peer)))
+            fabric.host_bytes[global_rank] += size_bytes if route == "host" else 0
+
+        # Choose the lane. An accelerator runs the exchanges of one lane in order.
+        if route == "group":  # the message shares NCCL's communicator with the group's collectives
+            lane: Hashable = self
+        elif route == "pair":  # both directions share the communicator of the two ranks
+            lane = self, peer
+        else:
+            lane = self, sends, peer
+
+        explain = self._mailbox.why
+        part = Part(name, size_bytes, description, lane, explain, fabric.breaks, gives=sends, peer=global_peer)
+        part.route = route
+        part.joins = joins
+        part.buffered = sends and route in OVER_NCCL and size_bytes <= getattr(fabric.protocol, "buffer_bytes", 0)
+        if peer is None:  # these decide whose death interrupts a receive from any rank
             part.senders = get_expected_senders(tensor)
             part.watched = get_watched_senders(tensor)
-        part.buffered = sends and route in OVER_NCCL and size_bytes <= getattr(fabric.protocol, "buffer_bytes", 0)
+
+        # The rank computes ahead of SimPy's clock, so the mailbox gets the post when that clock has caught up.
         post = Post(sends, rank, peer, tag, tensor, part, engine.place())
-        engine.at(engine.current.now(), self.ranks[rank], partial(self._mailbox.put, post))
+        engine.at(engine.current.now(), global_rank, partial(self._mailbox.put, post))
         return post
 
 

@@ -55,8 +55,8 @@ class Exchange:
         self.has_values = True
         self.is_made_up = False
         self.parts: list[Part | None] = [None] * len(ranks)
-        self._missing = len(ranks)
-        self._last_s = 0.0
+        self._missing = len(ranks)  # the number of ranks that have not arrived
+        self._last_s = 0.0  # the latest arrival so far
 
     def arrived(self, at_s: float) -> None:
         """Count a rank that has arrived at `at_s`."""
@@ -81,13 +81,15 @@ class Exchange:
     def missing(self, by_s: float) -> list[int]:
         """Return the global ranks that have not arrived by `by_s`."""
         parts = zip(self.ranks, self.parts, strict=True)
-        return [rank for rank, part in parts if part is None or not part.arrived_s <= min(by_s, _EVER_S)]
+        limit_s = min(by_s, _EVER_S)  # finite, since `arrived_s` is infinite for a part that has not arrived
+        return [rank for rank, part in parts if part is None or not part.arrived_s <= limit_s]
 
     def unended(self) -> list[int]:
         """Return the global ranks whose part has not ended."""
         return [rank for rank, part in zip(self.ranks, self.parts, strict=True) if part and not part.ended.happened]
 
     def _begin(self) -> None:
+        """Begin the transfers if all ranks have arrived and the values have been copied."""
         if not self._missing and self.valued.happened:
             self.began_s = self._last_s
             self._carry(self)
@@ -117,9 +119,10 @@ class Part:
         buffered: whether it is a send that later exchanges of its lane do not wait for.
         gives: whether this rank only sends, so that it need not wait for values.
         exchange: None until the other side of a message is known.
-        valued, ended: happen when its values have been copied, and when all that it sends and receives has arrived.
+        valued: happens when its values have been copied.
+        ended: happens when all that it sends and receives has arrived.
         arrived_s: virtual time at which its device reached it; infinite until then.
-        call_s, skew_s: how long its rank had communicated and waited for it before that, which timelines show.
+        call_s, skew_s: the seconds before that which its rank spent in the call, and waiting for slower ranks.
         threads: the threads that execute it, one of which must be free; None if it begins as soon as its device reaches
             it.
     """
@@ -175,7 +178,7 @@ class Part:
 
     def needs(self, rank: int, by_s: float) -> bool:
         """Return whether this part may still depend on `rank` at `by_s`."""
-        if self.exchange is None and rank in self.watched:
+        if self.exchange is None and rank in self.watched:  # without an exchange, it is an unmatched message
             return True
         if self.exchange is None and self.senders:  # the receive depends on the sender that lives longest
             dying = [sender for _, sender in self.breaks() if sender in self.senders]

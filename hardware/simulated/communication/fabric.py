@@ -109,9 +109,11 @@ class Fabric:
         begins: Callable[[Exchange], float] = lambda exchange: exchange.began_s,
         through_host: bool = False,
     ) -> Carry:
-        """Return the function that sends an exchange of this kind over the network.
+        """Return the function that sends an exchange over the network, which the exchange calls when it begins.
 
         Args:
+            parts: a function that returns the bytes between all ranks, or each rank's one target; None for equal parts.
+            devices: the global ranks that take part.
             begins: returns the virtual time at which its first bytes may leave.
             through_host: whether it is a message between GPUs over gloo.
         """
@@ -129,16 +131,20 @@ class Fabric:
                 timeout = env.timeout(max(0.0, exchange.began_s - env.now))
                 timeout.callbacks.append(lambda _: ended(np.arange(len(exchange.parts))))
                 return
+
+            # Find the plan of the transfers.
             table = parts() if callable(parts) else parts
             if isinstance(table, np.ndarray) and (table == table[0, 0]).all():
                 table = None  # the parts turn out to have equal sizes
             plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
 
             def begin(_: object = None) -> None:
-                (self._begin_through_host if through_host else self._begin)(plan, devices, ended)
+                begin_plan = self._begin_through_host if through_host else self._begin
+                begin_plan(plan, devices, ended)
                 if kind == "message" and self.protocol.buffers(payload_bytes):
                     ended(np.array([0]))  # a buffered send ends at once for the sender
 
+            # Begin the plan as soon as its first bytes may leave.
             begin_s = begins(exchange)
             if self._slow_start is not None:
                 begin_s += self._slow_start.delay_s(plan, devices)
@@ -183,38 +189,40 @@ class Fabric:
         return f"nothing passes link {', '.join(broken)}" if broken else ""
 
     def breaks(self, part: Part) -> list[tuple[float, int]]:
-        """Return the times at which connections break; see `Part.breaks`.
-
-        A receive that names no sender may depend on any rank.
-        """
-        if not (self.engine.deaths and (self.protocol.notices_deaths or part.route == "host")):  # that route is gloo's
+        """Return when the current rank learns of each death that may concern a part; see `Part.breaks`."""
+        deaths = self.engine.deaths
+        if not (deaths and (self.protocol.notices_deaths or part.route == "host")):  # gloo carries the route "host"
             return []
         participants = part.missing(float("inf")) if part.exchange is None else part.exchange.ranks
-        this_rank, peers = self.engine.current.rank, participants or range(len(self.sent_bytes))
-        dying = [rank for rank in peers if rank in self.engine.deaths and rank != this_rank]
-        return sorted((self.engine.deaths[rank] + self._latency_s(rank, this_rank), rank) for rank in dying)
+        peers = participants or range(len(self.sent_bytes))  # a receive that names no sender may depend on any rank
+        this_rank = self.engine.current.rank
+        dying = [rank for rank in peers if rank in deaths and rank != this_rank]
+        return sorted((deaths[rank] + self._latency_s(rank, this_rank), rank) for rank in dying)
 
     def message_begins_s(self, exchange: Exchange, from_anyone: bool) -> float:
         """Return when the bytes of a message begin to flow."""
-        (source, target), (sent, received) = exchange.ranks, exchange.parts
+        source, target = exchange.ranks
+        sent, received = exchange.parts
         assert sent is not None and received is not None
         latency_s = self._latency_s(target, source)
         protocol = self.protocol
         if sent.route == "host":
-            protocol, latency_s = GLOO, max(latency_s, self.host_route.latency_s)
+            protocol = GLOO
+            latency_s = max(latency_s, self.host_route.latency_s)
         begins_s = protocol.message_begins_s(sent.arrived_s, received.arrived_s, latency_s, from_anyone)
         if self._pushes is not None and target in self._pushes.servers:
             begins_s += self._pushes.take_turn(source, target, sent.size_bytes, exchange.began_s, self.engine.origin_s)
         return begins_s
 
     def queue_pushes(self, servers: range) -> None:
-        """Let the messages to these ranks begin in turn."""
+        """Let the messages to these servers begin one after the other; see `PushQueue`."""
         self._pushes = PushQueue(self._network, len(self.sent_bytes), servers) if servers else None
 
     def _latency_s(self, source: int, target: int) -> float:
+        """Return the latency of the route from one rank to another."""
         if (source, target) not in self._latencies_s:
             (links,) = self._wires.route(np.array([source]), np.array([target]))
-            latency_s = self._wires.latency_s[links[links >= 0]].sum()
+            latency_s = self._wires.latency_s[links[links >= 0]].sum()  # short routes are padded with -1
             self._latencies_s[source, target] = 0.0 if source == target else float(latency_s)
         return self._latencies_s[source, target]
 

@@ -13,13 +13,13 @@ from torch.distributed import ReduceOp
 from harness.environment.torch_private import FakeTensor, _DisableTorchDispatch, unset_fake_temporarily
 from harness.errors import WorkerFailed
 
-_PLAIN = {torch.Tensor, torch.nn.Parameter}
+_PLAIN = {torch.Tensor, torch.nn.Parameter}  # the types of tensors that do not need Python's dispatch
 MADE_UP = "is_made_up"  # an attribute of tensors: whether they hold placeholders of `twinclock launch --fake`
 
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """One rank's part in a collective.
+    """One rank's call of a collective, with its tensors.
 
     Args:
         operation: its name with its parameters, such as "all_reduce(SUM)"; if it differs between ranks, the program is
@@ -30,7 +30,7 @@ class Call:
         gives: whether its inputs are for others; False for all but the root of a broadcast, and for the root of a
             reduce or gather.
         factor: a number, or a tensor of one, by which its inputs are multiplied before they are reduced; None for 1.
-        targets: for an all-to-all in which each rank sends to one other, that other for each rank.
+        targets: the receiver of each rank, for an all-to-all in which each rank sends to only one other.
 
     Attributes:
         place: the place of the call in the user's code, if it is recorded.
@@ -48,7 +48,9 @@ class Call:
     @property
     def sent_bytes(self) -> int:
         """The payload that this rank gives to others, whatever the plan does with it."""
-        return sum([nbytes(tensor) for tensor in self.inputs]) if self.gives else 0
+        if not self.gives:
+            return 0
+        return sum([nbytes(tensor) for tensor in self.inputs])
 
     @property
     def is_fake(self) -> bool:
@@ -136,7 +138,7 @@ def reduction(op: ReduceOp) -> Reduction:
 
 
 def factor(op: ReduceOp) -> float | torch.Tensor | None:
-    """Return the factor for the inputs of the rank that passes this object; None for 1."""
+    """Return the factor by which a `PREMUL_SUM` multiplies this rank's inputs; None for other reductions."""
     return cast(tuple, op.__getstate__())[1] if op.op == ReduceOp.PREMUL_SUM else None
 
 
@@ -171,7 +173,7 @@ def broadcast(calls: Sequence[Call], root: int) -> None:
 
 
 def all_gather(calls: Sequence[Call]) -> None:
-    """Set the outputs of every rank, for each index, to the inputs of all ranks with that index."""
+    """Set the outputs of every rank to the first inputs of all ranks, then to their second inputs, and so on."""
     for call in calls:
         _fill(call.outputs, [other.inputs[index] for index in range(len(call.inputs)) for other in calls])
 
@@ -188,10 +190,12 @@ def scatter(calls: Sequence[Call], root: int) -> None:
 
 
 def reduce_scatter(calls: Sequence[Call], by: Reduction) -> None:
-    """Set the output of rank i, for each index, to the reduction of all ranks' i-th inputs."""
+    """Set each output of rank i to the reduction of all ranks' i-th parts of the corresponding tensor."""
     for rank, call in enumerate(calls):
-        indices = range(rank, len(call.inputs), len(calls))
-        _fill(call.outputs, [_reduce_tensors([other.multiple(index) for other in calls], by) for index in indices])
+        reduced = []
+        for index in range(rank, len(call.inputs), len(calls)):  # the inputs list one part per rank, tensor by tensor
+            reduced.append(_reduce_tensors([other.multiple(index) for other in calls], by))
+        _fill(call.outputs, reduced)
 
 
 def all_to_all(calls: Sequence[Call]) -> None:

@@ -37,7 +37,8 @@ from harness.core.contract.timekeeping import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 
 BACKEND = python_groups.SIMULATED
-_WITH_TENSORS = re.compile("all|broadcast|reduce|gather|scatter|send|recv")  # how those methods' names begin
+# The names of the methods that take tensors begin with one of these words.
+_WITH_TENSORS = re.compile("all|broadcast|reduce|gather|scatter|send|recv")
 
 Tensor = torch.Tensor
 
@@ -62,7 +63,7 @@ class SimulatedGroup(NamedGroup):
         self._device = device
         self._my_rank = rank
         self._num_ranks = len(channel.ranks)
-        self._calls = 0
+        self._calls = 0  # the number of collectives so far, by which the calls of the ranks are matched
         self.batch = self._messages.batch  # see `hand_batches_to_groups`
         if direct_pairs is not None:
             self._messages.routes = Routes(direct_pairs, channel.ranks, rank)
@@ -93,7 +94,7 @@ class SimulatedGroup(NamedGroup):
         if tensors[0].layout is not torch.strided:
             return self._all_reduce_sparse(tensors, values.reduction(opts.reduceOp))
         by, factor = self._read_reduction(opts.reduceOp, tensors)
-        call = Call(f"all_reduce({by.name})", tensors, tensors, tensors, factor=factor)
+        call = Call(f"all_reduce({by.name})", matched=tensors, inputs=tensors, outputs=tensors, factor=factor)
         return self._meet(call, partial(values.all_reduce, by=by), "all_reduce", _count_bytes(tensors))
 
     def _all_reduce_sparse(self, tensors: list[Tensor], by: Reduction) -> dist.Work:
@@ -110,14 +111,15 @@ class SimulatedGroup(NamedGroup):
     def broadcast(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Copy the root's tensors to every rank."""
         root = self._root("broadcast", opts)
-        call = Call(f"broadcast(root {root})", tensors, tensors, tensors, self._my_rank == root)
+        call = Call(f"broadcast(root {root})", tensors, tensors, tensors, gives=self._my_rank == root)
         return self._meet(call, partial(values.broadcast, root=root), "broadcast", _count_bytes(tensors), root)
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Reduce tensors into those of the root."""
         root = self._root("reduce", opts)
         by, factor = self._read_reduction(opts.reduceOp, tensors)
-        call = Call(f"reduce({by.name}, root {root})", tensors, tensors, tensors, self._my_rank != root, factor)
+        gives = self._my_rank != root
+        call = Call(f"reduce({by.name}, root {root})", tensors, tensors, tensors, gives, factor)
         return self._meet(call, partial(values.reduce, by=by, root=root), "reduce", _count_bytes(tensors), root)
 
     def allgather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
@@ -131,7 +133,7 @@ class SimulatedGroup(NamedGroup):
         return self._meet(call, values.all_gather, "all_gather", _count_bytes(outputs[0]), unequal=True)
 
     def allgather_coalesced(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any = None) -> dist.Work:
-        """Give every rank the tensors of all ranks as one message; `outputs[rank][place]` receives them."""
+        """Give every rank the tensors of all ranks as one message; `outputs[rank][index]` receives them."""
         arguments.check_list("all_gather", "its list", outputs, self._num_ranks)
         by_index = [rank_outputs[index] for index in range(len(inputs)) for rank_outputs in outputs]
         for index, tensor in enumerate(inputs):
@@ -163,7 +165,8 @@ class SimulatedGroup(NamedGroup):
         """Give rank i the reduction of all ranks' i-th tensors, whose size may depend on i."""
         arguments.check_list("reduce_scatter", "its list", inputs[0], self._num_ranks)
         arguments.check_fit("reduce_scatter", inputs[0][self._my_rank], outputs[0])
-        return self._reduce_scatter(outputs, inputs[0], opts.reduceOp, len({part.shape for part in inputs[0]}) > 1)
+        shapes_differ = len({part.shape for part in inputs[0]}) > 1
+        return self._reduce_scatter(outputs, inputs[0], opts.reduceOp, shapes_differ)
 
     def reduce_scatter_single_coalesced(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any) -> dist.Work:
         """Give rank i the reductions of all ranks' i-th parts, as one message."""
@@ -182,9 +185,8 @@ class SimulatedGroup(NamedGroup):
         by, factor = self._read_reduction(op, outputs)
         call = Call(f"reduce_scatter({by.name})", inputs if shapes_differ else outputs, inputs, outputs, factor=factor)
         unequal = shapes_differ and self._channel.library != "gloo"  # gloo all-reduces all parts, whatever their sizes
-        return self._meet(
-            call, partial(values.reduce_scatter, by=by), "reduce_scatter", _count_bytes(inputs), 0, unequal
-        )
+        combine = partial(values.reduce_scatter, by=by)
+        return self._meet(call, combine, "reduce_scatter", _count_bytes(inputs), 0, unequal)
 
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Give rank i the reduction of all ranks' i-th parts."""
@@ -196,13 +198,14 @@ class SimulatedGroup(NamedGroup):
         if self._my_rank == root:
             arguments.check_list("gather", "its list", outputs[0], self._num_ranks)
             arguments.check_shapes("gather", outputs[0], inputs[0])
-        call = Call(f"gather(root {root})", inputs, inputs, outputs[0] if outputs else (), self._my_rank != root)
+        call = Call(f"gather(root {root})", inputs, inputs, outputs[0] if outputs else (), gives=self._my_rank != root)
         payload_bytes = _count_bytes(inputs) * self._num_ranks
         return self._meet(call, partial(values.gather, root=root), "gather", payload_bytes, root)
 
     def gather_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Gather into one tensor on the root; torch has this from 2.14 on."""
-        return self.gather([list(output.view(-1, *input.shape))] if self.rank() == opts.rootRank else [], [input], opts)
+        outputs = [list(output.view(-1, *input.shape))] if self.rank() == opts.rootRank else []
+        return self.gather(outputs, [input], opts)
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
         """Give rank i the root's i-th tensor."""
@@ -262,8 +265,10 @@ class SimulatedGroup(NamedGroup):
             RuntimeError: as gloo does, after the timeout.
         """
         timeout_s = self._timeout_s if timeout is None else timeout.total_seconds()
-        number, self._calls = self._calls, self._calls + 1
+        number = self._calls
+        self._calls += 1
         call = Call("monitored_barrier")
+        # A barrier has no payload, no root and no unequal parts.
         part = self._channel.meet(number, self._my_rank, call, values.nothing, "barrier", 0.0, 0, False)
         try:
             self._device.host_work(part, (), lambda: 0, timeout_s).wait()
@@ -303,9 +308,13 @@ class SimulatedGroup(NamedGroup):
         dense: bool = True,
         blocks: bool = False,
     ) -> dist.Work:
-        """Take part in a collective: the channel matches it and calls `combine`, and the device times it."""
-        if dense:
-            for tensors in (call.inputs,) if call.inputs is call.outputs else (call.inputs, call.outputs):
+        """Take part in a collective: the channel matches it and calls `combine`, and the device times it.
+
+        `Channel.meet` describes most arguments, and `Device.work` describes `blocks`. Sparse tensors are not `dense`.
+        """
+        if dense:  # refuse the tensors that the real library would refuse
+            tensor_lists = (call.inputs,) if call.inputs is call.outputs else (call.inputs, call.outputs)
+            for tensors in tensor_lists:
                 for tensor in tensors[:1]:
                     arguments.check_place(kind, tensor)
                     if self.rules is not None:
@@ -316,22 +325,26 @@ class SimulatedGroup(NamedGroup):
         self._check_owner(kind)
         if (untimed := get_untimed_collectives()) is not None:
             return untimed.meet(self._channel, self._my_rank, self._num_ranks, call, combine)
-        end_kernel(*call.inputs, *call.outputs)
-        number, self._calls = self._calls, self._calls + 1
+
+        end_kernel(*call.inputs, *call.outputs)  # a fused kernel must write these tensors to memory first
+        number = self._calls
+        self._calls += 1
         part = self._channel.meet(number, self._my_rank, call, combine, kind, payload_bytes, root, unequal)
         return self._messages.batched(self._device.work(part, call.outputs, lambda: root, self._timeout_s, blocks))
 
     def _post(self, sends: bool, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
+        """Check a send or a receive, and begin it."""
         (tensor,) = tensors
         if get_untimed_collectives() is not None:
             raise UserError(NO_UNTIMED_MESSAGES)
-        self._check_owner("send" if sends else "recv")
+        operation = "send" if sends else "recv"
+        self._check_owner(operation)
         arguments.check_peer(peer, tag, self._num_ranks)
-        arguments.check_place("send" if sends else "recv", tensor)
+        arguments.check_place(operation, tensor)
         if self.rules is not None:
-            self.rules.check_message("send" if sends else "recv", tensor, peer, tag)
+            self.rules.check_message(operation, tensor, peer, tag)
         if not tensor.is_contiguous():
-            arguments.check_message("send" if sends else "recv", tensor, self._library)
+            arguments.check_message(operation, tensor, self._library)
         return self._messages.batched(self._messages.post(sends, tensor, peer, tag))
 
     def _check_owner(self, operation: str) -> None:
@@ -361,11 +374,13 @@ class SimulatedGroup(NamedGroup):
         return by, values.factor(op)
 
     def _split_evenly(self, tensor: Tensor) -> list[Tensor]:
+        """Return a flat view of the tensor for each rank, all of the same size."""
         if values.is_fake(tensor):
             return [tensor]  # its parts have no values either
         return list(tensor.detach().view(-1).chunk(self._num_ranks))
 
     def _rows(self, tensor: Tensor, sizes: list[int]) -> list[Tensor]:
+        """Return a view of the tensor for each rank, with `sizes` rows, or with equally many if `sizes` is empty."""
         equal_sizes = [len(tensor) // self._num_ranks] * self._num_ranks
         return list(tensor.detach().split(sizes or equal_sizes))
 
@@ -381,14 +396,12 @@ def _make_unsupported_method(name: str) -> Callable[..., NoReturn]:
     return missing
 
 
-for _name in (
-    "merge_remote_group",
-    "split_group",
-):
+for _name in ("merge_remote_group", "split_group"):
     setattr(SimulatedGroup, _name, _make_unsupported_method(_name))
 
 
 def _create_group(options: Any, backend_options: object) -> SimulatedGroup:
+    """Create the calling rank's handle on a new group. Torch calls this function for the backend."""
     world = current_world()
     ranks = tuple(options.global_ranks_in_group) or tuple(range(options.group_size))
     channel = world.fabric.channel((options.group_id, ranks), options.group_rank)
@@ -396,6 +409,7 @@ def _create_group(options: Any, backend_options: object) -> SimulatedGroup:
     return SimulatedGroup(channel, world.device, options.group_rank, timeout_s, world.fabric.direct_pairs)
 
 
+# Let the class accept all that torch's own groups accept, adapt torch's functions to it, and register it.
 python_groups.unwrap_arguments(SimulatedGroup, filter(_WITH_TENSORS.match, list(vars(SimulatedGroup))))
 python_groups.accept_short_forms(SimulatedGroup)
 python_groups.adapt_functions()
