@@ -66,7 +66,7 @@ class Protocol(Component, ABC):
             parts: the bytes from rank i to rank j of an all_to_all with unequal parts, shape (ranks, ranks), else None.
         """
         name = self.algorithms.get(kind) or self.choice(kind, hosts, payload_bytes)
-        if parts is not None:
+        if parts is not None:  # unequal parts are sent from rank to rank, all at once or one by one
             one_by_one = plans.unequal_all_to_all(parts)
             plan = plans.at_once(one_by_one) if name == "direct" else one_by_one
             return self.priced(plan, hosts, float(parts.sum(1).max()))
@@ -216,11 +216,15 @@ class Gloo(Protocol):
     @override
     def plan(self, kind: str, hosts: np.ndarray, payload_bytes: float, root: int, parts: np.ndarray | None) -> Plan:
         plan = super().plan(kind, hosts, payload_bytes, root, parts)
+
+        # Add the notices with which receivers tell their senders that they are ready.
         sends_notices = self.rendezvous and self.transport == "gloo"
         if sends_notices and kind == "broadcast":  # all ranks post their receives when the broadcast begins
             plan = self.priced(plans.notified(plan), hosts, payload_bytes)
         elif sends_notices and kind != "message":  # `message_begins_s` accounts for the notice of a message
             plan = replace(plan, trips=2)
+
+        # Add the further setup time of this kind of collective.
         priced_as = "reduce" if self.transport != "gloo" and kind in self.LEFT_TO_GLOO else kind
         extra_setup_s = self.own_setup_s.get(priced_as, 0.0) + self.own_byte_s.get(priced_as, 0.0) * payload_bytes
         return replace(plan, setup_s=plan.setup_s + extra_setup_s) if extra_setup_s and len(hosts) > 1 else plan
@@ -246,7 +250,7 @@ class Gloo(Protocol):
     @override
     def message_begins_s(self, sent_s: float, received_s: float, latency_s: float, from_anyone: bool) -> float:
         notice_s = latency_s + self.overhead_s if self.rendezvous and self.transport == "gloo" else 0.0
-        if from_anyone:
+        if from_anyone:  # the receiver must first learn of the send, and then notifies the sender
             return max(received_s, sent_s + notice_s) + notice_s
         return max(sent_s, received_s + notice_s)
 
@@ -342,11 +346,12 @@ class Nccl(Protocol):
         plan = super().plan(kind, hosts, payload_bytes, root, parts)
         is_inside = self._is_inside(hosts) and kind != "message"
         is_pairwise = is_inside and (len(hosts) == 2 or kind == "all_to_all")
-        plan = replace(
-            plan, efficiency=plan.efficiency * (self.pair_efficiency if is_pairwise else self.link_efficiency)
-        )
+        kernel_efficiency = self.pair_efficiency if is_pairwise else self.link_efficiency
+        plan = replace(plan, efficiency=plan.efficiency * kernel_efficiency)
         if not is_inside:
             return replace(plan, setup_s=plan.setup_s + self._network_ramp_s(kind, hosts, payload_bytes))
+
+        # Inside a host, the switch sums an all-reduce if that is quicker, unless the user has chosen an algorithm.
         if kind == "all_reduce" and kind not in self.algorithms and self.switch_efficiency:
             switched = plans.switched_all_reduce(len(hosts), payload_bytes)
             switched = replace(switched, setup_s=self.switch_s, efficiency=self.switch_efficiency)
@@ -387,10 +392,10 @@ class Nccl(Protocol):
             return "rail_rings"
         if payload_bytes < self.tree_below_bytes:
             return "double_tree"
-        has_two_levels = 1 < len(set(hosts.tolist())) < len(hosts)
-        return (
-            "hierarchical" if has_two_levels and payload_bytes / len(hosts) < self.rings_above_bytes else "rail_rings"
-        )
+        has_two_levels = 1 < len(set(hosts.tolist())) < len(hosts)  # several hosts, and several ranks on some
+        if has_two_levels and payload_bytes / len(hosts) < self.rings_above_bytes:
+            return "hierarchical"
+        return "rail_rings"
 
     def priced(self, plan: Plan, hosts: np.ndarray, payload_bytes: float) -> Plan:
         """Choose the wire protocol and add its costs.
@@ -398,11 +403,9 @@ class Nccl(Protocol):
         A medium payload in few steps uses Simple if LL128 would not shorten the steps enough.
         """
         if self._is_inside(hosts):
-            # a limit of 0 disables a protocol
             limits = {"LL": self.ll_below_bytes, "LL128": self.ll128_below_bytes, "Simple": 1.0}
-            return min(
-                (self._price_on_wire(wire, plan, hosts) for wire in limits if limits[wire]), key=self._estimate_s
-            )
+            enabled = [wire for wire in limits if limits[wire]]  # here a limit matters only if it is 0
+            return min((self._price_on_wire(wire, plan, hosts) for wire in enabled), key=self._estimate_s)
         if payload_bytes < self.ll_below_bytes:
             return self._price_on_wire("LL", plan, hosts)
         wires = ("LL128", "Simple") if payload_bytes < self.ll128_below_bytes else ("Simple",)
