@@ -49,6 +49,10 @@ class Price:
 class Meter(DispatchMode):
     """Charges operators, and reports those for which the host waits.
 
+    Args:
+        roofline: the cost model of the device.
+        charge, read, free, made: the callbacks that `Compute.watch` describes.
+
     Attributes:
         unpriced: the calls of operators without a price of their own, by torch's name.
         steps: recognises the step counters of optimizers.
@@ -74,21 +78,26 @@ class Meter(DispatchMode):
         self.last_pass = -1
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        """Run an operator, and charge it. Every operator passes here, so the steps are not functions of their own."""
         if func is _DEVICE and isinstance(args[0], FakeTensor):  # two of three calls, so this comes first
             return torch.device("meta") if args[0].fake_mode.in_kernel_invocation else args[0].fake_device
         if types and any(map(wraps_others, types)):
             return NotImplemented  # a DTensor, for example, then calls operators on its parts
         if func is BEGIN_PHASE and (phase_s := self._roofline.labelled_s(args[0])):
-            self._charge(phase_s, 0.0)
+            self._charge(phase_s, 0.0)  # the Python code of a phase, such as an optimizer's step, takes the host's time
+
         output = func(*args, **(kwargs or {}))
         if self._made is not None and not func.is_view:
             self._made(output)
+
+        # A view, or an operator on an optimizer's step counter, costs only the host's time. Others run on the device.
         on_host = self._roofline.streams and self.steps.concern(func, args, output)
         if func.is_view or func in ALIAS:
             if self._roofline.view_s and func is not DETACH and not self._free():
                 self._charge(self._roofline.view_s, 0.0)
         elif not (func.namespace in _UNLAUNCHED or self._free()):
             self.charge(Price(func, 0.0) if on_host else self._compute_price(func, args, kwargs or {}, output))
+
         if self._roofline.streams and not on_host and waits(func, args, kwargs):
             self._read()
         return output
@@ -119,6 +128,7 @@ class Meter(DispatchMode):
         if self._roofline.streams and self.steps.concern(operator, inputs, output):
             return Price(operator, 0.0)
         price = self._compute_price(operator, inputs, options, output)
+        # The price of a matmul, a convolution or attention holds only until TF32 is switched on or off.
         if "tf32" in self._roofline.flops_per_s and (product := counted(operator)) is not None:
             allowed = allows_tf32(product)
             price.holds = lambda: allows_tf32(product) == allowed
@@ -141,10 +151,11 @@ class Meter(DispatchMode):
 
     def _compute_price(self, operator: Any, inputs: tuple, options: dict, output: Any) -> Price:
         if operator is SPEND and not is_on_meta(inputs, output):
-            return Price(operator, 1e-9 * inputs[1])
+            return Price(operator, 1e-9 * inputs[1])  # `spend_time` passes its duration in nanoseconds
         is_free, unpriced = _classify_operator(operator)
         if is_free or is_on_meta(inputs, output):
             return Price(operator, 0.0)  # the process group charges it, or nothing is written
+        # An operator has a price after all if the device states its efficiency, or if its cycles on a CPU are known.
         if unpriced and operator.overloadpacket.__name__ in self._roofline.operator_efficiency:
             unpriced = ""
         if unpriced and not self._roofline.streams and find_count(operator):
@@ -152,16 +163,18 @@ class Meter(DispatchMode):
         return Price(operator, self._roofline.operator_s(operator, inputs, options, output), unpriced)
 
     def _launch_s(self, operator: Any) -> float:
+        """Return the seconds in which the host launches an operator now, and note a backward pass that it starts."""
         roofline = self._roofline
-        backward_pass = torch._C._current_graph_task_id()
+        backward_pass = torch._C._current_graph_task_id()  # -1 outside of a backward pass
         launch_s = roofline.operator_overhead_s
         if backward_pass != -1:
             launch_s += roofline.backward_overhead_s
-            if backward_pass > self.last_pass:
+            if backward_pass > self.last_pass:  # this is the first operator of its pass
                 launch_s += roofline.backward_start_s + (roofline.warm_up_s if self.last_pass == -1 else 0.0)
                 self.last_pass = backward_pass
-        extra_launch_s = roofline.operator_launch_s
-        return launch_s + extra_launch_s.get(operator.overloadpacket.__name__, 0.0) if extra_launch_s else launch_s
+        if roofline.operator_launch_s:
+            launch_s += roofline.operator_launch_s.get(operator.overloadpacket.__name__, 0.0)
+        return launch_s
 
 
 class Reader(DispatchMode):
@@ -180,19 +193,22 @@ class Reader(DispatchMode):
 
 @cache
 def _classify_operator(operator: Any) -> tuple[bool, str]:
-    """Return whether a process group charges an operator, and its name if it has no price of its own, else nothing."""
+    """Return whether a process group charges an operator instead of the meter, and `Price.unpriced` for it."""
     name = operator.overloadpacket.__name__
     full_name = name if operator.namespace == "aten" else f"{operator.namespace}::{name}"
-    return operator.namespace == "_c10d_functional" and name not in _COPYING, "" if has_price(operator) else full_name
+    is_charged_by_group = operator.namespace == "_c10d_functional" and name not in _COPYING
+    unpriced = "" if has_price(operator) else full_name
+    return is_charged_by_group, unpriced
 
 
 def is_on_meta(inputs: tuple, output: Any) -> bool:
     """Return whether the result of an operator is on the device "meta", and does not stand for one elsewhere."""
     if type(output) is torch.Tensor:
         return output.is_meta
-    result = inputs if output is None else output
-    while isinstance(result, list | tuple) and result:
-        result = result[0]
-    if isinstance(result, FakeTensor):
-        return result.fake_device.type == "meta"
-    return isinstance(result, torch.Tensor) and result.is_meta
+    # The first of several results decides, or the first input if there is no result.
+    first = inputs if output is None else output
+    while isinstance(first, list | tuple) and first:
+        first = first[0]
+    if isinstance(first, FakeTensor):
+        return first.fake_device.type == "meta"
+    return isinstance(first, torch.Tensor) and first.is_meta

@@ -79,12 +79,11 @@ class Account:
         begin_s = exchange.began_s
         self.communicating.add(begin_s, end_s)
         if len(self.exchanges) < self.events_kept:
+            # In a timeline, the overhead of the call counts as communication, and the skew as waiting before it.
             came_s = min(part.arrived_s, begin_s) - part.call_s - part.skew_s
             begin_s -= part.call_s
-            description = part.description
-            self.exchanges.append(
-                Exchanged(part.name, exchange.number, part.size_bytes, came_s, begin_s, end_s, description)
-            )
+            event = Exchanged(part.name, exchange.number, part.size_bytes, came_s, begin_s, end_s, part.description)
+            self.exchanges.append(event)
 
     def waited(self, name: str, begin_s: float, end_s: float) -> None:
         """Record a wait for the timeline, other than a wait for a collective or message."""
@@ -94,7 +93,10 @@ class Account:
     def on_run_clock(self, intervals: "Intervals", end_s: float = inf) -> np.ndarray:
         """Return the parts of intervals between `origin_s` and `end_s`, counted from `origin_s`."""
         bounds = intervals.until(end_s)
-        return np.maximum(bounds[bounds[:, 1] > self.origin_s] - self.origin_s, 0.0) if self.origin_s else bounds
+        if not self.origin_s:
+            return bounds
+        ends_after_origin = bounds[:, 1] > self.origin_s
+        return np.maximum(bounds[ends_after_origin] - self.origin_s, 0.0)
 
     def split(self, finish_s: float) -> Split:
         """Return how the time from `origin_s` to `finish_s` was spent.
@@ -110,14 +112,15 @@ class Account:
         compute_s = _covered_s(computing)
         communicate_s = _covered_s(communicating)
         busy_s = _covered_s(np.concatenate([computing, communicating]))
+        # Issuing counts only while the device does not compute, communicate or wait for something else.
         occupied = np.concatenate([computing, communicating, self.on_run_clock(self.waiting, finish_s)])
-        issuing_s = _covered_s(np.concatenate([occupied, self.on_run_clock(self.issuing, finish_s)])) - _covered_s(
-            occupied
-        )
+        issuing = self.on_run_clock(self.issuing, finish_s)
+        issuing_s = _covered_s(np.concatenate([occupied, issuing])) - _covered_s(occupied)
         hidden_s = compute_s + communicate_s - busy_s
         idle_s = finish_s - self.origin_s - busy_s - issuing_s
         rounding_s = ROUNDING * finish_s
-        idle_s, hidden_s = (seconds if seconds > rounding_s else 0.0 for seconds in (idle_s, hidden_s))
+        idle_s = idle_s if idle_s > rounding_s else 0.0
+        hidden_s = hidden_s if hidden_s > rounding_s else 0.0
         return Split(compute_s, busy_s - compute_s, issuing_s, idle_s, hidden_s)
 
 
@@ -135,7 +138,7 @@ class Intervals:
         self.last_end_s = c_double(-inf)
 
     def add(self, begin_s: float, end_s: float) -> None:
-        """Add an interval."""
+        """Add an interval, or extend the last one if the new one begins within it."""
         last_end_s = self.last_end_s.value
         if not self._last_begin_s <= begin_s <= last_end_s:
             self._store_last_end()
@@ -159,7 +162,8 @@ class Intervals:
     def replace_between(self, begin_s: float, end_s: float, others: np.ndarray) -> None:
         """Replace all that lies between two times by other intervals, shape (intervals, 2)."""
         intervals = self.until(inf)
-        intervals = np.concatenate([self.until(begin_s), others, np.maximum(intervals[intervals[:, 1] > end_s], end_s)])
+        later = np.maximum(intervals[intervals[:, 1] > end_s], end_s)
+        intervals = np.concatenate([self.until(begin_s), others, later])
         self._begin_s = array("d", intervals[:, 0].tobytes())
         self._end_s = array("d", intervals[:, 1].tobytes())
         self._last_begin_s, self.last_end_s.value = intervals[-1].tolist() if len(intervals) else (inf, -inf)
@@ -178,5 +182,6 @@ class Intervals:
 def _covered_s(intervals: np.ndarray) -> float:
     """Return the seconds that are in at least one interval."""
     begin_s, end_s = intervals[np.argsort(intervals[:, 0])].T
+    # In the order of their beginnings, each interval adds only what lies beyond the latest end of those before it.
     covered_to_s = np.maximum.accumulate(np.concatenate([[-np.inf], end_s]))[:-1]
     return float(np.sum(np.maximum(0.0, end_s - np.maximum(begin_s, covered_to_s))))

@@ -44,7 +44,7 @@ class Processor(ABC, Generic[PartT]):
         self._timekeeper = timekeeper
         self._pace = pace
         self._core = core
-        # the compute time since the last exchange, and since the last collective
+        # The compute time since the last exchange and collective. Compiled code adds to both; see `Tally`.
         self._since_exchange_s = c_double()
         self._since_collective_s = c_double()
 
@@ -54,7 +54,7 @@ class Processor(ABC, Generic[PartT]):
         seconds = launch_s + run_s
         if activity.uncharged:
             return
-        if self._pace.is_even and activity.beside is None:  # a shortcut for `_occupy`, which a `Tally` repeats
+        if self._pace.is_even and activity.beside is None:  # a shortcut for `_occupy`; compiled code does the same
             begin_s = activity.local_s
             activity.local_s = end_s = begin_s + seconds
             self._record(begin_s, end_s)
@@ -77,11 +77,16 @@ class Processor(ABC, Generic[PartT]):
         """Charge the overhead of the call, and then start this rank's part in an exchange."""
         core = self._core
         activity = self._timekeeper.current
+
+        # The call takes the core's time, and more of it if computing has evicted the library from the caches.
         called_s = activity.local_s
-        if call_s := core.call_s + min(core.after_computing_s, RELOADING * self._since_exchange_s.value):
+        call_s = core.call_s + min(core.after_computing_s, RELOADING * self._since_exchange_s.value)
+        if call_s:
             self._occupy(call_s, for_exchange=True)
         ready_s = activity.local_s
         self._since_exchange_s.value = 0.0
+
+        # At a collective the rank also waits for others, since equal cores are not equally fast at every moment.
         if core.skew and not part.is_message:
             activity.charge(core.skew * self._since_collective_s.value)
             self._record(activity.local_s, activity.local_s)  # the rank was idle, but the launcher must learn its time
@@ -110,12 +115,15 @@ class Processor(ABC, Generic[PartT]):
         """Let the current activity use the core. A background activity delays its worker if that is computing."""
         activity = self._timekeeper.current
         begin_s = activity.local_s
-        worker = activity.beside
+        worker = activity.beside  # None unless this is a background activity
         activity.charge(self._pace.stretch(seconds, begin_s))
         record = self._record_exchange if for_exchange else self._record
         record(begin_s, activity.local_s)
-        if worker is not None and self._core.slice_s and not worker.finished and worker.local_s >= begin_s:
-            before_s, worker.local_s = worker.local_s, worker.local_s + activity.local_s - begin_s
+        if worker is None or not self._core.slice_s:  # without slices, background activities have cores of their own
+            return
+        if not worker.finished and worker.local_s >= begin_s:
+            before_s = worker.local_s
+            worker.local_s = before_s + activity.local_s - begin_s
             self._record(before_s, worker.local_s)
 
     def _record_exchange(self, begin_s: float, end_s: float) -> None:

@@ -105,7 +105,8 @@ class Stream(StreamCalls):
     """
 
     def __init__(self, device: "StreamDevice", carries: bool = False) -> None:
-        self.device, self.end_s, self.behind_s = device, 0.0, 0.0
+        self.device = device
+        self.end_s = self.behind_s = 0.0
         self.made_up = 0  # the number of collectives whose slowdown this stream has been charged
         self.computing = device.account.stream()
         self._waiting = None if carries else device.account.waiting
@@ -114,7 +115,7 @@ class Stream(StreamCalls):
     @override
     def put(self, task: Signal | Task) -> None:
         self._tasks.append((task, self.device.host_s()))
-        if len(self._tasks) == 1:
+        if len(self._tasks) == 1:  # otherwise `_advance` comes to it after the earlier tasks
             self._advance()
 
     def compute(self, seconds: float, issued_s: float) -> None:
@@ -141,11 +142,13 @@ class Stream(StreamCalls):
         return signal
 
     def _advance(self) -> None:
+        """Evaluate the tasks in order, up to a signal that has not happened yet, and go on when it happens."""
         while self._tasks:
             task, issued_s = self._tasks[0]
             if not isinstance(task, Signal):
                 task(self)
             elif task.happened:
+                # A mark passes on the last exchange that its stream has waited for. Other signals count by their time.
                 self.behind_s = max(self.behind_s, task.behind_s if isinstance(task, Mark) else task.at_s)
                 self._make_up()
                 self._waited(max(self.end_s, issued_s), task.at_s)
@@ -156,9 +159,12 @@ class Stream(StreamCalls):
 
     def _make_up(self) -> None:
         """Add the compute time that this stream has lost to concurrent collectives that have now ended."""
-        collectives, share = self.device.collectives, self.device.share
-        while self.made_up < len(collectives) and collectives[self.made_up][1] <= self.behind_s:
+        collectives = self.device.collectives
+        share = self.device.share
+        while self.made_up < len(collectives):
             begin_s, end_s = collectives[self.made_up]
+            if end_s > self.behind_s:  # the stream has not waited for this collective yet
+                break
             self.made_up += 1
             if overlap_s := self.computing.within(begin_s, end_s):
                 # the catch-up computation is slowed too, until the collective ends
@@ -225,10 +231,12 @@ class StreamDevice(Device):
 
     def __init__(self, engine: Engine, pace: Pace, launch_s: float, share: float = 0.0) -> None:
         super().__init__(engine)
-        self.pace, self._launch_s = pace, launch_s
-        self.share, self.collectives = share, list[tuple[float, float]]()
+        self.pace = pace
+        self.share = share
+        self.collectives: list[tuple[float, float]] = []
         self.kernels = Kernels()
-        self._copying = defaultdict[bool, CopyEngine](lambda: CopyEngine(self.account.stream()))
+        self._launch_s = launch_s
+        self._copying = defaultdict[bool, CopyEngine](lambda: CopyEngine(self.account.stream()))  # by `to_host`
         self._default = Stream(self)
         self.all_streams = [self._default]
         self._lanes: dict[Hashable, Stream] = {}
@@ -266,9 +274,13 @@ class StreamDevice(Device):
         blocks: bool = False,
     ) -> dist.Work:
         self.charge(self._launch_s, 0.0)
-        lane, issued_s, dies_s = self._get_lane(part.lane), self.host_s(), self._engine.current.dies_s
+        lane = self._get_lane(part.lane)
+        issued_s = self.host_s()
+        dies_s = self._engine.current.dies_s
         self._open[part] = timeout_s
         part.ended.then(partial(self._record_end, part))
+
+        # The exchange is launched behind the work of the current stream, or together with the rest of its batch.
         if not part.joins:
             lane.wait_stream(self.current_stream())
             self._launched = lane.mark()
@@ -279,11 +291,12 @@ class StreamDevice(Device):
             launched = lane.mark()
 
         def begin() -> None:
-            if (begin_s := max(launched.at_s, issued_s)) < dies_s:
+            begin_s = max(launched.at_s, issued_s)
+            if begin_s < dies_s:
                 part.begin(begin_s)
 
         launched.then(begin)
-        lane.put(part.ended)
+        lane.put(part.ended)  # later exchanges of the lane wait for this one
         return self._make_work(part, tensors, source, timeout_s, partial(self._let_stream_wait, part, blocks))
 
     def _get_lane(self, key: Hashable) -> Stream:
@@ -301,7 +314,7 @@ class StreamDevice(Device):
         self.account.communicating.add(begin_s, activity.local_s)
 
     def handed(self, tensor: torch.Tensor) -> torch.Tensor:
-        """Return a copy: the sender's host continues, and may overwrite the tensor."""
+        """Return a copy of a tensor that is sent, since the sender's host continues, and may overwrite the tensor."""
         if is_fake(tensor):
             return tensor
         with self._engine.uncharged():
@@ -309,8 +322,12 @@ class StreamDevice(Device):
 
     @override
     def synchronize(self, collectives: bool = True) -> None:
-        skipped_lanes = [self._lanes.get(part.lane) for part in self._open if not (collectives or part.is_message)]
-        for signal in [stream.mark() for stream in self.all_streams if stream not in skipped_lanes]:
+        """Let the host wait for all streams. Without `collectives`, it skips the lanes of pending collectives."""
+        skipped_lanes: list[Stream | None] = []
+        if not collectives:
+            skipped_lanes = [self._lanes.get(part.lane) for part in self._open if not part.is_message]
+        marks = [stream.mark() for stream in self.all_streams if stream not in skipped_lanes]
+        for signal in marks:
             self.block(signal)
 
     @override
@@ -319,7 +336,8 @@ class StreamDevice(Device):
 
     def new_stream(self, carries: bool = False) -> Stream:
         """Create a new, idle stream."""
-        self.all_streams.append(stream := Stream(self, carries))
+        stream = Stream(self, carries)
+        self.all_streams.append(stream)
         return stream
 
     def current_stream(self) -> Stream:
@@ -351,7 +369,7 @@ class StreamDevice(Device):
             ExchangeTimedOut: if an exchange on one of the streams takes too long.
         """
         while True:
-            part, timeout_s = next(iter(self._open.items()), (None, inf))
+            part, timeout_s = next(iter(self._open.items()), (None, inf))  # the oldest pending exchange may time out
             try:
                 self._engine.wait(signal, self._describe_wait, timeout_s=timeout_s)
                 return

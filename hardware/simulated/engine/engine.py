@@ -60,7 +60,7 @@ class Engine:
         current: the activity that holds the baton.
         deaths: virtual time at which each rank in it dies.
         origin_s: the virtual time from which the run's clock counts.
-        held_until: happens when the times of deaths become known; None if they are known.
+        held_until: the signal that happens when the times of deaths become known; None if they are known already.
         died: virtual time at which ranks have died before they had finished.
         events: number of SimPy's events, actions and turns of activities so far.
         before_turn: is called with the rank of each activity that gets the baton.
@@ -78,7 +78,9 @@ class Engine:
     ) -> None:
         self.env = Environment(0.0)  # a float, since an integer time would make numba compile its functions again
         self.current: Activity
-        self.deaths, self._mortal, self.named = deaths or {}, mortal or bool(deaths), named
+        self.deaths = deaths or {}
+        self.named = named
+        self._mortal = mortal or bool(deaths)
         self.died: dict[int, float] = {}
         self.events = 0
         self.origin_s = 0.0
@@ -88,12 +90,12 @@ class Engine:
         self.activities: list[Activity] = []
         self.stuck: list[Activity] = []
         self.running = array("q", [0])
-        self._alive = 0
+        self._alive = 0  # the number of activities that have not finished
         self._agenda: list[tuple[float, int, int, Activity | Callable[[], None]]] = []  # a heap: time, rank, sequence
         self._sequence = count()
         self._failure: BaseException | None = None
         self._stopping = False
-        self._over = threading.Event()
+        self._over = threading.Event()  # is set when no activity is left to take the baton
         self._core = core_of_this_thread()
 
     @property
@@ -192,12 +194,15 @@ class Engine:
         activity = self.current
         give_up_s = activity.now() + timeout_s
         if not signal.happened:
+            # Sleep until the signal happens. A wait that can time out sets an alarm, unless an earlier one is pending.
             signal.then(activity.wake)
             can_time_out = timeout_s < float("inf") and (self._mortal or timeout_s not in USUAL_S)
             while not signal.happened and (not can_time_out or self.env.now < give_up_s):
                 if can_time_out and not self.env.now < activity.alarm_s <= give_up_s:
                     activity.alarm_s = self._put(give_up_s, activity.rank, activity)
                 self._suspend(activity, reason)
+
+        # Advance the activity's own time to the end of the wait.
         if not signal.happened or (timed and signal.at_s > give_up_s):
             activity.local_s = max(give_up_s, self.env.now)
             raise TimedOut
@@ -226,7 +231,7 @@ class Engine:
     def end_without(self, activity: Activity, failure: TwinclockError) -> None:
         """End the run with an error from another thread, while `activity` holds the baton and is blocked.
 
-        The other activities end first. That releases the locks in their `with` blocks, so that it can usually end too.
+        The others end first. That releases the locks in their `with` blocks, so that `activity` can usually end too.
         """
         self._fail(failure)
         self.stuck.append(activity)
@@ -269,7 +274,7 @@ class Engine:
     def let_others_go(self) -> None:
         """Let all other activities that are ready at this instant go first, whatever their rank."""
         activity = self.current
-        behind_all = activity.rank + len(self.activities)
+        behind_all = activity.rank + len(self.activities)  # at one instant, the agenda is ordered by rank
         heapq.heappush(self._agenda, (self.env.now, behind_all, next(self._sequence), activity))
         self._suspend(activity, "its turn")
 
@@ -288,6 +293,7 @@ class Engine:
         heapq.heappush(self._agenda, (self.env.now, activity.rank, next(self._sequence), activity))
 
     def _suspend(self, activity: Activity, reason: Reason) -> None:
+        """Let the simulation go on until it is this activity's turn again. Raise if it must end instead."""
         if self._stopping:
             raise Aborted
         activity.waits_for = reason
@@ -298,7 +304,7 @@ class Engine:
             if self.after_turn is not None:
                 self.after_turn()
             self._pass_baton(following)
-            activity.baton.acquire()
+            activity.baton.acquire()  # the thread sleeps here until the baton comes back
         if self._stopping:
             raise Aborted
         if activity.measure is not None:
@@ -312,12 +318,14 @@ class Engine:
 
         Once the run is stopping, return the caller; without a caller, return any unfinished activity, or None.
         """
-        env, agenda = self.env, self._agenda
+        env = self.env
+        agenda = self._agenda
         while not self._stopping:
             self.events += 1
             try:
+                # The agenda's first entry goes when its time has come, and SimPy has no event left at this instant.
                 if agenda and agenda[0][0] <= env.now < env.peek():
-                    entry = heapq.heappop(agenda)[3]
+                    _, _, _, entry = heapq.heappop(agenda)
                     if not isinstance(entry, Activity):
                         entry()
                     elif not entry.finished:
@@ -329,10 +337,18 @@ class Engine:
                 self._fail(WorkerFailed(f"deadlock at {env.now - self.origin_s:.6g} s of virtual time: {waits}"))
             except Exception as error:  # raised by an event, not by the activity that happens to run it
                 self._fail(describe_failure(error, "the simulation failed"))
-        unfinished = (activity for activity in self.activities if activity.thread is not None and not activity.finished)
-        return caller or next((activity for activity in unfinished if activity not in self.stuck), None)
+
+        # The run is stopping, so each thread that has begun gets the baton in order to end.
+        if caller is not None:
+            return caller
+        for activity in self.activities:
+            is_alive = activity.thread is not None and not activity.finished
+            if is_alive and activity not in self.stuck:
+                return activity
+        return None
 
     def _pass_baton(self, activity: Activity | None) -> None:
+        """Start or wake the thread of an activity. Without an activity, tell the main thread that the run is over."""
         if activity is None:
             self._over.set()
             return
@@ -375,10 +391,12 @@ class Engine:
             abort_thread(thread)
 
     def _join(self) -> None:
+        """Wait for the threads of all activities, and give up once none has ended for `END_S`."""
         begun = [activity for activity in self.activities if activity.thread is not None]
         ended = sum(activity.finished for activity in begun)
         while begun and not self._over.wait(END_S):
-            ended_before, ended = ended, sum(activity.finished for activity in begun)
+            ended_before = ended
+            ended = sum(activity.finished for activity in begun)
             if ended == ended_before:
                 self._give_up()
                 return

@@ -58,7 +58,7 @@ def build_paces(hardware: Description, fabric: Fabric, seed: int, num_servers: i
         factor = hardware.workers_per_core * hardware.stragglers.get(rank, 1.0)
         if hardware.memory is not None:
             factor *= hardware.memory.crowding(rank, num_ranks)
-            if hardware.cores is None:
+            if hardware.cores is None:  # otherwise `workers_per_core` accounts for the workers that share a core
                 factor *= hardware.memory.oversubscription(rank, num_ranks - num_servers)
         jitter = device_of(rank, hardware.compute, hardware.compute_from_rank).jitter
         paces[rank] = Pace(factor, hardware.slowdowns.get(rank), jitter, (seed, rank))

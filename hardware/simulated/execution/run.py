@@ -34,10 +34,10 @@ def train(hardware: Description, program: Program, progress: Callable[[int], Non
     with switched(hardware.tf32):
         repeats = Repeats(hardware.devices)
         begin_s = time.perf_counter()
+        # After a restart, the machine's slowdowns and link changes go on from the time that has been spent.
         hardware_now = since(hardware, program.attempt.spent.total_s)
-        simulation = hardware_now.simulation(
-            program.seed, name_ranks(hardware, program), num_servers=count_servers(program)
-        )
+        name_rank = name_ranks(hardware, program)
+        simulation = hardware_now.simulation(program.seed, name_rank, num_servers=count_servers(program))
         simulation.machine.repeats = repeats
         for place in simulation.places:
             place.keep_only_totals()
@@ -83,6 +83,7 @@ def run_program(
                 follower.run_worker(workers[-1], program, place)
 
     def look() -> None:
+        """Show the progress, and pause the ranks if the monitor asks. The main thread calls this now and then."""
         progress(max(follower.count_samples(machine), machine.counters["advanced"]))
         machine.pause.offer(machine.monitor)
 
@@ -95,6 +96,7 @@ def run_program(
 
 
 def _compute_values_on(values: RealValues, machine: Machine) -> None:
+    """Let the ranks compute their values on the device, or with the threads, that `hardware.values_on` names."""
     machine.values = values
     if values.num_threads > 1:
         machine.engine.use_all_cores()
@@ -109,19 +111,22 @@ def _configure_machine(hardware: Description, program: Program, machine: Machine
         machine.servers_on_cores = hardware.network.servers
     machine.speeds = lockstep.spread_speeds(program, machine.num_ranks, hardware.stragglers, hardware.slowdowns)
     machine.fabric.queue_pushes(lockstep.find_asynchronous_servers(program, machine.num_ranks))
-    machine.fabric.has_timeouts = program.timetable is None
-    machine.engine.before_turn = program.rank_streams().switch
+    machine.fabric.has_timeouts = program.timetable is None  # a wait for an absent worker may take any time
+    machine.engine.before_turn = program.rank_streams().switch  # each rank has its own random numbers
     if hardware.compute.streams and isinstance(hardware.protocol, Nccl):
         machine.fabric.direct_pairs = program.preflight.direct_pairs
 
 
 def _collect_execution(program: Program, simulation: Simulation, workers: list[Worker], begin_s: float) -> Execution:
+    """Return the outcome of a simulation that has finished or failed."""
     machine = simulation.machine
     execution = Execution(failure=simulation.failure)
     execution.may_hold_locks = any(not activity.finished for activity in machine.engine.stuck)
     if execution.failure is None:
         execution.workers = simulation.reports()
     execution.observations = sorted(machine.observations, key=lambda observation: observation.samples)
+
+    # Add the metrics. If workers have died, a model that they had in common may still need its last snapshot.
     host_s = time.perf_counter() - begin_s - machine.pause.total_s
     execution.metrics = collect_metrics(simulation, execution.run_s, host_s)
     if machine.models is not None and program.attempt.counted is not None:
@@ -130,7 +135,8 @@ def _collect_execution(program: Program, simulation: Simulation, workers: list[W
         execution.metrics |= death_metrics(machine, program.budget_samples)
         if program.algorithm.needs_shared_memory or (program.algorithm.servers() and not program.observes_own):
             look_at_the_end(execution, machine, workers)
-    # a rank that failed early has no measures
+
+    # Add what each rank has recorded. A rank that failed early has no measures.
     measures = [getattr(place, "measures", {}) for place in simulation.places]
     execution.add_measures(measures if execution.failure is None else so_far(measures))
     if execution.failure is None:
@@ -150,7 +156,8 @@ def _collect_facts(simulation: Simulation) -> dict[str, Any]:
     facts = dict[str, Any]()
     if machine.memory is not None:
         facts["sockets"] = [machine.memory.socket(rank) for rank in range(machine.num_ranks)]
-    if placement := {name: machine.placed(shared.node) for name, shared in machine.tensors.items()} | machine.placement:
+    tensor_placement = {name: machine.placed(shared.node) for name, shared in machine.tensors.items()}
+    if placement := tensor_placement | machine.placement:
         facts["placement"] = placement
     if traffic := simulation.traffic():
         facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
