@@ -32,8 +32,10 @@ class MeanProbability(nn.Module):
 
     def forward(self, *inputs: Any, **named: Any) -> torch.Tensor:
         """Call each model with these inputs, and return the log of the mean probabilities."""
-        logs = torch.stack([logits_of(model(*inputs, **named)).log_softmax(self.dim) for model in self.models])
-        return logs.logsumexp(0) - math.log(len(logs))
+        log_probabilities = torch.stack(
+            [logits_of(model(*inputs, **named)).log_softmax(self.dim) for model in self.models]
+        )
+        return log_probabilities.logsumexp(0) - math.log(len(log_probabilities))
 
 
 class MeanOutput(nn.ModuleList):
@@ -61,19 +63,19 @@ def measure(
     device = next(model.parameters()).device
     share = current_share()
     loss = 0.0
-    right = 0.0
+    correct = 0.0
     count = 0.0
     for inputs, classes in share.of(batches):
         scores = logits_of(model(inputs.to(device))).flatten(0, -2)
-        wanted = classes.flatten().to(device)
-        loss += float(cross_entropy(scores, wanted, reduction="sum"))
-        right += int((scores.argmax(1) == wanted).sum())
-        count += len(wanted)
+        labels = classes.flatten().to(device)
+        loss += float(cross_entropy(scores, labels, reduction="sum"))
+        correct += int((scores.argmax(1) == labels).sum())
+        count += len(labels)
         if seen:
-            seen(scores, wanted)
+            seen(scores, labels)
         del scores  # free the scores before the next batch's are computed
-    loss, right, count = share.summed([loss, right, count])
-    return loss / count, right / count
+    loss, correct, count = share.summed([loss, correct, count])
+    return loss / count, correct / count
 
 
 def subset(num_samples: int, most: int, seed: int) -> torch.Tensor:

@@ -27,8 +27,10 @@ class EvaluationShare:
 
     def of(self, batches: Iterable[tuple[torch.Tensor, ...]]) -> Iterator[tuple[torch.Tensor, ...]]:
         """Yield this process's batches, cut to its batch size. Samples lie along the first dimension."""
-        cut = (zip(*(each.split(min(self.batch_size, len(each))) for each in rows), strict=True) for rows in batches)
-        return islice((batch for each in cut for batch in each), self.rank, None, self.size)
+        split_batches = (
+            zip(*(tensor.split(min(self.batch_size, len(tensor))) for tensor in rows), strict=True) for rows in batches
+        )
+        return islice((batch for pieces in split_batches for batch in pieces), self.rank, None, self.size)
 
     @contextmanager
     def active(self) -> Iterator[None]:

@@ -54,20 +54,22 @@ def through_experts(
             outside the module are skipped.
         expected_rows: with fake tensors, the number of choices that fall on this worker's experts.
     """
-    held = len(module.down_proj)
-    experts = chosen.masked_fill((chosen < 0) | (chosen >= held), held)
-    order, counts = sorted_choices(experts, held)
-    order = first_of(order, int(counts.sum()) if has_values(tokens) else held * max(1, round(expected_rows / held)))
+    num_local = len(module.down_proj)
+    experts = chosen.masked_fill((chosen < 0) | (chosen >= num_local), num_local)
+    order, counts = sorted_choices(experts, num_local)
+    order = first_of(
+        order, int(counts.sum()) if has_values(tokens) else num_local * max(1, round(expected_rows / num_local))
+    )
     sources = order // chosen.shape[1]
     linear = partial(_linear, module, counts.cumsum(0, dtype=torch.int32))
     experts = experts.flatten()[order]
-    first = "gate_up_proj" if module.has_gate else "up_proj"
-    inner = linear(first, copied(tokens, sources))
+    up_name = "gate_up_proj" if module.has_gate else "up_proj"
+    inner = linear(up_name, copied(tokens, sources))
     factors = copied(weights.flatten(), order)[:, None].to(inner.dtype)
-    activated = partial(_activated, module, getattr(module, f"{first}_bias") if module.has_bias else None)
+    activate = partial(_activated, module, getattr(module, f"{up_name}_bias") if module.has_bias else None)
     if _has_own_gate(module):  # each step of the gate would save a tensor, where a fused kernel saves only its input
-        activated = partial(checkpoint, activated, use_reentrant=False, preserve_rng_state=False)
-    rows = linear("down_proj", activated(inner, experts, factors))
+        activate = partial(checkpoint, activate, use_reentrant=False, preserve_rng_state=False)
+    rows = linear("down_proj", activate(inner, experts, factors))
     if module.has_bias:
         rows = _with_bias(rows, module.down_proj_bias, experts, factors)
     return added_up(rows.to(tokens.dtype), sources, len(tokens))
@@ -116,16 +118,16 @@ def _linear(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> t
     if name in getattr(module, "grouped_matmuls", ()):  # float8 has replaced this matmul
         return module.grouped_matmuls[name](rows, ends)
     weight = getattr(module, name)
-    kind = rows.device.type
-    if kind != "meta" and torch.is_autocast_enabled(kind) and weight.dtype != torch.float64:
-        weight = weight.to(torch.get_autocast_dtype(kind))  # autocast does not cover the grouped matmul
+    device_type = rows.device.type
+    if device_type != "meta" and torch.is_autocast_enabled(device_type) and weight.dtype != torch.float64:
+        weight = weight.to(torch.get_autocast_dtype(device_type))  # autocast does not cover the grouped matmul
     rows = rows.to(weight.dtype)
     matrices = weight if module.is_transposed else weight.mT
     if has_values(rows):
         is_grouped = has_grouped_matmul(weight) and len(rows) and not weight.data_ptr() % _ALIGNED_BYTES
         is_grouped = is_grouped and (not rows.is_cuda or torch.cuda.get_device_capability(rows.device) >= (8, 0))
         return grouped_mm(rows, matrices, offs=ends) if is_grouped else _OneByOne.apply(rows, matrices, ends)
-    if weight.dtype == torch.bfloat16 and has_grouped_matmul(weight) and kind != "meta":
+    if weight.dtype == torch.bfloat16 and has_grouped_matmul(weight) and device_type != "meta":
         return grouped_mm(rows, matrices, offs=ends)
     # use a batched matmul, which torch's flop counter supports
     return (rows.unflatten(0, (len(matrices), -1)) @ matrices).flatten(0, 1)
@@ -139,13 +141,23 @@ class _OneByOne(torch.autograd.Function):
     def forward(ctx: Any, rows: torch.Tensor, matrices: torch.Tensor, ends: torch.Tensor) -> torch.Tensor:
         ctx.save_for_backward(rows, matrices)
         ctx.cuts = ends[:-1].tolist()
-        return torch.cat([own @ matrix for own, matrix in zip(rows.tensor_split(ctx.cuts), matrices, strict=True)])
+        return torch.cat(
+            [expert_rows @ matrix for expert_rows, matrix in zip(rows.tensor_split(ctx.cuts), matrices, strict=True)]
+        )
 
     @staticmethod
     @override
     def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, torch.Tensor | None, None]:
         rows, matrices = ctx.saved_tensors
-        for_rows, for_matrices, _ = ctx.needs_input_grad
+        rows_need_it, matrices_need_it, _ = ctx.needs_input_grad
         groups = list(zip(rows.tensor_split(ctx.cuts), matrices, gradient.tensor_split(ctx.cuts), strict=True))
-        of_rows = torch.cat([own @ matrix.T for _, matrix, own in groups]) if for_rows else None
-        return of_rows, torch.stack([inputs.T @ own for inputs, _, own in groups]) if for_matrices else None, None
+        rows_gradient = (
+            torch.cat([output_gradient @ matrix.T for _, matrix, output_gradient in groups]) if rows_need_it else None
+        )
+        return (
+            rows_gradient,
+            torch.stack([inputs.T @ output_gradient for inputs, _, output_gradient in groups])
+            if matrices_need_it
+            else None,
+            None,
+        )

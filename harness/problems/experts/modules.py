@@ -39,10 +39,10 @@ class RoutedExperts(nn.Module):
     def forward(self, tokens: torch.Tensor, chosen: torch.Tensor, weights: torch.Tensor) -> torch.Tensor:
         """Return the weighted sum of each token's expert outputs, shape (tokens, width)."""
         total = torch.zeros_like(tokens)
-        for expert, (first, second) in enumerate(zip(self.gate_up_proj, self.down_proj, strict=True)):
+        for expert, (gate_up_weight, down_weight) in enumerate(zip(self.gate_up_proj, self.down_proj, strict=True)):
             rows, choices = torch.where(chosen == expert)
-            gate, up = (tokens[rows] @ first.T).chunk(2, -1)
-            term = (self.act_fn(gate) * up) @ second.T * weights[rows, choices, None]
+            gate, up = (tokens[rows] @ gate_up_weight.T).chunk(2, -1)
+            term = (self.act_fn(gate) * up) @ down_weight.T * weights[rows, choices, None]
             total = total.index_add(0, rows, term.to(total.dtype))
         return total
 
@@ -70,8 +70,8 @@ def are_experts(module: Any) -> bool:
     """Return whether a module has routed experts, each of which is two linear layers around an activation."""
     if module._parameters.get("down_proj") is None or not all(hasattr(module, name) for name in _INTERFACE):
         return False
-    first = "gate_up_proj" if module.has_gate else "up_proj"
-    names = {name + end for name in (first, "down_proj") for end in ("", "_bias")[: 1 + module.has_bias]}
+    up_name = "gate_up_proj" if module.has_gate else "up_proj"
+    names = {name + end for name in (up_name, "down_proj") for end in ("", "_bias")[: 1 + module.has_bias]}
     is_plain = not getattr(module, "has_post_expert_norm", False) and not getattr(module, "zero_expert_num", 0)
     return is_plain and names == {name for name, _ in module.named_parameters()}
 
@@ -89,6 +89,6 @@ def notes_of_even_load(model: nn.Module) -> list[str]:
 
 def sizes_of_experts(model: nn.Module) -> ExpertSizes:
     """Return the sizes of the routed experts of a model that is not split."""
-    found = experts_in(model).values()
-    parameters = sum(each.numel() for module in found for each in module.parameters())
-    return ExpertSizes(gcd(*(module.num_experts for module in found)), len(found), parameters)
+    modules = experts_in(model).values()
+    parameters = sum(parameter.numel() for module in modules for parameter in module.parameters())
+    return ExpertSizes(gcd(*(module.num_experts for module in modules)), len(modules), parameters)

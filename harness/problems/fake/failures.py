@@ -21,10 +21,10 @@ def refusing_failures(problem: object) -> Iterator[None]:
     except Exception as error:
         name = getattr(problem, "model", None)
         frames = [frame for frame, _ in walk_tb(error.__traceback__)]
-        inside = [each for each in frames if _is_in(each, "transformers.models.")]
-        if not (inside and isinstance(name, str)) or _is_in(frames[-1], *_NOT_THE_MODEL):
+        model_frames = [frame for frame in frames if _is_in(frame, "transformers.models.")]
+        if not (model_frames and isinstance(name, str)) or _is_in(frames[-1], *_NOT_THE_MODEL):
             raise
-        place = inside[-1].f_code.co_qualname
+        place = model_frames[-1].f_code.co_qualname
         if type(error).__name__ in _NEEDS_VALUES:
             fix = "train it with problem.fake=false, or predict a transformer of similar sizes"
             raise UserError(f"problem.model={name} reads values in {place}, which a prediction lacks: {fix}") from error

@@ -20,7 +20,7 @@ def copy_of(model: nn.Module) -> nn.Module:
     """Copy a model's modules, sharing its tensors. For plain modules this is ten times as fast as `copy.deepcopy`."""
     modules = dict.fromkeys(model.modules())
     if not all(_is_plain(module, modules) for module in modules):
-        return copy.deepcopy(model, {id(each): each for module in modules for each in _tensors(module)})
+        return copy.deepcopy(model, {id(tensor): tensor for module in modules for tensor in _tensors(module)})
     copies: dict[Any, Any] = {module: object.__new__(type(module)) for module in modules}
     for module, new in copies.items():
         state = vars(new)
@@ -36,31 +36,36 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
     Args:
         held: only the tensors of these modules are replaced; None for all.
     """
-    made: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}  # keep the old tensor alive, so that its id is not reused
+    replacements: dict[
+        int, tuple[torch.Tensor, torch.Tensor]
+    ] = {}  # keep the old tensor alive, so that its id is not reused
     for module in (model if held is None else held).modules():
-        for each in _tensors(module):
-            if each.is_meta and id(each) not in made:
-                new = torch.empty_strided(each.shape, each.stride(), dtype=each.dtype, device=device)
-                made[id(each)] = each, nn.Parameter(new, each.requires_grad) if isinstance(each, nn.Parameter) else new
+        for tensor in _tensors(module):
+            if tensor.is_meta and id(tensor) not in replacements:
+                new = torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device=device)
+                replacements[id(tensor)] = (
+                    tensor,
+                    nn.Parameter(new, tensor.requires_grad) if isinstance(tensor, nn.Parameter) else new,
+                )
 
     def replaced(tensor: Any) -> Any:
-        return made.get(id(tensor), (None, tensor))[1]
+        return replacements.get(id(tensor), (None, tensor))[1]
 
-    own = set((model if held is None else held).modules())
-    for module in {*model.modules(), *own}:
+    local_modules = set((model if held is None else held).modules())
+    for module in {*model.modules(), *local_modules}:
         for slots in (module._parameters, module._buffers):
-            slots.update({name: replaced(each) for name, each in slots.items()})
-        for name in vars(module).keys() - _OF_EVERY_MODULE if module in own else ():
-            if any(isinstance(each, torch.Tensor) for each in tree_leaves(vars(module)[name])):
+            slots.update({name: replaced(tensor) for name, tensor in slots.items()})
+        for name in vars(module).keys() - _OF_EVERY_MODULE if module in local_modules else ():
+            if any(isinstance(leaf, torch.Tensor) for leaf in tree_leaves(vars(module)[name])):
                 vars(module)[name] = tree_map_only(torch.Tensor, replaced, vars(module)[name])
     return model
 
 
 def _tensors(module: nn.Module) -> Iterator[torch.Tensor]:
-    others = [vars(module)[name] for name in vars(module).keys() - _OF_EVERY_MODULE]
-    for each in (*module._parameters.values(), *module._buffers.values(), *tree_leaves(others)):
-        if isinstance(each, torch.Tensor):
-            yield each
+    attributes = [vars(module)[name] for name in vars(module).keys() - _OF_EVERY_MODULE]
+    for candidate in (*module._parameters.values(), *module._buffers.values(), *tree_leaves(attributes)):
+        if isinstance(candidate, torch.Tensor):
+            yield candidate
 
 
 def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
@@ -68,14 +73,22 @@ def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
     if module._forward_hooks or module._forward_pre_hooks or module._backward_hooks or module._backward_pre_hooks:
         return False
     for name in vars(module).keys() - _OF_EVERY_MODULE:
-        value = vars(module)[name]
-        for each in (
-            value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else [value]
+        attribute = vars(module)[name]
+        for member in (
+            attribute.values()
+            if isinstance(attribute, dict)
+            else attribute
+            if isinstance(attribute, list | tuple)
+            else [attribute]
         ):
-            if isinstance(each, nn.Module) and each not in modules and not (each._modules or list(_tensors(each))):
+            if (
+                isinstance(member, nn.Module)
+                and member not in modules
+                and not (member._modules or list(_tensors(member)))
+            ):
                 continue  # transformers wraps functions in such modules if the Hub has kernels for them
-            if callable(each) and not (
-                isinstance(each, type) or (isinstance(each, FunctionType) and not each.__closure__)
+            if callable(member) and not (
+                isinstance(member, type) or (isinstance(member, FunctionType) and not member.__closure__)
             ):
                 return False
     return True

@@ -27,15 +27,15 @@ from harness.state.deferred.model import OnMeta, replace_parameters_, swap_
 
 def with_one_layer(built: OnMeta, device: torch.device) -> nn.Module:
     """Return the model with its parameters on a device, where equal layers share the first one's memory."""
-    firsts: dict[tuple, torch.Tensor] = {}
+    first_of_kind: dict[tuple, torch.Tensor] = {}
 
     def values(name: str, parameter: nn.Parameter) -> torch.Tensor | None:
         if not parameter.is_meta:
             return None
         kind = re.sub(r"\d+", "", name), parameter.shape, parameter.stride(), parameter.dtype
-        if (first := firsts.get(kind)) is None:
-            firsts[kind] = torch.empty_like(parameter, device=device).copy_(built.initial(name))
-            return firsts[kind]
+        if (first := first_of_kind.get(kind)) is None:
+            first_of_kind[kind] = torch.empty_like(parameter, device=device).copy_(built.initial(name))
+            return first_of_kind[kind]
         return first.new_empty(0).set_(first.untyped_storage()[:], 0, first.shape, first.stride())
 
     with torch.no_grad():
@@ -46,12 +46,12 @@ def with_one_layer(built: OnMeta, device: torch.device) -> nn.Module:
 @contextmanager
 def sharing_activations() -> Iterator[None]:
     """Return a context that saves only one activation of each shape for the backward pass. Gradients are then wrong."""
-    kept: WeakValueDictionary[tuple, torch.Tensor] = WeakValueDictionary()
+    activations: WeakValueDictionary[tuple, torch.Tensor] = WeakValueDictionary()
 
     def pack(tensor: torch.Tensor) -> torch.Tensor:
         if tensor.grad_fn is None or tensor.layout != torch.strided or tensor.is_nested:
             return tensor.detach()
-        return kept.setdefault((tensor.shape, tensor.stride(), tensor.dtype, tensor.device), tensor.detach())
+        return activations.setdefault((tensor.shape, tensor.stride(), tensor.dtype, tensor.device), tensor.detach())
 
     with torch.autograd.graph.saved_tensors_hooks(pack, lambda tensor: tensor):
         yield
@@ -84,12 +84,16 @@ class _BesideRealTensors(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if FakeTensor in types and hasattr(func, "_schema"):
             arguments = func._schema.arguments
-            given = dict(zip((each.name for each in arguments), args, strict=False)) | (kwargs or {})
-            written = [given.get(each.name) for each in arguments if each.is_write or each.name == "running_mean"]
-            if any(type(each) is torch.Tensor for each in tree_leaves(written)):
+            values = dict(zip((argument.name for argument in arguments), args, strict=False)) | (kwargs or {})
+            written = [
+                values.get(argument.name)
+                for argument in arguments
+                if argument.is_write or argument.name == "running_mean"
+            ]
+            if any(type(leaf) is torch.Tensor for leaf in tree_leaves(written)):
                 raise RuntimeError(f"{func} writes to a tensor that has values")
-            has_rate = any(each.name in ("dropout_p", "dropout") for each in arguments)
-            is_off = has_rate and not (given.get("dropout_p") or given.get("dropout"))
+            has_dropout = any(argument.name in ("dropout_p", "dropout") for argument in arguments)
+            is_off = has_dropout and not (values.get("dropout_p") or values.get("dropout"))
             if torch.Tag.nondeterministic_seeded in func.tags and not is_off:
                 torch.rand(1, device="cpu")
         return func(*args, **(kwargs or {}))

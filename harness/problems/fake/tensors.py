@@ -79,14 +79,14 @@ class FakeTensors(DispatchMode, FakeTensorMode):
     def wrapped(self, meta: torch.Tensor, device: torch.device) -> FakeTensor:
         """Return `FakeTensor(self, meta, device)`, without the checks that take most of its time."""
         if (attributes := self._attributes.get(device)) is None:
-            self._attributes[device] = dict(vars(made := FakeTensor(self, meta, device)))
-            return made
-        made = torch.Tensor._make_subclass(
+            self._attributes[device] = dict(vars(fake := FakeTensor(self, meta, device)))
+            return fake
+        fake = torch.Tensor._make_subclass(
             FakeTensor, meta, meta.requires_grad, dispatch_device=True, device_for_backend_keys=device
         )
-        torch._C._set_warn_deprecated_on_mutable_data_ptr(made)
-        vars(made).update(attributes)
-        return made
+        torch._C._set_warn_deprecated_on_mutable_data_ptr(fake)
+        vars(fake).update(attributes)
+        return fake
 
     def dispatch(
         self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
@@ -97,7 +97,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
         kwargs = kwargs or {}
         if func.namespace == "profiler":
             return self._label(func, types, args, kwargs)
-        if _changes_lists_in_place(func) and all(_has_no_value(each) for each in args[0]):
+        if _changes_lists_in_place(func) and all(_has_no_value(tensor) for tensor in args[0]):
             return None  # torch would visit each tensor, and change nothing
         if func.namespace == "fsdp" and func.__name__ in _FSDP_COPIES:
             return None
@@ -111,13 +111,13 @@ class FakeTensors(DispatchMode, FakeTensorMode):
         if _splits(func) and _has_no_value(whole := args[func.namespace == "fsdp"]) and whole.fake_mode is self:
             with in_kernel_invocation_manager(self):
                 views = func(*args, **kwargs)
-            return type(views)(each if each is whole else self.wrapped(each, whole.fake_device) for each in views)
+            return type(views)(view if view is whole else self.wrapped(view, whole.fake_device) for view in views)
         # A constant, such as an optimizer's step count.
         if func is _ITEM and getattr(args[0], "constant", None) is not None:
             with torch._C._DisableTorchDispatch():
                 return args[0].constant.item()
         if func is _EACH_SQRT:
-            return [self.dispatch(torch.ops.aten.sqrt.default, types, (each,)) for each in args[0]]
+            return [self.dispatch(torch.ops.aten.sqrt.default, types, (tensor,)) for tensor in args[0]]
         defaults = torch.get_default_dtype(), torch._C._get_default_device(), torch.is_inference_mode_enabled()
         key_parts = [id(func), *defaults]
         if not (self._describe(args, key_parts) and self._describe(kwargs.items(), key_parts)):
@@ -130,8 +130,8 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             return output
         if entry is None:
             return super().dispatch(func, types, args, kwargs)
-        made = [self._made(each, args) for each in entry.output_infos]
-        return tuple(made) if entry.is_output_tuple else made[0]
+        outputs = [self._made(info, args) for info in entry.output_infos]
+        return tuple(outputs) if entry.is_output_tuple else outputs[0]
 
     def _label(self, func: Any, types: Sequence[type], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Return the result of a profiler label operator. No trace is kept, so all labels share one handle."""
@@ -141,18 +141,24 @@ class FakeTensors(DispatchMode, FakeTensorMode):
 
     def _describe(self, arguments: Iterable[Any], key_parts: list) -> bool:
         """Append everything that torch's result depends on to the cache key; return False for unsupported arguments."""
-        for each in arguments:
-            kind = type(each)
+        for argument in arguments:
+            kind = type(argument)
             if kind is FakeTensor:
-                if each.fake_mode is not self or each.constant is not None or each.dtype.is_complex:
+                if argument.fake_mode is not self or argument.constant is not None or argument.dtype.is_complex:
                     return False
-                key_parts += (each.dtype, each.shape, each.stride(), each.storage_offset(), each.fake_device)
-                key_parts += (each.requires_grad, each.layout, each.untyped_storage().nbytes())
+                key_parts += (
+                    argument.dtype,
+                    argument.shape,
+                    argument.stride(),
+                    argument.storage_offset(),
+                    argument.fake_device,
+                )
+                key_parts += (argument.requires_grad, argument.layout, argument.untyped_storage().nbytes())
             elif kind in _PLAIN:
-                key_parts += (kind, each)
+                key_parts += (kind, argument)
             elif kind is list or kind is tuple:
-                key_parts.append(len(each))
-                if not self._describe(each, key_parts):
+                key_parts.append(len(argument))
+                if not self._describe(argument, key_parts):
                     return False
             else:
                 return False
@@ -167,20 +173,22 @@ class FakeTensors(DispatchMode, FakeTensorMode):
         entry = FakeTensorMode.cache.get(key)
         if not isinstance(entry, _DispatchCacheValidEntry):
             return None
-        made = [each.metadata for each in entry.output_infos if each.metadata is not None]
-        plain = all(each.layout is torch.strided and not (each.requires_grad or each.is_neg) for each in made)
-        return entry if plain else None
+        outputs = [info.metadata for info in entry.output_infos if info.metadata is not None]
+        is_plain = all(
+            output.layout is torch.strided and not (output.requires_grad or output.is_neg) for output in outputs
+        )
+        return entry if is_plain else None
 
     def _made(self, info: Any, args: Sequence[Any]) -> Any:
         """Build an output from a cache entry, as torch does."""
         if info.inplace_idx is not None:
             return args[info.inplace_idx]
-        like = info.metadata
-        if like is None:
+        metadata = info.metadata
+        if metadata is None:
             return info.constant_value
         with torch._C._DisableTorchDispatch():
-            made = torch.empty_strided(like.shape, like.stride, dtype=like.dtype, device="meta")
+            meta = torch.empty_strided(metadata.shape, metadata.stride, dtype=metadata.dtype, device="meta")
             if info.view_idx is not None:
                 storage = args[info.view_idx].untyped_storage()
-                made.set_(storage, like.storage_offset, like.shape, like.stride)
-        return self.wrapped(made, like.device)
+                meta.set_(storage, metadata.storage_offset, metadata.shape, metadata.stride)
+        return self.wrapped(meta, metadata.device)

@@ -28,16 +28,19 @@ KEPT_BYTES = 2**31  # the most bytes of outputs kept for metric functions, which
 def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
     """Build the metrics of `problem.metrics`, which has a `_target_` for each metric, or one that builds them all."""
     if "_target_" in setting:
-        made = make(imported(dict(setting), "problem.metrics"), "problem.metrics")
+        metrics = make(imported(dict(setting), "problem.metrics"), "problem.metrics")
     else:
-        made = {
+        metrics = {
             name: make_object(imported(node, f"problem.metrics.{name}"), f"problem.metrics.{name}")
             for name, node in setting.items()
         }
     require(
-        hasattr(made, "items"), "problem.metrics", "must give each metric a name, as in {f1: ...}", type(made).__name__
+        hasattr(metrics, "items"),
+        "problem.metrics",
+        "must give each metric a name, as in {f1: ...}",
+        type(metrics).__name__,
     )
-    for name, metric in made.items():
+    for name, metric in metrics.items():
         require(name != "loss", "problem.metrics", "must not replace the loss: choose another name", name)
         require(
             (callable(metric) or _accumulates(metric)) and not inspect.isclass(metric),
@@ -45,7 +48,7 @@ def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
             "must be a function, or an object with update, compute and reset",
             metric,
         )
-    return dict(made.items())
+    return dict(metrics.items())
 
 
 class Measurement:
@@ -53,7 +56,7 @@ class Measurement:
 
     def __init__(self, metrics: Mapping[str, Any]) -> None:
         self._metrics = {
-            name: _copy_and_reset(name, each) if _accumulates(each) else each for name, each in metrics.items()
+            name: _copy_and_reset(name, metric) if _accumulates(metric) else metric for name, metric in metrics.items()
         }
         self._batches: list[tuple[Any, Any]] = []
         self._bytes = 0
@@ -71,14 +74,16 @@ class Measurement:
 
     def values(self, prefix: str = "") -> dict[str, float]:
         """Return the metrics by name. A mapping or a vector gives several entries, and NaN gives none."""
-        found: dict[str, float] = {}
-        whole = self._update()
+        numbers: dict[str, float] = {}
+        outputs_and_targets = self._update()
         for name, metric in self._metrics.items():
             with reported(
                 f"problem.metrics.{name} fails", "correct its arguments; a function of yours takes (outputs, targets)"
             ):
-                found |= _numbers(name, metric.compute() if _accumulates(metric) else _called(metric, *whole))
-        return {prefix + name: value for name, value in found.items() if math.isfinite(value)}
+                numbers |= _numbers(
+                    name, metric.compute() if _accumulates(metric) else _called(metric, *outputs_and_targets)
+                )
+        return {prefix + name: value for name, value in numbers.items() if math.isfinite(value)}
 
     def _kept(self, value: Any) -> Any:
         if not isinstance(value, Tensor):
@@ -91,7 +96,7 @@ class Measurement:
         if not self._batches:
             return None, None
         with reported("problem.metrics cannot join the outputs of batches", "give all samples one shape"):
-            outputs, targets = tree_map(lambda *each: torch.cat(each), *self._batches)
+            outputs, targets = tree_map(lambda *tensors: torch.cat(tensors), *self._batches)
         self._batches = []
         self._bytes = 0
         for name, metric in self._metrics.items():
@@ -108,11 +113,11 @@ def _accumulates(metric: Any) -> bool:
 def _copy_and_reset(name: str, metric: Any) -> Any:
     """Return a reset copy of a metric that does not sync across ranks, since one process evaluates."""
     with reported(f"problem.metrics.{name} cannot be copied and reset", "correct its code"):
-        own = copy.deepcopy(metric)
-        own.reset()
-    for each in own.modules() if isinstance(own, torch.nn.Module) else ():
-        vars(each)["distributed_available_fn"] = lambda: False
-    return own
+        fresh = copy.deepcopy(metric)
+        fresh.reset()
+    for module in fresh.modules() if isinstance(fresh, torch.nn.Module) else ():
+        vars(module)["distributed_available_fn"] = lambda: False
+    return fresh
 
 
 def _as_wanted(kind: str, outputs: Any, targets: Any) -> tuple[Any, Any]:

@@ -41,17 +41,17 @@ def make(node: dict[str, Any], field: str) -> Any:
 
 def make_object(node: dict[str, Any], field: str) -> Any:
     """Return an instance of a class, a factory's result, a function with keyword arguments bound, or a named object."""
-    named = _locate(node["_target_"])
-    if node.keys() == {"_target_"} and (not callable(named) or hasattr(type(named), "compute")):
-        return named  # an object of a module, such as a metric; one of torchmetrics is callable too
-    return make({"_partial_": not (inspect.isclass(named) or _is_complete(named, node)), **node}, field)
+    target = _locate(node["_target_"])
+    if node.keys() == {"_target_"} and (not callable(target) or hasattr(type(target), "compute")):
+        return target  # an object of a module, such as a metric; one of torchmetrics is callable too
+    return make({"_partial_": not (inspect.isclass(target) or _is_complete(target, node)), **node}, field)
 
 
 def make_function(node: dict[str, Any], field: str) -> Callable:
     """Return the result of `make_object`, which must be callable."""
-    made = make_object(node, field)
-    require(callable(made), field, "must name a function, or a class whose objects can be called", node["_target_"])
-    return made
+    function = make_object(node, field)
+    require(callable(function), field, "must name a function, or a class whose objects can be called", node["_target_"])
+    return function
 
 
 @contextmanager
@@ -68,22 +68,24 @@ def reported(what: str, fix: str) -> Iterator[None]:
             cause = cause.__cause__
         if isinstance(cause, NameClash):
             raise UserError(f"{what}: {cause}") from error
-        own = [each for each in traceback.extract_tb(cause.__traceback__) if not each.filename.startswith(_LIBRARIES)]
-        where = f" in {own[-1].filename} line {own[-1].lineno}" if own else ""
+        user_frames = [
+            frame for frame in traceback.extract_tb(cause.__traceback__) if not frame.filename.startswith(_LIBRARIES)
+        ]
+        where = f" in {user_frames[-1].filename} line {user_frames[-1].lineno}" if user_frames else ""
         fix = explain_hidden_devices(cause) or fix
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error
 
 
 def _import_all(value: Any, field: str) -> None:
-    for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+    for key, child in value.items() if isinstance(value, dict) else enumerate(value):
         if key == "_target_":
             fix = "write module.Name, with a module that is installed or in the folder of --config-dir"
-            with reported(f"{field}._target_={item} cannot be imported", fix):
-                reads.watch(item)
-                with seed_import(str(item).rpartition(".")[0]):
-                    _locate(item)
-        elif isinstance(item, dict | list):
-            _import_all(item, f"{field}.{key}")
+            with reported(f"{field}._target_={child} cannot be imported", fix):
+                reads.watch(child)
+                with seed_import(str(child).rpartition(".")[0]):
+                    _locate(child)
+        elif isinstance(child, dict | list):
+            _import_all(child, f"{field}.{key}")
 
 
 def _is_complete(function: Callable, node: dict[str, Any]) -> bool:
@@ -93,4 +95,4 @@ def _is_complete(function: Callable, node: dict[str, Any]) -> bool:
         signature.bind(*node.get("_args_", ()), **{key: node[key] for key in node if not key.startswith("_")})
     except (TypeError, ValueError):
         return False
-    return all(each.kind != each.VAR_POSITIONAL for each in signature.parameters.values())
+    return all(parameter.kind != parameter.VAR_POSITIONAL for parameter in signature.parameters.values())

@@ -100,9 +100,9 @@ def alone(group: OneRank) -> Iterator[None]:
 def _default_group(group: OneRank) -> Iterator[None]:
     """Replace the default group for this thread only, since another thread of the rank may be communicating."""
     owner: Any = type(dist.GroupMember)
-    usual = vars(owner)["WORLD"]
+    original = vars(owner)["WORLD"]
     thread = threading.get_ident()
-    by_thread = property(lambda cls: group if threading.get_ident() == thread else usual.fget(cls), usual.fset)
+    by_thread = property(lambda cls: group if threading.get_ident() == thread else original.fget(cls), original.fset)
     with patch(owner, "WORLD", by_thread):
         yield
 
@@ -110,12 +110,12 @@ def _default_group(group: OneRank) -> Iterator[None]:
 @contextmanager
 def _environment(variables: Mapping[str, str]) -> Iterator[None]:
     """Set variables for a block. This reads `os.environb`, since `division` watches who reads `os.environ`."""
-    given = {name: os.environb.get(name) for name in map(str.encode, variables)}
+    previous = {name: os.environb.get(name) for name in map(str.encode, variables)}
     os.environ.update(variables)
     try:
         yield
     finally:
-        for name, value in given.items():
+        for name, value in previous.items():
             if value is None:
                 del os.environb[name]
             else:

@@ -72,15 +72,15 @@ class Cursor:
 
     def read(self, positions: Sequence[int], kept: int) -> list[Any]:
         """Return the samples at ascending positions from `oldest` on, and keep the last `kept` samples."""
-        found = [self._window[each - self.position] for each in positions if each < self.position]
-        if len(found) < len(positions):
+        samples = [self._window[position - self.position] for position in positions if position < self.position]
+        if len(samples) < len(positions):
             with self._active():
-                for wanted in positions[len(found) :]:
-                    while self.position <= wanted:
+                for position in positions[len(samples) :]:
+                    while self.position <= position:
                         self._advance(kept)
-                    found.append(self._window[-1])
+                    samples.append(self._window[-1])
                 self._read_ahead(kept)
-        return found
+        return samples
 
     def first_pass(self, most: int) -> list[Any]:
         """Return up to `most` first samples of a new cursor. A shorter dataset is not read a second time."""

@@ -24,7 +24,7 @@ def fix_cuts(stage: Any) -> Any:
     if hasattr(stage, "ex_iterable"):
         stage.ex_iterable = fix_cuts(stage.ex_iterable)
     if hasattr(stage, "ex_iterables"):
-        stage.ex_iterables = [fix_cuts(each) for each in stage.ex_iterables]
+        stage.ex_iterables = [fix_cuts(source) for source in stage.ex_iterables]
     return stage
 
 

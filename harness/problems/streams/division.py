@@ -52,8 +52,8 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
     dry_run = _try_part(source, division, 0, 0)
     unseeded = f"{source.field} differs each time that it is made"
     if workers > shares:
-        again = (_try_part(source, division, 0, 0) for _ in range(REPETITIONS))
-        if not is_repeatable or not all(map(dry_run.matches, again)):
+        repetitions = (_try_part(source, division, 0, 0) for _ in range(REPETITIONS))
+        if not is_repeatable or not all(map(dry_run.matches, repetitions)):
             raise UserError(f"{unseeded}, and the ranks that split a model need equal samples: {GIVE_A_SEED}")
     if not is_repeatable and is_of_datasets(dry_run.part.dataset) and max(shares, loaders) > 1:
         raise UserError(f"{unseeded}, so its readers may not agree on the order of its shards: {GIVE_A_SEED}")
@@ -142,11 +142,11 @@ def _try_part(source: Source, division: Division, share: int, loader: int) -> _D
 def _watch_environment() -> Iterator[set[str]]:
     """Collect the names of the environment variables that a block reads from `os.environ`."""
     names = set()
-    usual = type(os.environ).__getitem__
+    original = type(os.environ).__getitem__
 
     def get_variable(environment: "os._Environ[str]", name: str) -> str:
         names.add(name)
-        return usual(environment, name)
+        return original(environment, name)
 
     with patch(type(os.environ), "__getitem__", get_variable):
         yield names

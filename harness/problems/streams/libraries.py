@@ -75,7 +75,9 @@ def _list_stages(dataset: Any) -> Iterator[Any]:
 
 def _find_rows(dataset: Any) -> list[Any]:
     """Return the streams of `datasets` that a dataset is, or has as attributes."""
-    return [each for each in (dataset, *getattr(dataset, "__dict__", {}).values()) if is_of_datasets(each)]
+    return [
+        candidate for candidate in (dataset, *getattr(dataset, "__dict__", {}).values()) if is_of_datasets(candidate)
+    ]
 
 
 def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractContextManager[Any]:
@@ -87,9 +89,9 @@ def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractC
     Args:
         fixes_cuts: returns whether the first correction applies to a pass that begins.
     """
-    kind = getattr(sys.modules.get("datasets"), "IterableDataset", None)
-    usual = getattr(kind, _PREPARE, None)
-    if usual is None:
+    stream_class = getattr(sys.modules.get("datasets"), "IterableDataset", None)
+    original = getattr(stream_class, _PREPARE, None)
+    if original is None:
         return nullcontext()
 
     def prepare_iteration(rows: Any, *arguments: Any, **options: Any) -> Any:
@@ -100,9 +102,9 @@ def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractC
                     changes.enter_context(patch(rows._distributed, "strategy", "auto"))
             if get_worker_info() is not None and not (arguments or options):  # `iter(batch_size)` loads only once
                 changes.enter_context(patch(rows, "_starting_state_dict", None))
-            return usual(rows, *arguments, **options)
+            return original(rows, *arguments, **options)
 
-    return patch(kind, _PREPARE, prepare_iteration)
+    return patch(stream_class, _PREPARE, prepare_iteration)
 
 
 class SeededWebDataset:

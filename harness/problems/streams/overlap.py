@@ -23,9 +23,9 @@ _LEAST_DIFFERING = 0.1  # a smaller fraction of hashes may differ because proces
 
 def find_first_difference(sketches: Iterable[tuple[str, Hashes]]) -> int | None:
     """Return a position at which readers of one name got different samples; None if they seem to agree."""
-    first_of: dict[str, Hashes] = {}
+    first_by_reader: dict[str, Hashes] = {}
     for reader, hashes in sketches:
-        first = first_of.setdefault(reader, hashes)
+        first = first_by_reader.setdefault(reader, hashes)
         common = first.keys() & hashes.keys()
         differing = [position for position in common if first[position][0] != hashes[position][0]]
         if len(differing) > max(1, _LEAST_DIFFERING * len(common)):
@@ -37,20 +37,20 @@ def estimate_overlap(sketches: Mapping[str, Hashes]) -> float:
     """Return the fraction of the readers' samples that another reader got too; 0 if copies in the data explain it."""
     if len(sketches) < 2:
         return 0.0
-    holders = defaultdict[int, list[tuple[str, int]]](list)
+    occurrences_by_hash = defaultdict[int, list[tuple[str, int]]](list)
     for reader, hashes in sketches.items():
-        for value, weight in hashes.values():
-            holders[value].append((reader, weight))
+        for sample_hash, weight in hashes.values():
+            occurrences_by_hash[sample_hash].append((reader, weight))
     num_repeated = 0
     num_shared = 0
     all_samples = 0
     shared_samples = 0
-    for holding in holders.values():
-        weights = sorted(weight for _, weight in holding)
+    for occurrences in occurrences_by_hash.values():
+        weights = sorted(weight for _, weight in occurrences)
         all_samples += sum(weights)
-        if len({reader for reader, _ in holding}) < len(holding):
+        if len({reader for reader, _ in occurrences}) < len(occurrences):
             num_repeated += 1
-        elif len(holding) > 1:
+        elif len(occurrences) > 1:
             num_shared += 1
             shared_samples += weights[-1] * (sum(weights[:-1]) + weights[-2])
     # A copy falls to one of the other readers this many times as often as to its original's. With the margins, chance

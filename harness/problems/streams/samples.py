@@ -59,11 +59,11 @@ def copied(sample: Any) -> Any:
     if isinstance(sample, torch.Tensor):
         return sample.clone()
     if type(sample) in (list, tuple):
-        return type(sample)(each if type(each) in (int, float) else copied(each) for each in sample)
-    other = copy.copy(sample)
-    if isinstance(other, MutableMapping):
-        other.update({key: copied(value) for key, value in sample.items()})
-    return other
+        return type(sample)(part if type(part) in (int, float) else copied(part) for part in sample)
+    duplicate = copy.copy(sample)
+    if isinstance(duplicate, MutableMapping):
+        duplicate.update({key: copied(value) for key, value in sample.items()})
+    return duplicate
 
 
 def _arrays(value: Any) -> Iterator[np.ndarray]:
@@ -71,8 +71,8 @@ def _arrays(value: Any) -> Iterator[np.ndarray]:
         dense = value.detach().to_dense()
         yield (dense.float() if dense.dtype == torch.bfloat16 else dense).numpy(force=True)
     elif isinstance(value, Mapping | list | tuple):
-        for item in value.values() if isinstance(value, Mapping) else value:
-            yield from _arrays(item)
+        for part in value.values() if isinstance(value, Mapping) else value:
+            yield from _arrays(part)
     elif isinstance(value, Number | str | bytes) or hasattr(value, "__array_interface__"):  # as PIL images have
         array = np.asarray(value)
         yield array if array.dtype.kind != "O" else np.zeros(array.shape, bool)

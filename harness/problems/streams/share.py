@@ -83,7 +83,7 @@ class StreamShare:
         self._asked = max(self._asked, last + 1)
         while self._position <= last:
             self._take_chunk()
-        return [self._window[each - self._position] for each in positions]
+        return [self._window[position - self._position] for position in positions]
 
     def state_dict(self) -> dict[str, Any]:
         """Return the last state from which all samples that were not asked for can still be read."""

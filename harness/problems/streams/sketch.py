@@ -53,9 +53,9 @@ class Sketch:
 
     def finish(self) -> Hashes:
         """Hash the last samples, and return all hashes."""
-        hashes = {position: (value, self._stride) for position, value in self._hashes.items()}
-        for position, value in enumerate(hash_samples(self._last), self._count - len(self._last)):
-            hashes[position] = value, 1
+        hashes = {position: (sample_hash, self._stride) for position, sample_hash in self._hashes.items()}
+        for position, sample_hash in enumerate(hash_samples(self._last), self._count - len(self._last)):
+            hashes[position] = sample_hash, 1
         return hashes
 
 

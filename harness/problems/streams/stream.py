@@ -96,7 +96,7 @@ class Stream:
         has_library = is_of_datasets(cursor.dataset) or is_webdataset(cursor.dataset)
         self._repetitions = 0 if make_divided else REPETITIONS  # our own datasets do not shuffle
         self.may_divide = bool(make_divided) or has_library or cursor.group.gave_rank or self._sets_variables
-        sample_bytes = 1 + sum(each.num_bytes for each in self._first) // len(self._first)
+        sample_bytes = 1 + sum(fingerprint.num_bytes for fingerprint in self._first) // len(self._first)
         self._kept = min(_WINDOW_SAMPLES, _WINDOW_BYTES // sample_bytes)
 
     def __getstate__(self) -> dict[str, Any]:
@@ -111,18 +111,18 @@ class Stream:
     def __getitems__(self, positions: Sequence[int]) -> list[Any]:
         if len(positions) and positions[0] >= SHARE_INDICES:
             share = self.shares[positions[0] // SHARE_INDICES - 1]
-            return share.read([each % SHARE_INDICES for each in positions])
+            return share.read([position % SHARE_INDICES for position in positions])
         head = vars(self).get("_head", ())
-        found = {each: head[each] for each in positions if each < len(head)}
-        if rest := sorted(set(positions) - found.keys()):
+        samples = {position: head[position] for position in positions if position < len(head)}
+        if missing := sorted(set(positions) - samples.keys()):
             with LOCK:
-                self._kept = max(self._kept, 2 * len(rest))  # a batch may be read again, whole or in parts
-                cursor = self._cursor_for(rest[0])
-                found.update(zip(rest, cursor.read(rest, self._kept), strict=True))
+                self._kept = max(self._kept, 2 * len(missing))  # a batch may be read again, whole or in parts
+                cursor = self._cursor_for(missing[0])
+                samples.update(zip(missing, cursor.read(missing, self._kept), strict=True))
                 self._check_repetition(cursor)
                 self._cursors.append(cursor)  # a failed cursor is not kept: its iterator would seem to have ended
                 self.pass_samples = self.pass_samples or cursor.pass_samples
-        return [found[each] for each in positions]
+        return [samples[position] for position in positions]
 
     @property
     def num_samples(self) -> int:
@@ -132,7 +132,7 @@ class Stream:
     @property
     def version(self) -> str:
         """A stamp of the integers and text in the first samples."""
-        return joined(each.digest.hex() for each in self._first)
+        return joined(fingerprint.digest.hex() for fingerprint in self._first)
 
     @property
     def window_samples(self) -> int:
@@ -217,8 +217,8 @@ class Stream:
 
         Simulated ranks, which are threads, share one cursor while they are close, and need at most one each.
         """
-        if usable := [each for each in self._cursors if each.oldest <= position]:
-            self._cursors.remove(best := max(usable, key=lambda each: each.position))
+        if usable := [cursor for cursor in self._cursors if cursor.oldest <= position]:
+            self._cursors.remove(best := max(usable, key=lambda cursor: cursor.position))
             return best
         del self._cursors[: -threading.active_count()]
         return self._opened()

@@ -112,16 +112,16 @@ class _Recorded(Exception):
 
 def block_arguments(model: nn.Module, blocks: nn.ModuleList, shape: tuple[int, ...]) -> dict[nn.Module, Arguments]:
     """Record the arguments that the model passes to each block for one sample, without running the blocks."""
-    found: dict[nn.Module, Arguments] = {}
+    arguments: dict[nn.Module, Arguments] = {}
 
     def record(block: nn.Module, hidden: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
-        found[block] = args, kwargs
+        arguments[block] = args, kwargs
         if block is blocks[-1]:
             raise _Recorded
         return hidden
 
     modes = {module: module.training for module in model.modules()}
-    own = {block: vars(block)["forward"] for block in blocks if "forward" in vars(block)}
+    instance_forwards = {block: vars(block)["forward"] for block in blocks if "forward" in vars(block)}
     for block in blocks:
         block.forward = partial(record, block)
     model.eval()  # so that it draws no random numbers
@@ -129,8 +129,8 @@ def block_arguments(model: nn.Module, blocks: nn.ModuleList, shape: tuple[int, .
         model(torch.zeros(1, *shape, dtype=torch.int64, device=next(model.parameters()).device), use_cache=False)
     for block in blocks:
         del block.forward
-    for block, forward in own.items():
+    for block, forward in instance_forwards.items():
         block.forward = forward
     for module, training in modes.items():
         module.training = training
-    return found
+    return arguments

@@ -31,10 +31,10 @@ def decoder_names(model: nn.Module) -> DecoderNames | None:
     head = ""
     for name, module in model.named_modules() if hasattr(model, "base_model") else ():
         head = head or _child(name, module, _HEADS)
-        embedding, blocks, norm = (_child(name, module, each) for each in (_EMBEDDINGS, _BLOCKS, _NORMS))
+        embedding, blocks, norm = (_child(name, module, keys) for keys in (_EMBEDDINGS, _BLOCKS, _NORMS))
         if head and embedding and blocks and norm:
-            listed = [f"{blocks}.{key}" for key in model.get_submodule(blocks)._modules]
-            return DecoderNames(name, embedding, listed, norm, head)
+            block_names = [f"{blocks}.{key}" for key in model.get_submodule(blocks)._modules]
+            return DecoderNames(name, embedding, block_names, norm, head)
     return None
 
 
@@ -45,7 +45,7 @@ def list_layer_configs(config: Any) -> list[Any]:
 
 def list_layer_values(config: Any, key: str) -> list[Any]:
     """Return the different values that the layers have for a setting, without None and 0."""
-    return list(dict.fromkeys(filter(None, (getattr(each, key, None) for each in list_layer_configs(config)))))
+    return list(dict.fromkeys(filter(None, (getattr(layer, key, None) for layer in list_layer_configs(config)))))
 
 
 def _child(name: str, module: nn.Module, keys: tuple[str, ...]) -> str:

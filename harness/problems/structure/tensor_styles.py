@@ -60,10 +60,10 @@ def transformers_plan(model: nn.Module) -> dict[str, str]:
     name, base = _base_model(model)
     if base is None:
         return {}
-    own = base.config.base_model_tp_plan or {}
-    plan = {key: _OF_TRANSFORMERS.get(style, "") for key, style in own.items() if "*" in key}
+    model_plan = base.config.base_model_tp_plan or {}
+    plan = {key: _OF_TRANSFORMERS.get(style, "") for key, style in model_plan.items() if "*" in key}
     plan |= _FUSED.get(base.config.model_type, {})
-    if own.get("layers.*.self_attn.kv_a_proj_with_mqa") == "mla_kv_a_proj":
+    if model_plan.get("layers.*.self_attn.kv_a_proj_with_mqa") == "mla_kv_a_proj":
         plan |= {f"layers.*.self_attn.{key}": style for key, style in _MLA.items()}
     modules = dict(base.named_modules())
     present = {f"{name}.{key}".lstrip("."): style for key, style in plan.items() if matching(modules, key)}
@@ -88,7 +88,7 @@ def decoder_plan(model: nn.Module) -> dict[str, str]:
         plan = {
             key: style
             for key, style in plan.items()
-            if not all(each.startswith(mixtures) for each in matching(modules, key))
+            if not all(name.startswith(mixtures) for name in matching(modules, key))
         }
         plan |= dict.fromkeys(names.blocks + ([names.norm] if splits_vocabulary and not is_reshaped else []), SEQUENCE)
     return plan
@@ -111,12 +111,12 @@ def _takes_any_positions(name: str, block: nn.Module, styles: Mapping[str, str])
     """Return whether a block is known to mix positions only between a column-parallel and a row-parallel layer."""
 
     def is_known(path: str, child: nn.Module) -> bool:
-        owners = [f"{path}.{key}" for key, each in child.named_children() if _has_weights(each)]
+        layers = [f"{path}.{key}" for key, layer in child.named_children() if _has_weights(layer)]
         if any(map(are_experts, child.children())):  # the router and any shared expert treat each token independently
             return _is_of_transformers(child)
         before_column = (".q_a_proj", ".q_a_layernorm")  # these compress each position's query
-        is_split = ROW in map(styles.get, owners) and all(
-            each in styles or each.endswith(before_column) for each in owners
+        is_split = ROW in map(styles.get, layers) and all(
+            layer in styles or layer.endswith(before_column) for layer in layers
         )
         if is_split and (is_attention(child) or type(child).__name__.endswith("MLP")):
             return not _has_weights(child, recurse=False)
@@ -147,5 +147,5 @@ def transformers_heads(model: nn.Module) -> dict[str, int]:
 def _base_model(model: nn.Module) -> tuple[str, Any]:
     if (names := decoder_names(model)) and hasattr(base := model.get_submodule(names.base), "config"):
         return names.base, base
-    found = ((name, each) for name, each in model.named_modules() if getattr(each, "base_model", None) is each)
-    return next(found, ("", None))
+    bases = ((name, module) for name, module in model.named_modules() if getattr(module, "base_model", None) is module)
+    return next(bases, ("", None))

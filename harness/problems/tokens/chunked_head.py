@@ -45,7 +45,7 @@ def output_layer(model: nn.Module) -> Any:
     """Return the output layer of a decoder, or the last linear layer of any other module; None if it has none."""
     if names := decoder_names(model):
         return model.get_submodule(names.head)
-    return next((each for each in reversed(list(model.modules())) if isinstance(each, nn.Linear)), None)
+    return next((module for module in reversed(list(model.modules())) if isinstance(module, nn.Linear)), None)
 
 
 def mark_head_(problem: Problem, model: nn.Module) -> None:
@@ -63,14 +63,16 @@ def postpone_gradients_(model: nn.Module) -> None:
 def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Iterator[None]:
     """Make a model, or its last layers, return per-token losses of shape (batch, context) within this context."""
     head = output_layer(model)
-    found = list[Tensor]()
+    head_losses = list[Tensor]()
     with ExitStack() as undo:
-        own = vars(head).get("forward")
-        undo.callback(partial(delattr, head, "forward") if own is None else partial(setattr, head, "forward", own))
+        previous = vars(head).get("forward")
+        undo.callback(
+            partial(delattr, head, "forward") if previous is None else partial(setattr, head, "forward", previous)
+        )
         head.forward = partial(_losses, head, targets, chunks)
         if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale the losses as if they were logits
-            undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: found.append(losses)))
-            undo.enter_context(model.register_forward_hook(lambda *_: found.pop()))
+            undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: head_losses.append(losses)))
+            undo.enter_context(model.register_forward_hook(lambda *_: head_losses.pop()))
         yield
 
 

@@ -73,8 +73,8 @@ def _own(targets: Tensor, split: FeatureSplit | None) -> Tensor:
 
 
 def _losses(sums: Tensor, top: Tensor, split: FeatureSplit | None) -> Tensor:
-    rest, found = sums if split is None else split.sum(sums)
-    return rest.log() + top - found
+    sum_exp, target_logit = sums if split is None else split.sum(sums)
+    return sum_exp.log() + top - target_logit
 
 
 def _wide(tensor: Tensor) -> torch.dtype:
@@ -93,17 +93,17 @@ def _pick_targets(logits: Tensor, own: Tensor) -> Tensor:
 
 
 def _sums(logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
-    """Return `rest` and `found` of this rank, shape (2, N)."""
-    found = _pick_targets(logits, own)
-    return torch.stack([(logits - top[:, None]).exp_().sum(1, dtype=_wide(logits)), found.to(_wide(logits))])
+    """Return `rest` and `target_logit` of this rank, shape (2, N)."""
+    target_logit = _pick_targets(logits, own)
+    return torch.stack([(logits - top[:, None]).exp_().sum(1, dtype=_wide(logits)), target_logit.to(_wide(logits))])
 
 
 def _gradient(logits: Tensor, own: Tensor, top: Tensor, of_sums: Tensor) -> Tensor:
     """Return the gradient of the logits, given the gradient of `_sums`."""
     elsewhere = (own < 0) | (own >= logits.shape[1])
-    of_rest, of_found = of_sums.to(top.dtype)
-    gradient = (logits - top[:, None]).exp_().mul_(of_rest[:, None])
-    gradient.scatter_add_(1, own.masked_fill(elsewhere, 0)[:, None], of_found.masked_fill(elsewhere, 0)[:, None])
+    grad_sum_exp, grad_target = of_sums.to(top.dtype)
+    gradient = (logits - top[:, None]).exp_().mul_(grad_sum_exp[:, None])
+    gradient.scatter_add_(1, own.masked_fill(elsewhere, 0)[:, None], grad_target.masked_fill(elsewhere, 0)[:, None])
     return gradient.to(logits.dtype)
 
 
@@ -117,8 +117,8 @@ class _OfLogits(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, of_sums: Tensor) -> tuple[Tensor, None, None]:
-        logits, own, top = ctx.saved_tensors
-        return _gradient(logits, own, top, of_sums), None, None
+        logits, columns, top = ctx.saved_tensors
+        return _gradient(logits, columns, top, of_sums), None, None
 
 
 def _combine_ranks(top: Tensor, rest: Tensor, found: Tensor, split: FeatureSplit | None) -> tuple[Tensor, ...]:
@@ -146,7 +146,7 @@ class _Head:
         self._rescaling = chunks.rescaling
         self.chunks = [slice(first, first + chunks.tokens) for first in range(0, max(1, len(hidden)), chunks.tokens)]
         pairs = zip((hidden, weight, bias), needed, strict=True)
-        self.gradients = [torch.zeros_like(each) if is_needed else None for each, is_needed in pairs]
+        self.gradients = [torch.zeros_like(tensor) if is_needed else None for tensor, is_needed in pairs]
 
     def compute_logits(self, rows: slice) -> Tensor:
         """Return the rescaled logits of a chunk."""
@@ -156,17 +156,17 @@ class _Head:
         self, rows: slice, logits: Tensor, own: Tensor, top: Tensor, rest: Tensor, of_losses: Tensor
     ) -> None:
         """Add the gradients of a chunk, given the gradient of its losses."""
-        of_hidden, of_weight, of_bias = self.gradients
+        grad_hidden, grad_weight, grad_bias = self.gradients
         gradient = _gradient(logits, own, top, torch.stack([of_losses / rest, -of_losses]))
         gradient = self._rescaling.backward_(gradient, logits)
-        if of_hidden is not None:
-            of_hidden[rows] = gradient @ self._weight
-        if of_weight is not None and of_weight.dtype == gradient.dtype:
-            of_weight.addmm_(gradient.T, self._hidden[rows])
-        elif of_weight is not None:
-            of_weight += gradient.T @ self._hidden[rows]
-        if of_bias is not None:
-            of_bias += gradient.sum(0)
+        if grad_hidden is not None:
+            grad_hidden[rows] = gradient @ self._weight
+        if grad_weight is not None and grad_weight.dtype == gradient.dtype:
+            grad_weight.addmm_(gradient.T, self._hidden[rows])
+        elif grad_weight is not None:
+            grad_weight += gradient.T @ self._hidden[rows]
+        if grad_bias is not None:
+            grad_bias += gradient.sum(0)
 
 
 class _OfHidden(torch.autograd.Function):
@@ -183,40 +183,42 @@ class _OfHidden(torch.autograd.Function):
         split: FeatureSplit | None,
         chunks: Chunks,
     ) -> Tensor:
-        needed = [each and chunks.early_gradients for each in ctx.needs_input_grad[:3]]
+        needed = [is_needed and chunks.early_gradients for is_needed in ctx.needs_input_grad[:3]]
         head = _Head(hidden, weight, bias, chunks, needed)
-        own = _own(targets, split)
-        wide = _wide(hidden)
-        counted = (targets != IGNORED).to(wide)
+        columns = _own(targets, split)
+        wide_dtype = _wide(hidden)
+        counted = (targets != IGNORED).to(wide_dtype)
         parts = []
         for rows in head.chunks:
             logits = head.compute_logits(rows)
             top = _top(logits, chunks.in_float32)
-            found = _pick_targets(logits, own[rows]).to(wide)
-            rest = (logits - top[:, None]).exp_().sum(1, dtype=wide)
+            target_logit = _pick_targets(logits, columns[rows]).to(wide_dtype)
+            sum_exp = (logits - top[:, None]).exp_().sum(1, dtype=wide_dtype)
             if any(needed):  # a chunk's gradient needs the sums of all ranks now
-                top, rest, found = _combine_ranks(top, rest, found, split)
-                head.add_gradients(rows, logits, own[rows], top, rest, counted[rows])
-            parts.append((top, rest, found))
+                top, sum_exp, target_logit = _combine_ranks(top, sum_exp, target_logit, split)
+                head.add_gradients(rows, logits, columns[rows], top, sum_exp, counted[rows])
+            parts.append((top, sum_exp, target_logit))
             del logits  # free the logits before the next chunk's are computed
-        top, rest, found = map(torch.cat, zip(*parts, strict=True))
+        top, sum_exp, target_logit = map(torch.cat, zip(*parts, strict=True))
         if not any(needed):
-            top, rest, found = _combine_ranks(top, rest, found, split)
+            top, sum_exp, target_logit = _combine_ranks(top, sum_exp, target_logit, split)
         ctx.chunks = chunks
         ctx.gradients = head.gradients if any(needed) else None
-        ctx.save_for_backward(hidden, weight, bias, own, top, rest, counted.sum().clamp(min=1))
-        return rest.log() + top - found
+        ctx.save_for_backward(hidden, weight, bias, columns, top, sum_exp, counted.sum().clamp(min=1))
+        return sum_exp.log() + top - target_logit
 
     @staticmethod
     @override
     def backward(ctx: Any, of_losses: Tensor) -> tuple[Tensor | None, ...]:
-        hidden, weight, bias, own, top, rest, count = ctx.saved_tensors
+        hidden, weight, bias, columns, top, sum_exp, count = ctx.saved_tensors
         gradients = ctx.gradients
         ctx.gradients = None  # they are scaled in place, so a second backward pass computes them again
         if gradients is not None:
             factor = of_losses.sum() / count
-            return *(None if each is None else each.mul_(factor) for each in gradients), None, None, None
+            return *(None if gradient is None else gradient.mul_(factor) for gradient in gradients), None, None, None
         head = _Head(hidden, weight, bias, ctx.chunks, ctx.needs_input_grad[:3])
         for rows in head.chunks:
-            head.add_gradients(rows, head.compute_logits(rows), own[rows], top[rows], rest[rows], of_losses[rows])
+            head.add_gradients(
+                rows, head.compute_logits(rows), columns[rows], top[rows], sum_exp[rows], of_losses[rows]
+            )
         return *head.gradients, None, None, None

@@ -38,10 +38,10 @@ class NextToken(Layered):
     def __post_init__(self) -> None:
         super().__post_init__()
         if self.has_own_loss or type(self).objective is not NextToken.objective:
-            whose = "if the model or a subclass computes the loss, as with problem.own_loss=true"
+            condition = "if the model or a subclass computes the loss, as with problem.own_loss=true"
             chunk = self.loss_chunk_tokens
-            require(chunk is None, "problem.loss_chunk_tokens", f"must be null {whose}", chunk)
-            require(self.float32_logits, "problem.float32_logits", f"must be true {whose}", self.float32_logits)
+            require(chunk is None, "problem.loss_chunk_tokens", f"must be null {condition}", chunk)
+            require(self.float32_logits, "problem.float32_logits", f"must be true {condition}", self.float32_logits)
 
     def objective(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
         """Return the mean cross entropy over all tokens. It sums over the vocabulary in float32 at least."""
@@ -123,8 +123,8 @@ class LanguageModel(NextToken):
     @property
     def sizes(self) -> Sizes:
         """The sizes of the model."""
-        given = (self.num_tokens, self.layers, self.width, self.hidden, self.heads, self.key_value_heads)
-        return Sizes(*given, self.context, self.rotary_base, self.norm_epsilon)
+        dimensions = (self.num_tokens, self.layers, self.width, self.hidden, self.heads, self.key_value_heads)
+        return Sizes(*dimensions, self.context, self.rotary_base, self.norm_epsilon)
 
     @property
     def num_parameters(self) -> int:

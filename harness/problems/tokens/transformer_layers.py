@@ -107,8 +107,8 @@ class Attention(nn.Module):
             for project in (self.query, self.key, self.value)
         )  # query: (B, H, T, S); key and value: (B, K, T, S)
         length = query.shape[2]
-        own = slice(length) if self.positions_of is None else self.positions_of(length, device=x.device)
-        cosine, sine = self.rotation[:, own]  # (T, S / 2) each
+        positions = slice(length) if self.positions_of is None else self.positions_of(length, device=x.device)
+        cosine, sine = self.rotation[:, positions]  # (T, S / 2) each
         query = _rotated(query, cosine, sine)
         key = _rotated(key, cosine, sine)
         mixed = scaled_dot_product_attention(query, key, value, is_causal=True, enable_gqa=True)
@@ -190,18 +190,18 @@ def _deviation(owner: str, weight: torch.Tensor, layers: int) -> float:
     """Return the standard deviation of a module's initial weights, by its name."""
     if owner == "0":
         return _EMBEDDED
-    added = owner.endswith(("attention.output", "feed_forward.down"))
-    return (weight.shape[1] * (2 * layers if added else 1)) ** -0.5
+    is_residual = owner.endswith(("attention.output", "feed_forward.down"))
+    return (weight.shape[1] * (2 * layers if is_residual else 1)) ** -0.5
 
 
 def tensor_plan(sizes: Sizes) -> dict[str, str]:
     """Split heads and hidden units; norms are replicated. See `Layered.tensor_plan`."""
     attention = {"query": "column", "key": "column", "value": "column", "output": "row"}
     feed_forward = {"gate": "column", "up": "column", "down": "row"}
-    block = {f"attention.{name}": how for name, how in attention.items()}
-    block |= {f"feed_forward.{name}": how for name, how in feed_forward.items()}
+    block = {f"attention.{name}": style for name, style in attention.items()}
+    block |= {f"feed_forward.{name}": style for name, style in feed_forward.items()}
     block |= {"attention_norm": "sequence", "feed_forward_norm": "sequence"}
-    plan = {f"{layer}.{name}": how for layer in range(1, sizes.layers + 1) for name, how in block.items()}
+    plan = {f"{layer}.{name}": style for layer in range(1, sizes.layers + 1) for name, style in block.items()}
     return plan | {f"{sizes.layers + 1}.norm": "sequence"}
 
 
