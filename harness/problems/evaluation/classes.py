@@ -44,8 +44,8 @@ class MeanOutput(nn.ModuleList):
     def forward(self, *inputs: Any, **named: Any) -> Any:
         """Call each model with these arguments, and return the mean of their outputs."""
 
-        def mean(*each: Any) -> Any:  # values other than tensors, such as a KV cache, have no mean
-            return torch.stack(each).mean(0) if torch.is_tensor(each[0]) else each[0]
+        def mean(*outputs: Any) -> Any:  # values other than tensors, such as a KV cache, have no mean
+            return torch.stack(outputs).mean(0) if torch.is_tensor(outputs[0]) else outputs[0]
 
         return tree_map(mean, *(model(*inputs, **named) for model in self))
 

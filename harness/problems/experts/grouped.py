@@ -36,12 +36,14 @@ def has_values(tensor: torch.Tensor) -> bool:
 def load_evenly_(model: nn.Module) -> nn.Module:
     """Give the routed experts of a fake model an even load, so that their shapes do not depend on routing."""
     for module in filter(are_experts, model.modules()):
-        module.forward = partial(_of_all_choices, module)
+        module.forward = partial(_forward_all_choices, module)
     return model
 
 
-def _of_all_choices(module: Any, tokens: torch.Tensor, chosen: torch.Tensor, weights: torch.Tensor) -> torch.Tensor:
-    return through_experts(module, tokens, chosen, weights, chosen.numel())
+def _forward_all_choices(
+    module: Any, tokens: torch.Tensor, expert_ids: torch.Tensor, weights: torch.Tensor
+) -> torch.Tensor:
+    return through_experts(module, tokens, expert_ids, weights, expert_ids.numel())
 
 
 def through_experts(
@@ -61,17 +63,17 @@ def through_experts(
         order, int(counts.sum()) if has_values(tokens) else num_local * max(1, round(expected_rows / num_local))
     )
     sources = order // chosen.shape[1]
-    linear = partial(_linear, module, counts.cumsum(0, dtype=torch.int32))
+    linear = partial(_multiply_by_experts, module, counts.cumsum(0, dtype=torch.int32))
     experts = experts.flatten()[order]
     up_name = "gate_up_proj" if module.has_gate else "up_proj"
     inner = linear(up_name, copied(tokens, sources))
     factors = copied(weights.flatten(), order)[:, None].to(inner.dtype)
-    activate = partial(_activated, module, getattr(module, f"{up_name}_bias") if module.has_bias else None)
+    activate = partial(_activate_and_weight, module, getattr(module, f"{up_name}_bias") if module.has_bias else None)
     if _has_own_gate(module):  # each step of the gate would save a tensor, where a fused kernel saves only its input
         activate = partial(checkpoint, activate, use_reentrant=False, preserve_rng_state=False)
     rows = linear("down_proj", activate(inner, experts, factors))
     if module.has_bias:
-        rows = _with_bias(rows, module.down_proj_bias, experts, factors)
+        rows = _add_bias(rows, module.down_proj_bias, experts, factors)
     return added_up(rows.to(tokens.dtype), sources, len(tokens))
 
 
@@ -90,10 +92,10 @@ def _has_own_gate(module: Any) -> bool:
     return hasattr(module, "_apply_gate") and module._apply_gate.__name__ != "_default_apply_gate"
 
 
-def _activated(
+def _activate_and_weight(
     module: Any, biases: torch.Tensor | None, inner: torch.Tensor, experts: torch.Tensor, factors: torch.Tensor
 ) -> torch.Tensor:
-    inner = inner if biases is None else _with_bias(inner, biases, experts)
+    inner = inner if biases is None else _add_bias(inner, biases, experts)
     if not module.has_gate:
         return module.act_fn(inner) * factors
     if _has_own_gate(module):
@@ -102,7 +104,7 @@ def _activated(
     return module.act_fn(gate) * (up * factors)  # in this order a fused kernel saves only its inputs
 
 
-def _with_bias(
+def _add_bias(
     rows: torch.Tensor, biases: torch.Tensor, experts: torch.Tensor, factors: torch.Tensor | None = None
 ) -> torch.Tensor:
     if has_values(rows):
@@ -113,7 +115,7 @@ def _with_bias(
     return (rows.unflatten(0, by_expert) + terms).flatten(0, 1)
 
 
-def _linear(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> torch.Tensor:
+def _multiply_by_experts(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> torch.Tensor:
     """Multiply each expert's rows, which end at `ends`, by its matrix."""
     if name in getattr(module, "grouped_matmuls", ()):  # float8 has replaced this matmul
         return module.grouped_matmuls[name](rows, ends)

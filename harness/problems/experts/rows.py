@@ -33,10 +33,10 @@ def added_up(rows: torch.Tensor, sources: torch.Tensor, num_tokens: int) -> torc
     return tokens
 
 
-def _moved(given: torch.Tensor, sources: torch.Tensor, num_tokens: int, adds: bool) -> torch.Tensor:
+def _copy_or_add_rows(tensor: torch.Tensor, sources: torch.Tensor, num_tokens: int, adds: bool) -> torch.Tensor:
     if adds:
-        return given.new_zeros(num_tokens, *given.shape[1:]).index_add_(0, sources, given)
-    return given.index_select(0, sources)
+        return tensor.new_zeros(num_tokens, *tensor.shape[1:]).index_add_(0, sources, tensor)
+    return tensor.index_select(0, sources)
 
 
 class _Moved(torch.autograd.Function):
@@ -45,9 +45,9 @@ class _Moved(torch.autograd.Function):
     def forward(ctx: Any, given: torch.Tensor, sources: torch.Tensor, num_tokens: int, adds: bool) -> torch.Tensor:
         ctx.save_for_backward(sources)
         ctx.backward_move = num_tokens, not adds
-        return _moved(given, sources, num_tokens, adds)
+        return _copy_or_add_rows(given, sources, num_tokens, adds)
 
     @staticmethod
     @override
     def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, None, None, None]:
-        return _moved(gradient, ctx.saved_tensors[0], *ctx.backward_move), None, None, None
+        return _copy_or_add_rows(gradient, ctx.saved_tensors[0], *ctx.backward_move), None, None, None

@@ -20,7 +20,9 @@ def copy_of(model: nn.Module) -> nn.Module:
     """Copy a model's modules, sharing its tensors. For plain modules this is ten times as fast as `copy.deepcopy`."""
     modules = dict.fromkeys(model.modules())
     if not all(_is_plain(module, modules) for module in modules):
-        return copy.deepcopy(model, {id(tensor): tensor for module in modules for tensor in _tensors(module)})
+        return copy.deepcopy(
+            model, {id(tensor): tensor for module in modules for tensor in _list_direct_tensors(module)}
+        )
     copies: dict[Any, Any] = {module: object.__new__(type(module)) for module in modules}
     for module, new in copies.items():
         state = vars(new)
@@ -40,7 +42,7 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
         int, tuple[torch.Tensor, torch.Tensor]
     ] = {}  # keep the old tensor alive, so that its id is not reused
     for module in (model if held is None else held).modules():
-        for tensor in _tensors(module):
+        for tensor in _list_direct_tensors(module):
             if tensor.is_meta and id(tensor) not in replacements:
                 new = torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device=device)
                 replacements[id(tensor)] = (
@@ -48,20 +50,20 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
                     nn.Parameter(new, tensor.requires_grad) if isinstance(tensor, nn.Parameter) else new,
                 )
 
-    def replaced(tensor: Any) -> Any:
+    def get_replacement(tensor: Any) -> Any:
         return replacements.get(id(tensor), (None, tensor))[1]
 
     local_modules = set((model if held is None else held).modules())
     for module in {*model.modules(), *local_modules}:
         for slots in (module._parameters, module._buffers):
-            slots.update({name: replaced(tensor) for name, tensor in slots.items()})
+            slots.update({name: get_replacement(tensor) for name, tensor in slots.items()})
         for name in vars(module).keys() - _OF_EVERY_MODULE if module in local_modules else ():
             if any(isinstance(leaf, torch.Tensor) for leaf in tree_leaves(vars(module)[name])):
-                vars(module)[name] = tree_map_only(torch.Tensor, replaced, vars(module)[name])
+                vars(module)[name] = tree_map_only(torch.Tensor, get_replacement, vars(module)[name])
     return model
 
 
-def _tensors(module: nn.Module) -> Iterator[torch.Tensor]:
+def _list_direct_tensors(module: nn.Module) -> Iterator[torch.Tensor]:
     attributes = [vars(module)[name] for name in vars(module).keys() - _OF_EVERY_MODULE]
     for candidate in (*module._parameters.values(), *module._buffers.values(), *tree_leaves(attributes)):
         if isinstance(candidate, torch.Tensor):
@@ -84,7 +86,7 @@ def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
             if (
                 isinstance(member, nn.Module)
                 and member not in modules
-                and not (member._modules or list(_tensors(member)))
+                and not (member._modules or list(_list_direct_tensors(member)))
             ):
                 continue  # transformers wraps functions in such modules if the Hub has kernels for them
             if callable(member) and not (
@@ -101,11 +103,11 @@ def assume_whole_sequences() -> None:
     cannot.
     """
     if (masking := sys.modules.get("transformers.masking_utils")) and hasattr(masking, "find_packed_sequence_indices"):
-        _replace_once(masking)
+        _patch_masking_once(masking)
 
 
 @cache
-def _replace_once(masking: Any) -> None:
+def _patch_masking_once(masking: Any) -> None:
     find: Callable[[torch.Tensor], Any] = masking.find_packed_sequence_indices
 
     def find_if_known(positions: torch.Tensor) -> Any:

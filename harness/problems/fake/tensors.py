@@ -43,7 +43,7 @@ def _changes_lists_in_place(operator: Any) -> bool:
 
 
 @cache
-def _splits(operator: Any) -> bool:
+def _is_split(operator: Any) -> bool:
     return operator.name() in _SPLITS
 
 
@@ -96,7 +96,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             return torch.device("meta") if args[0].fake_mode.in_kernel_invocation else args[0].fake_device
         kwargs = kwargs or {}
         if func.namespace == "profiler":
-            return self._label(func, types, args, kwargs)
+            return self._dispatch_label(func, types, args, kwargs)
         if _changes_lists_in_place(func) and all(_has_no_value(tensor) for tensor in args[0]):
             return None  # torch would visit each tensor, and change nothing
         if func.namespace == "fsdp" and func.__name__ in _FSDP_COPIES:
@@ -108,7 +108,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             with in_kernel_invocation_manager(self):
                 view = func(*args, **kwargs)
             return self.wrapped(view, args[0].fake_device)
-        if _splits(func) and _has_no_value(whole := args[func.namespace == "fsdp"]) and whole.fake_mode is self:
+        if _is_split(func) and _has_no_value(whole := args[func.namespace == "fsdp"]) and whole.fake_mode is self:
             with in_kernel_invocation_manager(self):
                 views = func(*args, **kwargs)
             return type(views)(view if view is whole else self.wrapped(view, whole.fake_device) for view in views)
@@ -120,26 +120,26 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             return [self.dispatch(torch.ops.aten.sqrt.default, types, (tensor,)) for tensor in args[0]]
         defaults = torch.get_default_dtype(), torch._C._get_default_device(), torch.is_inference_mode_enabled()
         key_parts = [id(func), *defaults]
-        if not (self._describe(args, key_parts) and self._describe(kwargs.items(), key_parts)):
+        if not (self._extend_key(args, key_parts) and self._extend_key(kwargs.items(), key_parts)):
             return super().dispatch(func, types, args, kwargs)
         key = tuple(key_parts)
         entry = self._cached.get(key, _UNKNOWN)
         if entry is _UNKNOWN:
             output = super().dispatch(func, types, args, kwargs)
-            self._cached[key] = self._entry(func, args, kwargs)
+            self._cached[key] = self._find_cache_entry(func, args, kwargs)
             return output
         if entry is None:
             return super().dispatch(func, types, args, kwargs)
         outputs = [self._made(info, args) for info in entry.output_infos]
         return tuple(outputs) if entry.is_output_tuple else outputs[0]
 
-    def _label(self, func: Any, types: Sequence[type], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def _dispatch_label(self, func: Any, types: Sequence[type], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Return the result of a profiler label operator. No trace is kept, so all labels share one handle."""
         if (func,) not in self._cached:
             self._cached[func,] = super().dispatch(func, types, args, kwargs)
         return self._cached[func,]
 
-    def _describe(self, arguments: Iterable[Any], key_parts: list) -> bool:
+    def _extend_key(self, arguments: Iterable[Any], key_parts: list) -> bool:
         """Append everything that torch's result depends on to the cache key; return False for unsupported arguments."""
         for argument in arguments:
             kind = type(argument)
@@ -158,13 +158,13 @@ class FakeTensors(DispatchMode, FakeTensorMode):
                 key_parts += (kind, argument)
             elif kind is list or kind is tuple:
                 key_parts.append(len(argument))
-                if not self._describe(argument, key_parts):
+                if not self._extend_key(argument, key_parts):
                     return False
             else:
                 return False
         return True
 
-    def _entry(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def _find_cache_entry(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Return torch's cache entry for a call just made; None if there is none, or if it is not a plain one."""
         try:
             key = self._cache_key(_CacheKeyState(None), func, args, kwargs)

@@ -43,7 +43,7 @@ def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
     for name, metric in metrics.items():
         require(name != "loss", "problem.metrics", "must not replace the loss: choose another name", name)
         require(
-            (callable(metric) or _accumulates(metric)) and not inspect.isclass(metric),
+            (callable(metric) or _is_accumulating(metric)) and not inspect.isclass(metric),
             f"problem.metrics.{name}",
             "must be a function, or an object with update, compute and reset",
             metric,
@@ -56,7 +56,8 @@ class Measurement:
 
     def __init__(self, metrics: Mapping[str, Any]) -> None:
         self._metrics = {
-            name: _copy_and_reset(name, metric) if _accumulates(metric) else metric for name, metric in metrics.items()
+            name: _copy_and_reset(name, metric) if _is_accumulating(metric) else metric
+            for name, metric in metrics.items()
         }
         self._batches: list[tuple[Any, Any]] = []
         self._bytes = 0
@@ -65,8 +66,8 @@ class Measurement:
         """Add a batch. For a classifier, pass scores of shape (labels, classes) and the labels that are not ignored."""
         if not self._metrics or (isinstance(targets, Tensor) and not targets.numel()):
             return
-        self._batches.append(tree_map(self._kept, (outputs, targets)))
-        if self._bytes > KEPT_BYTES // 8 and all(map(_accumulates, self._metrics.values())):
+        self._batches.append(tree_map(self._keep_on_cpu, (outputs, targets)))
+        if self._bytes > KEPT_BYTES // 8 and all(map(_is_accumulating, self._metrics.values())):
             self._update()
         if self._bytes > KEPT_BYTES:
             fix = "lower problem.evaluated_samples, or use metrics of torchmetrics, which keep no outputs"
@@ -80,12 +81,12 @@ class Measurement:
             with reported(
                 f"problem.metrics.{name} fails", "correct its arguments; a function of yours takes (outputs, targets)"
             ):
-                numbers |= _numbers(
-                    name, metric.compute() if _accumulates(metric) else _called(metric, *outputs_and_targets)
+                numbers |= _flatten_result(
+                    name, metric.compute() if _is_accumulating(metric) else _call_metric(metric, *outputs_and_targets)
                 )
         return {prefix + name: value for name, value in numbers.items() if math.isfinite(value)}
 
-    def _kept(self, value: Any) -> Any:
+    def _keep_on_cpu(self, value: Any) -> Any:
         if not isinstance(value, Tensor):
             return value
         self._bytes += value.nbytes
@@ -100,13 +101,13 @@ class Measurement:
         self._batches = []
         self._bytes = 0
         for name, metric in self._metrics.items():
-            if _accumulates(metric):
+            if _is_accumulating(metric):
                 with reported(f"problem.metrics.{name} fails", "correct its arguments, such as task and num_classes"):
-                    metric.update(*_as_wanted(type(metric).__name__, outputs, targets))
+                    metric.update(*_convert_for_torchmetrics(type(metric).__name__, outputs, targets))
         return outputs, targets
 
 
-def _accumulates(metric: Any) -> bool:
+def _is_accumulating(metric: Any) -> bool:
     return all(hasattr(metric, name) for name in ("update", "compute", "reset"))
 
 
@@ -120,18 +121,18 @@ def _copy_and_reset(name: str, metric: Any) -> Any:
     return fresh
 
 
-def _as_wanted(kind: str, outputs: Any, targets: Any) -> tuple[Any, Any]:
+def _convert_for_torchmetrics(class_name: str, outputs: Any, targets: Any) -> tuple[Any, Any]:
     """Return the arguments for a torchmetrics class. Binary metrics take one probability per sample."""
-    if kind == "Perplexity":
+    if class_name == "Perplexity":
         return outputs[None], targets[None]
-    if kind.startswith("Binary") and _has_classes(outputs, targets):
+    if class_name.startswith("Binary") and _has_classes(outputs, targets):
         return outputs.softmax(1)[:, 1], targets
-    if kind.startswith("Multiclass") and targets.is_floating_point() and targets.shape == outputs.shape:
+    if class_name.startswith("Multiclass") and targets.is_floating_point() and targets.shape == outputs.shape:
         return outputs, targets.argmax(1)  # convert soft labels to classes
-    return outputs, targets.long() if kind.startswith(("Binary", "Multilabel")) else targets
+    return outputs, targets.long() if class_name.startswith(("Binary", "Multilabel")) else targets
 
 
-def _called(metric: Callable, outputs: Any, targets: Any) -> Any:
+def _call_metric(metric: Callable, outputs: Any, targets: Any) -> Any:
     """Call a metric function. A scikit-learn function takes the labels first, and then classes or probabilities."""
     function = getattr(metric, "func", metric)
     module = getattr(function, "__module__", None) or ""
@@ -143,13 +144,13 @@ def _called(metric: Callable, outputs: Any, targets: Any) -> Any:
         scores = outputs.softmax(1)[:, 1] if outputs.shape[1] == 2 else outputs.softmax(1)
         outputs = scores if takes_scores else outputs.argmax(1)
     elif "_regression" not in module:  # one logit or probability for each label
-        scores = _probabilities(outputs).reshape(targets.shape).squeeze(-1)
+        scores = _convert_to_probabilities(outputs).reshape(targets.shape).squeeze(-1)
         outputs = scores if takes_scores else (scores > 0.5).long()
         targets = targets.squeeze(-1).long()
     return metric(targets.numpy(), outputs.numpy())
 
 
-def _probabilities(outputs: Tensor) -> Tensor:
+def _convert_to_probabilities(outputs: Tensor) -> Tensor:
     """Return the outputs, or their sigmoid if some lie outside of 0 .. 1, as torchmetrics does."""
     return outputs if bool(((outputs >= 0) & (outputs <= 1)).all()) else outputs.sigmoid()
 
@@ -159,9 +160,9 @@ def _has_classes(outputs: Any, targets: Any) -> bool:
     return are_tensors and outputs.dim() == 2 and outputs.shape[1] > 1 and targets.dim() == 1
 
 
-def _numbers(name: str, value: Any) -> dict[str, float]:
+def _flatten_result(name: str, value: Any) -> dict[str, float]:
     value = value.tolist() if hasattr(value, "tolist") else value
     if not isinstance(value, Mapping | list | tuple):
         return {name: float(value)}
     parts = value.items() if isinstance(value, Mapping) else enumerate(value)
-    return {key: number for part, each in parts for key, number in _numbers(f"{name}_{part}", each).items()}
+    return {key: number for part, each in parts for key, number in _flatten_result(f"{name}_{part}", each).items()}

@@ -76,8 +76,8 @@ def reported(what: str, fix: str) -> Iterator[None]:
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error
 
 
-def _import_all(value: Any, field: str) -> None:
-    for key, child in value.items() if isinstance(value, dict) else enumerate(value):
+def _import_all(node: Any, field: str) -> None:
+    for key, child in node.items() if isinstance(node, dict) else enumerate(node):
         if key == "_target_":
             fix = "write module.Name, with a module that is installed or in the folder of --config-dir"
             with reported(f"{field}._target_={child} cannot be imported", fix):

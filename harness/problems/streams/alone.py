@@ -40,14 +40,14 @@ class OneRank(dist.ProcessGroup):
         self.gave_size = True
         return self._size
 
-    def _nothing(self, *arguments: Any, **options: Any) -> None:
+    def _skip_collective(self, *arguments: Any, **options: Any) -> None:
         """Stand in for a collective."""
 
     def _exchange(self, *arguments: Any, **options: Any) -> None:
         if self._size > 1:
             raise RuntimeError("the shares of a divided stream cannot communicate")
 
-    barrier = _nothing  # type: ignore[assignment]
+    barrier = _skip_collective  # type: ignore[assignment]
     broadcast = allreduce = _exchange  # type: ignore[assignment]
 
 
@@ -74,10 +74,10 @@ def lacks_variables(error: Exception) -> bool:
 
 
 @contextmanager
-def as_reader(group: OneRank, info: LoaderInfo | None) -> Iterator[None]:
+def act_as_reader(group: OneRank, info: LoaderInfo | None) -> Iterator[None]:
     """Run a block as `alone` does, with the variables that torchrun sets and the info that a DataLoader gives."""
     module = sys.modules[get_worker_info.__module__]
-    with alone(group), _environment(group.variables), patch(module, "_worker_info", info):
+    with alone(group), _set_environment(group.variables), patch(module, "_worker_info", info):
         yield
 
 
@@ -86,8 +86,8 @@ def alone(group: OneRank) -> Iterator[None]:
     """Run a block as a group's rank, outside of autocast and of the modes by which the simulator charges operators."""
     with (
         LOCK,
-        _default_group(group),
-        _environment({name: value for name, value in group.variables.items() if name.encode() in os.environb}),
+        _replace_default_group(group),
+        _set_environment({name: value for name, value in group.variables.items() if name.encode() in os.environb}),
         _disable_current_modes(),
         unwatched(),
         torch.enable_grad(),
@@ -97,7 +97,7 @@ def alone(group: OneRank) -> Iterator[None]:
 
 
 @contextmanager
-def _default_group(group: OneRank) -> Iterator[None]:
+def _replace_default_group(group: OneRank) -> Iterator[None]:
     """Replace the default group for this thread only, since another thread of the rank may be communicating."""
     owner: Any = type(dist.GroupMember)
     original = vars(owner)["WORLD"]
@@ -108,7 +108,7 @@ def _default_group(group: OneRank) -> Iterator[None]:
 
 
 @contextmanager
-def _environment(variables: Mapping[str, str]) -> Iterator[None]:
+def _set_environment(variables: Mapping[str, str]) -> Iterator[None]:
     """Set variables for a block. This reads `os.environb`, since `division` watches who reads `os.environ`."""
     previous = {name: os.environb.get(name) for name in map(str.encode, variables)}
     os.environ.update(variables)

@@ -9,7 +9,7 @@ from typing import Any
 
 from harness.errors import UserError
 from harness.problems.named.targets import reported
-from harness.problems.streams.alone import OneRank, alone, as_reader
+from harness.problems.streams.alone import OneRank, act_as_reader, alone
 from harness.problems.streams.libraries import correct_datasets
 from harness.problems.streams.overlap import WHOLE
 from harness.problems.streams.samples import Fingerprint
@@ -62,7 +62,7 @@ class Cursor:
         self._failure: UserError | None = None
         with forked_generators(seed):
             self._generators = GeneratorStates.now()
-        with self._active():
+        with self._activate():
             self.dataset = make()
 
     @property
@@ -74,7 +74,7 @@ class Cursor:
         """Return the samples at ascending positions from `oldest` on, and keep the last `kept` samples."""
         samples = [self._window[position - self.position] for position in positions if position < self.position]
         if len(samples) < len(positions):
-            with self._active():
+            with self._activate():
                 for position in positions[len(samples) :]:
                     while self.position <= position:
                         self._advance(kept)
@@ -84,49 +84,49 @@ class Cursor:
 
     def first_pass(self, most: int) -> list[Any]:
         """Return up to `most` first samples of a new cursor. A shorter dataset is not read a second time."""
-        with self._active():
+        with self._activate():
             samples = [self._next()]
-            while len(samples) < most and (sample := self._of_this_pass()) is not _END:
+            while len(samples) < most and (sample := self._read_within_pass()) is not _END:
                 samples.append(sample)
         return samples
 
-    def _advance(self, kept: int) -> None:
+    def _advance(self, window_size: int) -> None:
         if self._failure is not None:
             raise self._failure
         self._window.append(self._next())
-        if len(self._window) > kept:
+        if len(self._window) > window_size:
             self._window.popleft()
 
-    def _read_ahead(self, kept: int) -> None:
-        """Read ahead for a moment, since entering `_active` takes longer than reading a batch of small samples."""
-        stop = self.position + kept // 4
+    def _read_ahead(self, window_size: int) -> None:
+        """Read ahead for a moment, since entering `_activate` takes longer than reading a batch of small samples."""
+        stop = self.position + window_size // 4
         stop_s = time.perf_counter() + _AHEAD_S
         try:
             while self.position < stop and time.perf_counter() < stop_s:
-                self._advance(kept)
+                self._advance(window_size)
         except UserError as error:  # the run may end before it needs this sample
             self._failure = error
 
     def _next(self) -> Any:
-        if (sample := self._of_this_pass()) is not _END:
+        if (sample := self._read_within_pass()) is not _END:
             return sample
         number = next(self._passes)
-        if (sample := self._begin(number)) is _END and number > 0:  # the dataset wraps an exhausted iterator
+        if (sample := self._begin_pass(number)) is _END and number > 0:  # the dataset wraps an exhausted iterator
             self.dataset = self._make()
-            sample = self._begin(number)
+            sample = self._begin_pass(number)
         if sample is _END:
             when = f" after its first {self.position:,}, even if it is made again" if number else ""
             raise UserError(f"{self._field} yields no sample{when}: correct the dataset or its files")
         return sample
 
-    def _begin(self, number: int) -> Any:
+    def _begin_pass(self, number: int) -> Any:
         with reported(f"{self._field} cannot be iterated", "correct its __iter__ or set_epoch"):
             if hasattr(self.dataset, "set_epoch"):
                 self.dataset.set_epoch(number)
             self._iterator = iter(self.dataset)
-        return self._of_this_pass()
+        return self._read_within_pass()
 
-    def _of_this_pass(self) -> Any:
+    def _read_within_pass(self) -> Any:
         if self._iterator is None:
             return _END
         try:
@@ -147,8 +147,8 @@ class Cursor:
         return sample
 
     @contextmanager
-    def _active(self) -> Iterator[None]:
-        reader = as_reader(self.group, None) if self._sets_variables else alone(self.group)
+    def _activate(self) -> Iterator[None]:
+        reader = act_as_reader(self.group, None) if self._sets_variables else alone(self.group)
         with reader, forked_generators(), correct_datasets():
             self._generators.restore()
             yield

@@ -41,7 +41,7 @@ def split_by_rank(dataset: Any, rank: int, size: int) -> Any:
 
 def count_undivided_files(dataset: Any) -> int:
     """Return the number of files of a stream of `datasets` that is split by rows, not by files; else 0."""
-    for rows in _find_rows(dataset):
+    for rows in _find_streams(dataset):
         is_split = getattr(getattr(rows, "_distributed", None), "world_size", 1) > 1
         if is_split and rows.num_shards == rows._ex_iterable.num_shards:
             return rows.num_shards
@@ -66,14 +66,14 @@ def has_slice(dataset: Any) -> bool:
 
 def _list_stages(dataset: Any) -> Iterator[Any]:
     """Yield all stages of the streams of `datasets` that a dataset is, or has as attributes."""
-    stages: list[Any] = [getattr(rows, "_ex_iterable", None) for rows in _find_rows(dataset)]
+    stages: list[Any] = [getattr(rows, "_ex_iterable", None) for rows in _find_streams(dataset)]
     while stages:
         stage = stages.pop()
         yield stage
         stages += [stage.ex_iterable] if hasattr(stage, "ex_iterable") else getattr(stage, "ex_iterables", [])
 
 
-def _find_rows(dataset: Any) -> list[Any]:
+def _find_streams(dataset: Any) -> list[Any]:
     """Return the streams of `datasets` that a dataset is, or has as attributes."""
     return [
         candidate for candidate in (dataset, *getattr(dataset, "__dict__", {}).values()) if is_of_datasets(candidate)

@@ -18,7 +18,7 @@ from typing import Any, Literal, NamedTuple
 
 from harness.errors import UserError
 from harness.problems.named.targets import reported
-from harness.problems.streams.alone import LoaderInfo, OneRank, as_reader
+from harness.problems.streams.alone import LoaderInfo, OneRank, act_as_reader
 from harness.problems.streams.libraries import (
     SeededWebDataset,
     correct_datasets,
@@ -117,13 +117,13 @@ class Part:
 
     def has_drawn_since(self, states: GeneratorStates) -> bool:
         """Return whether the dataset has used the global generators since `generators` had this value."""
-        with self._active():
+        with self._activate():
             return states.have_advanced()
 
     def read(self, size: int, with_state: bool = False) -> Chunk:
         """Return the next `size` samples, or fewer if the pass ends before."""
         samples: list[Any] = []
-        with self._active():
+        with self._activate():
             while len(samples) < size:
                 if with_state and len(samples) == size - 1 and self._count:
                     self._save_position()
@@ -142,7 +142,7 @@ class Part:
         if resuming == "anew":
             self._pass = state["pass"] + (state["count"] > 0)
             return
-        with self._active(resumes=True):
+        with self._activate(resumes=True):
             while resuming == "start" and self._pass < state["pass"]:
                 self._take_sample()
             self._pass = state["pass"]
@@ -164,7 +164,7 @@ class Part:
 
     def _make_dataset(self) -> Any:
         splits = self._division.way == "library"
-        with as_reader(self.group, None):  # a DataLoader's dataset is made before its loaders start
+        with act_as_reader(self.group, None):  # a DataLoader's dataset is made before its loaders start
             dataset = self._source.make()
             if is_webdataset(dataset):
                 dataset = SeededWebDataset(dataset, self._source.seed, splits)
@@ -219,8 +219,8 @@ class Part:
                 self._saved[name] = copy.deepcopy(plain(holder.state_dict(), f"{self._source.field}.state_dict()"))
 
     @contextmanager
-    def _active(self, resumes: bool = False) -> Iterator[None]:
-        with as_reader(self.group, self.info), forked_generators(), correct_datasets(lambda: self._fixes_cuts):
+    def _activate(self, resumes: bool = False) -> Iterator[None]:
+        with act_as_reader(self.group, self.info), forked_generators(), correct_datasets(lambda: self._fixes_cuts):
             self.generators.restore()
             try:
                 yield

@@ -40,7 +40,7 @@ class Fingerprint:
         digest = hashlib.sha256()
         floats = []
         num_bytes = 0
-        for values in _arrays(sample):
+        for values in _list_arrays(sample):
             digest.update(f"{values.dtype}{values.shape}".encode())
             if values.dtype.kind == "f":
                 floats += values.reshape(-1)[:: max(1, values.size // _KEPT)].tolist()
@@ -66,15 +66,15 @@ def copied(sample: Any) -> Any:
     return duplicate
 
 
-def _arrays(value: Any) -> Iterator[np.ndarray]:
+def _list_arrays(value: Any) -> Iterator[np.ndarray]:
     if isinstance(value, torch.Tensor):
         dense = value.detach().to_dense()
         yield (dense.float() if dense.dtype == torch.bfloat16 else dense).numpy(force=True)
     elif isinstance(value, Mapping | list | tuple):
         for part in value.values() if isinstance(value, Mapping) else value:
-            yield from _arrays(part)
+            yield from _list_arrays(part)
     elif isinstance(value, Number | str | bytes) or hasattr(value, "__array_interface__"):  # as PIL images have
         array = np.asarray(value)
         yield array if array.dtype.kind != "O" else np.zeros(array.shape, bool)
     else:  # an object, such as a graph
-        yield from _arrays(find_tensors(value))
+        yield from _list_arrays(find_tensors(value))

@@ -117,7 +117,7 @@ class Stream:
         if missing := sorted(set(positions) - samples.keys()):
             with LOCK:
                 self._kept = max(self._kept, 2 * len(missing))  # a batch may be read again, whole or in parts
-                cursor = self._cursor_for(missing[0])
+                cursor = self._take_cursor(missing[0])
                 samples.update(zip(missing, cursor.read(missing, self._kept), strict=True))
                 self._check_repetition(cursor)
                 self._cursors.append(cursor)  # a failed cursor is not kept: its iterator would seem to have ended
@@ -150,7 +150,7 @@ class Stream:
         if len(self._head) < len(self._first):
             self.skip_to(len(self._first))
         for _ in range(self._repetitions):
-            cursor = self._opened()
+            cursor = self._open_cursor()
             cursor.first_pass(len(self._first))
             self._check_repetition(cursor)
         return not self._has_differed
@@ -177,12 +177,12 @@ class Stream:
 
     def batches(self, size: int) -> Iterator[list[Any]]:
         """Yield all samples without end, in lists of this size."""
-        cursor = self._opened()
+        cursor = self._open_cursor()
         return (cursor.read(range(start, start + size), 1) for start in count(0, size))
 
     @cached_property
     def _head(self) -> list[Any]:
-        cursor = self._opened()
+        cursor = self._open_cursor()
         head = cursor.first_pass(min(self._head_samples, self.length or self._head_samples))
         self.pass_samples = self.pass_samples or cursor.pass_samples
         self._check_repetition(cursor)
@@ -194,8 +194,8 @@ class Stream:
         Only a dataset that fails without torchrun's variables gets them, since others may take them as a sign of it.
         """
         try:
-            cursor = self._opened()
-            self.length = epoch_samples or _stated_length(cursor)
+            cursor = self._open_cursor()
+            self.length = epoch_samples or _ask_for_length(cursor)
             self._first = list(map(Fingerprint.of, cursor.first_pass(_COMPARED)))
         except UserError as error:
             if self._sets_variables or not lacks_variables(error):
@@ -212,7 +212,7 @@ class Stream:
             differs = f"sample {cursor.differs_at} of {self.field} differs each time that the stream is made"
             raise UserError(f"{differs}, so workers cannot agree on their samples: {GIVE_A_SEED}")
 
-    def _cursor_for(self, position: int) -> Cursor:
+    def _take_cursor(self, position: int) -> Cursor:
         """Take the cursor that has the fewest samples to skip, or open another one if all are beyond the position.
 
         Simulated ranks, which are threads, share one cursor while they are close, and need at most one each.
@@ -221,9 +221,9 @@ class Stream:
             self._cursors.remove(best := max(usable, key=lambda cursor: cursor.position))
             return best
         del self._cursors[: -threading.active_count()]
-        return self._opened()
+        return self._open_cursor()
 
-    def _opened(self) -> Cursor:
+    def _open_cursor(self) -> Cursor:
         return Cursor(
             lambda: seed_webdataset(self._make(), self._seed),
             self.field,
@@ -233,7 +233,7 @@ class Stream:
         )
 
 
-def _stated_length(cursor: Cursor) -> int | None:
+def _ask_for_length(cursor: Cursor) -> int | None:
     """Return the `len` of a dataset. Some, such as torch's `ChainDataset`, have a `__len__` that may raise an error."""
     with suppress(Exception), alone(cursor.group):
         return len(cursor.dataset) or None

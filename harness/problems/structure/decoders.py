@@ -30,8 +30,8 @@ def decoder_names(model: nn.Module) -> DecoderNames | None:
     """Return the parts of a decoder, also inside peft's wrapper or beside a vision tower; None for other models."""
     head = ""
     for name, module in model.named_modules() if hasattr(model, "base_model") else ():
-        head = head or _child(name, module, _HEADS)
-        embedding, blocks, norm = (_child(name, module, keys) for keys in (_EMBEDDINGS, _BLOCKS, _NORMS))
+        head = head or _find_child_name(name, module, _HEADS)
+        embedding, blocks, norm = (_find_child_name(name, module, keys) for keys in (_EMBEDDINGS, _BLOCKS, _NORMS))
         if head and embedding and blocks and norm:
             block_names = [f"{blocks}.{key}" for key in model.get_submodule(blocks)._modules]
             return DecoderNames(name, embedding, block_names, norm, head)
@@ -48,7 +48,7 @@ def list_layer_values(config: Any, key: str) -> list[Any]:
     return list(dict.fromkeys(filter(None, (getattr(layer, key, None) for layer in list_layer_configs(config)))))
 
 
-def _child(name: str, module: nn.Module, keys: tuple[str, ...]) -> str:
+def _find_child_name(name: str, module: nn.Module, keys: tuple[str, ...]) -> str:
     return next((f"{name}.{key}".lstrip(".") for key in keys if key in module._modules), "")
 
 

@@ -57,7 +57,7 @@ def matching(names: Mapping[str, Any], pattern: str) -> list[str]:
 
 def transformers_plan(model: nn.Module) -> dict[str, str]:
     """Return the plan for the blocks of a Hugging Face model; empty if it has none, or needs styles that we lack."""
-    name, base = _base_model(model)
+    name, base = _find_base_model(model)
     if base is None:
         return {}
     model_plan = base.config.base_model_tp_plan or {}
@@ -81,7 +81,7 @@ def decoder_plan(model: nn.Module) -> dict[str, str]:
     splits_vocabulary = is_embedding(modules[names.embedding]) and type(modules[names.head]) is nn.Linear
     if splits_vocabulary:
         plan |= {names.embedding: ROW, names.head: COLUMN}
-    if all(_takes_any_positions(name, modules[name], styles) for name in names.blocks):
+    if all(_allows_sequence_parallelism(name, modules[name], styles) for name in names.blocks):
         # GPT-2 reshapes the final norm's output to the shape of the input ids.
         is_reshaped = names.norm.endswith("ln_f")
         mixtures = tuple(f"{name.rpartition('.')[0]}." for name in experts_in(model))  # shared experts are not split
@@ -107,7 +107,7 @@ def is_attention(module: nn.Module) -> bool:
     return "Attention" in type(module).__name__
 
 
-def _takes_any_positions(name: str, block: nn.Module, styles: Mapping[str, str]) -> bool:
+def _allows_sequence_parallelism(name: str, block: nn.Module, styles: Mapping[str, str]) -> bool:
     """Return whether a block is known to mix positions only between a column-parallel and a row-parallel layer."""
 
     def is_known(path: str, child: nn.Module) -> bool:
@@ -136,7 +136,7 @@ def _is_of_transformers(module: nn.Module) -> bool:
 
 def transformers_heads(model: nn.Module) -> dict[str, int]:
     """Return the numbers of attention heads of a Hugging Face model; empty for other models."""
-    config = getattr(_base_model(model)[1], "config", None)
+    config = getattr(_find_base_model(model)[1], "config", None)
     keys = "num_attention_heads", "num_key_value_heads"
     counts = {
         key: math.gcd(*list_layer_values(config, key)) for key in keys
@@ -144,7 +144,7 @@ def transformers_heads(model: nn.Module) -> dict[str, int]:
     return {f"the model's {key}": count for key, count in counts.items() if count}
 
 
-def _base_model(model: nn.Module) -> tuple[str, Any]:
+def _find_base_model(model: nn.Module) -> tuple[str, Any]:
     if (names := decoder_names(model)) and hasattr(base := model.get_submodule(names.base), "config"):
         return names.base, base
     bases = ((name, module) for name, module in model.named_modules() if getattr(module, "base_model", None) is module)

@@ -44,9 +44,9 @@ class Chunks(NamedTuple):
 def of_logits(logits: Tensor, targets: Tensor, split: FeatureSplit | None, in_float32: bool) -> Tensor:
     """Return the loss of each token, in the shape of the targets. The backward pass needs only the logits."""
     logits = logits.flatten(0, -2)
-    top = _top(logits.detach(), in_float32)
+    top = _find_top_logit(logits.detach(), in_float32)
     top = top if split is None else split.largest(top)
-    return _losses(_OfLogits.apply(logits, _own(targets, split), top), top, split).view_as(targets)
+    return _losses(_OfLogits.apply(logits, _locate_targets(targets, split), top), top, split).view_as(targets)
 
 
 def of_hidden(
@@ -67,7 +67,7 @@ def mean_of(losses: Tensor, targets: Tensor) -> Tensor:
     return nll_loss(-losses.reshape(-1, 1), targets.flatten().clamp(max=0), ignore_index=IGNORED)
 
 
-def _own(targets: Tensor, split: FeatureSplit | None) -> Tensor:
+def _locate_targets(targets: Tensor, split: FeatureSplit | None) -> Tensor:
     """Return the targets as column indices into this rank's logits, shape (N,). Other ranks' are out of range."""
     return targets.flatten() if split is None else targets.flatten() - split.first
 
@@ -77,33 +77,35 @@ def _losses(sums: Tensor, top: Tensor, split: FeatureSplit | None) -> Tensor:
     return sum_exp.log() + top - target_logit
 
 
-def _wide(tensor: Tensor) -> torch.dtype:
+def _widen_dtype(tensor: Tensor) -> torch.dtype:
     return torch.promote_types(tensor.dtype, torch.float32)
 
 
-def _top(logits: Tensor, in_float32: bool) -> Tensor:
+def _find_top_logit(logits: Tensor, in_float32: bool) -> Tensor:
     """Return the largest logit of each token, in the dtype in which the logits are exponentiated."""
-    return logits.amax(1).to(_wide(logits) if in_float32 else logits.dtype)
+    return logits.amax(1).to(_widen_dtype(logits) if in_float32 else logits.dtype)
 
 
-def _pick_targets(logits: Tensor, own: Tensor) -> Tensor:
+def _pick_targets(logits: Tensor, columns: Tensor) -> Tensor:
     """Return the logit of each token's target; 0 if another rank has it."""
-    elsewhere = (own < 0) | (own >= logits.shape[1])
-    return logits.gather(1, own.masked_fill(elsewhere, 0)[:, None])[:, 0].masked_fill(elsewhere, 0)
+    elsewhere = (columns < 0) | (columns >= logits.shape[1])
+    return logits.gather(1, columns.masked_fill(elsewhere, 0)[:, None])[:, 0].masked_fill(elsewhere, 0)
 
 
-def _sums(logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
+def _compute_sums(logits: Tensor, columns: Tensor, top: Tensor) -> Tensor:
     """Return `rest` and `target_logit` of this rank, shape (2, N)."""
-    target_logit = _pick_targets(logits, own)
-    return torch.stack([(logits - top[:, None]).exp_().sum(1, dtype=_wide(logits)), target_logit.to(_wide(logits))])
+    target_logit = _pick_targets(logits, columns)
+    return torch.stack(
+        [(logits - top[:, None]).exp_().sum(1, dtype=_widen_dtype(logits)), target_logit.to(_widen_dtype(logits))]
+    )
 
 
-def _gradient(logits: Tensor, own: Tensor, top: Tensor, of_sums: Tensor) -> Tensor:
-    """Return the gradient of the logits, given the gradient of `_sums`."""
-    elsewhere = (own < 0) | (own >= logits.shape[1])
-    grad_sum_exp, grad_target = of_sums.to(top.dtype)
+def _compute_logit_gradient(logits: Tensor, columns: Tensor, top: Tensor, grad_sums: Tensor) -> Tensor:
+    """Return the gradient of the logits, given the gradient of `_compute_sums`."""
+    elsewhere = (columns < 0) | (columns >= logits.shape[1])
+    grad_sum_exp, grad_target = grad_sums.to(top.dtype)
     gradient = (logits - top[:, None]).exp_().mul_(grad_sum_exp[:, None])
-    gradient.scatter_add_(1, own.masked_fill(elsewhere, 0)[:, None], grad_target.masked_fill(elsewhere, 0)[:, None])
+    gradient.scatter_add_(1, columns.masked_fill(elsewhere, 0)[:, None], grad_target.masked_fill(elsewhere, 0)[:, None])
     return gradient.to(logits.dtype)
 
 
@@ -112,21 +114,23 @@ class _OfLogits(torch.autograd.Function):
     @override
     def forward(ctx: Any, logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
         ctx.save_for_backward(logits, own, top)
-        return _sums(logits, own, top)
+        return _compute_sums(logits, own, top)
 
     @staticmethod
     @override
     def backward(ctx: Any, of_sums: Tensor) -> tuple[Tensor, None, None]:
         logits, columns, top = ctx.saved_tensors
-        return _gradient(logits, columns, top, of_sums), None, None
+        return _compute_logit_gradient(logits, columns, top, of_sums), None, None
 
 
-def _combine_ranks(top: Tensor, rest: Tensor, found: Tensor, split: FeatureSplit | None) -> tuple[Tensor, ...]:
+def _combine_ranks(
+    top: Tensor, sum_exp: Tensor, target_logit: Tensor, split: FeatureSplit | None
+) -> tuple[Tensor, ...]:
     """Return these three over the whole vocabulary, given those over this rank's part."""
     if split is None:
-        return top, rest, found
+        return top, sum_exp, target_logit
     largest = split.largest(top.clone())
-    return largest, *split.sum(torch.stack([rest * (top.to(rest.dtype) - largest).exp(), found]))
+    return largest, *split.sum(torch.stack([sum_exp * (top.to(sum_exp.dtype) - largest).exp(), target_logit]))
 
 
 class _Head:
@@ -153,11 +157,11 @@ class _Head:
         return self._rescaling.rescaled(linear(self._hidden[rows], self._weight, self._bias))
 
     def add_gradients(
-        self, rows: slice, logits: Tensor, own: Tensor, top: Tensor, rest: Tensor, of_losses: Tensor
+        self, rows: slice, logits: Tensor, columns: Tensor, top: Tensor, sum_exp: Tensor, grad_losses: Tensor
     ) -> None:
         """Add the gradients of a chunk, given the gradient of its losses."""
         grad_hidden, grad_weight, grad_bias = self.gradients
-        gradient = _gradient(logits, own, top, torch.stack([of_losses / rest, -of_losses]))
+        gradient = _compute_logit_gradient(logits, columns, top, torch.stack([grad_losses / sum_exp, -grad_losses]))
         gradient = self._rescaling.backward_(gradient, logits)
         if grad_hidden is not None:
             grad_hidden[rows] = gradient @ self._weight
@@ -185,13 +189,13 @@ class _OfHidden(torch.autograd.Function):
     ) -> Tensor:
         needed = [is_needed and chunks.early_gradients for is_needed in ctx.needs_input_grad[:3]]
         head = _Head(hidden, weight, bias, chunks, needed)
-        columns = _own(targets, split)
-        wide_dtype = _wide(hidden)
+        columns = _locate_targets(targets, split)
+        wide_dtype = _widen_dtype(hidden)
         counted = (targets != IGNORED).to(wide_dtype)
         parts = []
         for rows in head.chunks:
             logits = head.compute_logits(rows)
-            top = _top(logits, chunks.in_float32)
+            top = _find_top_logit(logits, chunks.in_float32)
             target_logit = _pick_targets(logits, columns[rows]).to(wide_dtype)
             sum_exp = (logits - top[:, None]).exp_().sum(1, dtype=wide_dtype)
             if any(needed):  # a chunk's gradient needs the sums of all ranks now

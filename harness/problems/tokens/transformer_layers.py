@@ -94,10 +94,10 @@ class Attention(nn.Module):
         super().__init__()
         self.head_size = sizes.head_size
         key_value = sizes.head_size * sizes.key_value_heads
-        self.query = _linear(sizes.width, sizes.width, dtype)
-        self.key = _linear(sizes.width, key_value, dtype)
-        self.value = _linear(sizes.width, key_value, dtype)
-        self.output = _linear(sizes.width, sizes.width, dtype)
+        self.query = _build_linear(sizes.width, sizes.width, dtype)
+        self.key = _build_linear(sizes.width, key_value, dtype)
+        self.value = _build_linear(sizes.width, key_value, dtype)
+        self.output = _build_linear(sizes.width, sizes.width, dtype)
         self.register_buffer("rotation", rotation, persistent=False)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
@@ -125,9 +125,9 @@ class FeedForward(nn.Module):
 
     def __init__(self, sizes: Sizes, dtype: torch.dtype) -> None:
         super().__init__()
-        self.gate = _linear(sizes.width, sizes.hidden, dtype)
-        self.up = _linear(sizes.width, sizes.hidden, dtype)
-        self.down = _linear(sizes.hidden, sizes.width, dtype)
+        self.gate = _build_linear(sizes.width, sizes.hidden, dtype)
+        self.up = _build_linear(sizes.width, sizes.hidden, dtype)
+        self.down = _build_linear(sizes.hidden, sizes.width, dtype)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Map shape (B, T, W) to (B, T, W). Under tensor parallelism the result is this worker's partial sum."""
@@ -139,9 +139,9 @@ class Block(nn.Module):
 
     def __init__(self, sizes: Sizes, rotation: torch.Tensor, dtype: torch.dtype) -> None:
         super().__init__()
-        self.attention_norm = _norm(sizes, dtype)
+        self.attention_norm = _build_norm(sizes, dtype)
         self.attention = Attention(sizes, rotation, dtype)
-        self.feed_forward_norm = _norm(sizes, dtype)
+        self.feed_forward_norm = _build_norm(sizes, dtype)
         self.feed_forward = FeedForward(sizes, dtype)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
@@ -155,8 +155,8 @@ class Head(nn.Module):
 
     def __init__(self, sizes: Sizes, dtype: torch.dtype) -> None:
         super().__init__()
-        self.norm = _norm(sizes, dtype)
-        self.output = _linear(sizes.width, sizes.vocabulary, dtype)
+        self.norm = _build_norm(sizes, dtype)
+        self.output = _build_linear(sizes.width, sizes.vocabulary, dtype)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Map shape (B, T, W) to (B, T, vocabulary)."""
@@ -169,7 +169,7 @@ def transformer(sizes: Sizes, dtype: torch.dtype, device: torch.device, seed: in
     The outputs of linear layers have variance 1 if their inputs have (LeCun et al., 1998, section 4.6). Outputs that
     are added to the residual stream are smaller by sqrt(2 layers) (Radford et al., 2019, section 2.3).
     """
-    rotation = _rotation(sizes, dtype, device)  # all blocks share this table
+    rotation = _build_rotation_table(sizes, dtype, device)  # all blocks share this table
     with torch.device("meta"):  # keep the modules from drawing weights, which are drawn below
         embedding = nn.Embedding(sizes.vocabulary, sizes.width, dtype=dtype)
         blocks = [Block(sizes, rotation, dtype) for _ in range(sizes.layers)]
@@ -181,12 +181,12 @@ def transformer(sizes: Sizes, dtype: torch.dtype, device: torch.device, seed: in
         owner, _, name = path.rpartition(".")
         values = torch.ones(weight.shape, dtype=dtype)
         if weight.dim() == 2:
-            values.normal_(std=_deviation(owner, weight, sizes.layers), generator=generator)
+            values.normal_(std=_choose_deviation(owner, weight, sizes.layers), generator=generator)
         setattr(model.get_submodule(owner), name, nn.Parameter(values.to(device)))
     return model
 
 
-def _deviation(owner: str, weight: torch.Tensor, layers: int) -> float:
+def _choose_deviation(owner: str, weight: torch.Tensor, layers: int) -> float:
     """Return the standard deviation of a module's initial weights, by its name."""
     if owner == "0":
         return _EMBEDDED
@@ -205,15 +205,15 @@ def tensor_plan(sizes: Sizes) -> dict[str, str]:
     return plan | {f"{sizes.layers + 1}.norm": "sequence"}
 
 
-def _linear(inputs: int, outputs: int, dtype: torch.dtype) -> nn.Linear:
+def _build_linear(inputs: int, outputs: int, dtype: torch.dtype) -> nn.Linear:
     return nn.Linear(inputs, outputs, bias=False, dtype=dtype)
 
 
-def _norm(sizes: Sizes, dtype: torch.dtype) -> nn.RMSNorm:
+def _build_norm(sizes: Sizes, dtype: torch.dtype) -> nn.RMSNorm:
     return nn.RMSNorm(sizes.width, eps=sizes.norm_epsilon, dtype=dtype)
 
 
-def _rotation(sizes: Sizes, dtype: torch.dtype, device: torch.device) -> torch.Tensor:
+def _build_rotation_table(sizes: Sizes, dtype: torch.dtype, device: torch.device) -> torch.Tensor:
     """Return cosine and sine of every position's angles, in float32 at least, shape (2, context, head size / 2)."""
     half = sizes.head_size // 2
     dtype = torch.promote_types(dtype, torch.float32)

@@ -13,7 +13,7 @@ from torch.utils.data import Subset, TensorDataset
 from harness.environment.torch_private import tree_leaves
 from harness.errors import UserError, require
 from harness.problems.named.targets import make
-from harness.problems.streams.alone import OneRank, alone, as_reader, lacks_variables
+from harness.problems.streams.alone import OneRank, act_as_reader, alone, lacks_variables
 from harness.problems.streams.stream import Stream, is_stream
 from harness.problems.users.custom.batches import Batches
 
@@ -27,7 +27,9 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
     except UserError as error:
         if "process group" not in str(error) and not lacks_variables(error):
             raise
-        with as_reader(OneRank(), None) if lacks_variables(error) else alone(OneRank()):  # it has asked for its rank
+        with (
+            act_as_reader(OneRank(), None) if lacks_variables(error) else alone(OneRank())
+        ):  # it has asked for its rank
             dataset = make(node, field)
         if lacks_variables(error) and not is_stream(dataset):
             raise
