@@ -48,7 +48,7 @@ class StreamShare:
         division: Division,
         index: int,
         batch_size: int,
-        window_size: int,
+        kept: int,
         saves: bool,
         epoch_samples: int | None = None,
     ) -> None:
@@ -57,7 +57,7 @@ class StreamShare:
         self._division = division
         self._index = index
         self._batch_size = batch_size
-        self._kept = max(window_size, 4 * batch_size)
+        self._kept = max(kept, 4 * batch_size)
         self._saves = saves
         self._window: deque[Any] = deque()
         self._position = 0  # the number of samples that the parts have given

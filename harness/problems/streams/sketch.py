@@ -30,10 +30,10 @@ class Sketch:
         kept: the number of last samples that are all hashed at the end.
     """
 
-    def __init__(self, reader: str, window_size: int = 0) -> None:
+    def __init__(self, reader: str, kept: int = 0) -> None:
         self.reader = reader
         self._random = random.Random(reader)
-        self._last = deque[Any](maxlen=window_size)
+        self._last = deque[Any](maxlen=kept)
         self._hashes: dict[int, int] = {}
         self._stride = _FIRST_STRIDE
         self._count = 0
