@@ -58,12 +58,14 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
     def distance(case: Case) -> tuple:
         return case.algorithm != algorithm, case.problem != problem, abs(math.log(case.num_workers / num_workers))
 
-    near = min(cases, key=distance, default=None)
-    if near is None or distance(near)[0]:
+    nearest = min(cases, key=distance, default=None)
+    if nearest is None or distance(nearest)[0]:
         return f"unknown: algorithm={algorithm} was not measured on this machine"
-    same = "this case" if distance(near) == (False, False, 0.0) else f"the nearest case ({_named(near)})"
-    found = f"the time per epoch of {same} was off by {signed(near.error)} when it was measured on this machine"
-    return found if near.spread is None else f"{found} ({compare_with_spread(near.error, near.spread)})"
+    case_name = "this case" if distance(nearest) == (False, False, 0.0) else f"the nearest case ({_named(nearest)})"
+    finding = (
+        f"the time per epoch of {case_name} was off by {signed(nearest.error)} when it was measured on this machine"
+    )
+    return finding if nearest.spread is None else f"{finding} ({compare_with_spread(nearest.error, nearest.spread)})"
 
 
 def compare_with_spread(error: float, spread: float) -> str:

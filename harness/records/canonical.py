@@ -86,8 +86,8 @@ def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:
     >>> first_difference({"algorithm": {"_target_": "sgd", "batch_size": 1}}, {"algorithm": {"batch_size": 2}})
     'algorithm.batch_size was 1, is 2'
     """
-    found = next(differences(then, now), None)
-    return f"{found[0]} was {found[1]!r}, is {found[2]!r}" if found else ""
+    difference = next(differences(then, now), None)
+    return f"{difference[0]} was {difference[1]!r}, is {difference[2]!r}" if difference else ""
 
 
 def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any, Any]]:

@@ -268,8 +268,8 @@ def is_code(entry: str) -> bool:
 def installed_packages() -> list[str]:
     """Return the name and version of every installed package, with the time of its installation."""
     folders = {*FOLDERS, *filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))}
-    found = (each for folder in folders for each in Path(folder).glob("*.*-info"))
-    return sorted(f"{each.name} {file_stamp(str(each / 'RECORD'))}" for each in found)
+    infos = (info for folder in folders for info in Path(folder).glob("*.*-info"))
+    return sorted(f"{info.name} {file_stamp(str(info / 'RECORD'))}" for info in infos)
 
 
 def users_sources() -> dict[str, str]:
@@ -294,7 +294,7 @@ def _list_users_modules(components: Sequence[Any]) -> list[str]:
 def _modules_of(component: Any) -> Iterator[str]:
     """Yield the modules of a component's class, of its parts, and of the imported classes that its settings name."""
     yield type(component).__module__
-    for value in (getattr(component, each.name) for each in fields(component)):
+    for value in (getattr(component, setting.name) for setting in fields(component)):
         if is_dataclass(value):
             yield from _modules_of(value)
         for module, _, name in (text.replace(":", ".").rpartition(".") for text in texts_in(value)):
@@ -323,10 +323,10 @@ def _loaded_code() -> Iterator[tuple[str, str]]:
 
 def _mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
     """Yield an entry for each path and environment variable that the components or the user's code mention."""
-    named = set(_list_users_modules(components))
+    users_modules = set(_list_users_modules(components))
     settings = texts_in(list(map(asdict, components))) - {".", ".."}
     paths = set(existing(texts_in(components) - {".", ".."}, [Path()]))
-    for file in {*sources, *(file for name, file in _module_files() if name in named)}:
+    for file in {*sources, *(file for name, file in _module_files() if name in users_modules)}:
         texts = texts_in_source(file)
         variables = {text for text in texts if text in os.environ or re.fullmatch(r"[A-Z][A-Z\d_]+", text)}
         yield from (f"variable:{name}" for name in variables)

@@ -24,7 +24,7 @@ def check_file_system(runs_dir: Path, directory: Path) -> None:
 def _try_operations(folder: Path, name: str) -> None:
     with ExitStack() as stack:
         try:
-            existing = next(each for each in (folder, *folder.absolute().parents) if each.exists())
+            existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
             temporary = tempfile.TemporaryDirectory(prefix=".check-", dir=existing, ignore_cleanup_errors=True)
             first = Path(stack.enter_context(temporary), "first")
             second = first.with_name("second")

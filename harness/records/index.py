@@ -122,12 +122,12 @@ def code_digest(paths: Iterable[Path]) -> str:
     Args:
         paths: Python files, and folders of them.
     """
-    found = hashlib.sha256()
+    hasher = hashlib.sha256()
     for path in paths:
         for file in sorted(path.rglob("*.py")) if path.is_dir() else [path]:
             content = file.read_bytes()
-            found.update(f"{file.relative_to(path.parent).as_posix()} {len(content)}\n".encode() + content)
-    return found.hexdigest()[:16]
+            hasher.update(f"{file.relative_to(path.parent).as_posix()} {len(content)}\n".encode() + content)
+    return hasher.hexdigest()[:16]
 
 
 @lru_cache(2**16)  # each job of a sweep reads the whole index several times

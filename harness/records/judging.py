@@ -63,8 +63,8 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
     rows, probes = read_curve()
     judged = target.summary(rows, probes)
     if judged.get(DECIDED):
-        kept = without_speedups if has_lost else _move_speedups(summary, judged)
-        return {key: value for key, value in kept.items() if key not in KEYS} | judged
+        updated = without_speedups if has_lost else _move_speedups(summary, judged)
+        return {key: value for key, value in updated.items() if key not in KEYS} | judged
     if has_lost or (not judged["target/reached"] and _has_missed(target, in_order(rows, probes), summary)):
         return lost
     uncertainty = {key: judged[key] for key in ("target/uncertainty_frac", NOISE) if key in judged}

@@ -80,9 +80,9 @@ class RunInfo:
 
     def stamp(self, tags: Sequence[str]) -> dict[str, Any]:
         """Return the entries of a summary that identify the run, with `tags` as `run/tags`."""
-        named = {"run/id": self.id, "run/name": self.name, "run/kind": self.kind}
-        named |= {"run/changes": "; ".join(self.changes)} if self.changes else {}
-        return named | {"run/tags": list(tags), "time/clock": self.clock_kind}
+        entries = {"run/id": self.id, "run/name": self.name, "run/kind": self.kind}
+        entries |= {"run/changes": "; ".join(self.changes)} if self.changes else {}
+        return entries | {"run/tags": list(tags), "time/clock": self.clock_kind}
 
 
 def new_run_id() -> str:
@@ -185,33 +185,33 @@ def versions() -> dict[str, str]:
 @lru_cache(1)
 def _versions(stamps: str) -> dict[str, str]:
     """Read the versions. The cache is keyed by the folders' time stamps, which installing a package changes."""
-    found = {"python": platform.python_version()}
+    by_package = {"python": platform.python_version()}
     for package in PACKAGES:
         try:
-            found[package] = VERSION if package == "twinclock" else version(package)
+            by_package[package] = VERSION if package == "twinclock" else version(package)
         except PackageNotFoundError:
             continue
-    return found
+    return by_package
 
 
 def folder_stamps(folders: Sequence[str]) -> str:
     """Return a stamp that changes when an entry is added to one of these folders, or removed from it."""
-    existing = [each for each in map(os.path.abspath, folders) if os.path.exists(each)]
-    return joined(f"{each} {status_stamp(os.stat(each))}" for each in existing)
+    existing = [folder for folder in map(os.path.abspath, folders) if os.path.exists(folder)]
+    return joined(f"{folder} {status_stamp(os.stat(folder))}" for folder in existing)
 
 
 def host() -> dict[str, Any]:
     """Return this host's name, processor, total and usable cores, and its NUMA nodes and limits if it has any."""
-    found = {
+    description = {
         "name": platform.node(),
         "cpu": processor(),
         "cores": os.cpu_count(),
         "cores_usable": len(allowed_cpus()),
     }
     if nodes := len(list(Path("/sys/devices/system/node").glob("node[0-9]*"))):
-        found["numa_nodes"] = nodes
+        description["numa_nodes"] = nodes
     limits = {"cpu_quota": cpu_quota(), "memory_limit_bytes": memory_limit()}
-    return found | {key: value for key, value in limits.items() if value is not None}
+    return description | {key: value for key, value in limits.items() if value is not None}
 
 
 def git_state(file: Path) -> dict[str, Any]:

@@ -19,23 +19,23 @@ def texts_in(root: object) -> set[str]:
     >>> sorted(texts_in({"root": Path("data"), "files": [("a.png", 0)]}))
     ['a.png', 'data']
     """
-    found = set()
-    seen = set[int]()
+    texts = set()
+    visited_ids = set[int]()
     queue = deque([root])
-    while queue and len(seen) < _MOST_OBJECTS:
+    while queue and len(visited_ids) < _MOST_OBJECTS:
         value = queue.popleft()
         kind = type(value)
-        if issubclass(kind, int | float | type | ModuleType) or id(value) in seen:
+        if issubclass(kind, int | float | type | ModuleType) or id(value) in visited_ids:
             continue
-        seen.add(id(value))
+        visited_ids.add(id(value))
         if issubclass(kind, str | PurePath):
-            found.add(str(value))
+            texts.add(str(value))
         elif isinstance(value, dict | list | tuple | set):
             queue.extend(value.values() if isinstance(value, dict) else value)
         # Loggers hold the path of the run's log.
         elif kind.__dictoffset__ and not kind.__module__.startswith("logging"):
             queue.extend(vars(value).values())
-    return found
+    return texts
 
 
 @cache
@@ -45,11 +45,11 @@ def texts_in_source(file: str) -> set[str]:
         nodes = list(ast.walk(ast.parse(Path(file).read_bytes())))
     except (OSError, SyntaxError, ValueError):
         return set()
-    found = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
+    literals = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
     for node in (node for node in nodes if isinstance(node, ast.JoinedStr)):
         pattern = "".join(str(part.value) if isinstance(part, ast.Constant) else "*" for part in node.values)
-        found |= {pattern.removeprefix("*/")} if "." in pattern or "/" in pattern else set()
-    return {text for text in found if any(map(str.isalnum, text))}
+        literals |= {pattern.removeprefix("*/")} if "." in pattern or "/" in pattern else set()
+    return {text for text in literals if any(map(str.isalnum, text))}
 
 
 def existing(texts: Iterable[str], folders: Iterable[Path]) -> Iterator[str]:

@@ -74,7 +74,7 @@ class Outcome:
             record.attach_all(self.weights)
         started = record.manifest()
         tags = [*started["tags"], *(tag for tag in self.tags if tag not in started["tags"])]
-        notices = [*started["notices"], *(each for each in self.notices if each not in started["notices"])]
+        notices = [*started["notices"], *(notice for notice in self.notices if notice not in started["notices"])]
         record.amend({"facts": self.facts, "tags": tags, "notices": notices})
         record.finish(self.summary, status or self.status, str(self.failure or ""))
         if self.interleavings:

@@ -69,12 +69,12 @@ def find_nearest_step(steps: Sequence[OwnStep], work: Work) -> OwnStep | None:
         cores = abs(math.log(step.work.cores / work.cores))
         return cores, abs(math.log(step.work.batch_size / work.batch_size)), step.work.settings != work.settings
 
-    return min((each for each in steps if each.work.is_native == work.is_native), key=measure_distance, default=None)
+    return min((step for step in steps if step.work.is_native == work.is_native), key=measure_distance, default=None)
 
 
 def parse_steps(entries: Iterable[dict[str, Any]]) -> tuple[OwnStep, ...]:
     """Return the steps that `dataclasses.asdict` has turned into these entries."""
-    return tuple(OwnStep(**each | {"work": Work(**each["work"])}) for each in entries)
+    return tuple(OwnStep(**entry | {"work": Work(**entry["work"])}) for entry in entries)
 
 
 def read_recorded_steps(directory: Path) -> tuple[OwnStep, ...]:

@@ -27,9 +27,9 @@ def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Itera
         option_folders: the user's own folders of options.
         mentioned: groups of strings, some of which may name files that the run needs.
     """
-    kinds = [map(str, each.absolute().glob("*/*.yaml")) for each in option_folders]
-    kinds += [iter(sorted(existing(texts, [Path()]))) for texts in mentioned]  # type: ignore[misc]
-    files = sorted({scrubbed(path) for kind in kinds for path in islice(kind, MOST_FILES)})
+    groups = [map(str, option_folder.absolute().glob("*/*.yaml")) for option_folder in option_folders]
+    groups += [iter(sorted(existing(texts, [Path()]))) for texts in mentioned]  # type: ignore[misc]
+    files = sorted({scrubbed(path) for group in groups for path in islice(group, MOST_FILES)})
     working = scrubbed(str(project_folder()))
     return {KEY: {"folder": scrubbed(os.path.abspath(folder)), "working": working, "files": files}}
 
@@ -60,7 +60,7 @@ class Places:
             else:
                 runtime = yaml.safe_load((now / ".hydra/hydra.yaml").read_text("utf-8"))["hydra"]["runtime"]
                 paths = runtime["output_dir"], runtime["cwd"], *existing(content.get("arguments", ()), [runtime["cwd"]])
-            folder, working, *files = (Path(unscrubbed(each)) for each in paths)
+            folder, working, *files = (Path(unscrubbed(path)) for path in paths)
             return cls(now, folder, working, files)
         except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):
             return cls(now, now, Path.cwd())
@@ -89,10 +89,10 @@ class Places:
         If several candidates exist, the one with the most needed files wins, and the first one on a tie.
         """
         path = Path(os.path.abspath(self.working / os.path.expanduser(recorded)))
-        needed = [each.relative_to(path) for each in self.files if each.is_relative_to(path) and each != path]
+        needed = [file.relative_to(path) for file in self.files if file.is_relative_to(path) and file != path]
 
         def files_in(folder: Path) -> int:
-            return sum(_exists(folder / each) for each in needed)
+            return sum(_exists(folder / file) for file in needed)
 
         beside = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
         candidates = []

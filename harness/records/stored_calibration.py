@@ -151,21 +151,21 @@ def value(name: str, default: Any = None) -> Any:
     if group == "transport":
         return _choose_transport(rest, content)
     is_placeholder = group == SHARED and SHARED not in content  # a run that needs it has it measured first
-    found = OmegaConf.select(content, rest if group == "gloo" or is_placeholder else name, default=default)
-    if found is None:
+    constant = OmegaConf.select(content, rest if group == "gloo" or is_placeholder else name, default=default)
+    if constant is None:
         raise UserError(f"{file} has no {name}: run `{typed('calibrate')}` to make it again")
-    return found
+    return constant
 
 
 def _choose_transport(setting: str, content: DictConfig) -> str:
     """Return the transport that a value of `hardware.transport` means. Files without `measured` are never completed."""
     can_be_measured = "measured" in content and not is_fixed() and find_default_transport() == SHARED
-    usual = SHARED if SHARED in content or can_be_measured else "gloo"
+    automatic = SHARED if SHARED in content or can_be_measured else "gloo"
     rule = "must be auto, shared_memory or gloo"
     require(setting in get_args(TransportSetting), "hardware.transport", rule, setting)
     rule = f"must be auto or gloo, since the calibration {path_in_use()} has no times of shared memory"
-    require(setting in ("auto", "gloo", usual), "hardware.transport", rule, setting)
-    return usual if setting == "auto" else setting
+    require(setting in ("auto", "gloo", automatic), "hardware.transport", rule, setting)
+    return automatic if setting == "auto" else setting
 
 
 @cache

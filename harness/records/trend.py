@@ -58,19 +58,19 @@ def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float)
     (15.0, inf)
     >>> extrapolate_epochs([(4, 0.5), (5, 0.6), (6, 0.5)], target_loss=0.1)
     """
-    losses = [math.log(loss) for _, loss in curve]
+    log_losses = [math.log(loss) for _, loss in curve]
     last = curve[-1][0]
-    if min(losses) == max(losses):
+    if min(log_losses) == max(log_losses):
         return None
-    exponential = [epoch for epoch, _ in curve]
-    power = [math.log(epoch) for epoch, _ in curve]
-    law = min(exponential, power, key=lambda scale: correlation(scale, losses))
-    fit = correlation(law, losses)
-    line = linear_regression(law, losses)
+    linear_epochs = [epoch for epoch, _ in curve]
+    log_epochs = [math.log(epoch) for epoch, _ in curve]
+    axis = min(linear_epochs, log_epochs, key=lambda scale: correlation(scale, log_losses))
+    fit = correlation(axis, log_losses)
+    line = linear_regression(axis, log_losses)
     if fit >= 0:
         return None
-    meets = (math.log(target_loss) - line.intercept) / line.slope
-    needed = RESERVE * max(last, meets if law is exponential else math.exp(min(meets, HUGE)))
+    crossing = (math.log(target_loss) - line.intercept) / line.slope
+    needed = RESERVE * max(last, crossing if axis is linear_epochs else math.exp(min(crossing, HUGE)))
     noise = 1 - fit**2
     if needed <= last * FURTHEST and needed * noise <= last:
         return needed

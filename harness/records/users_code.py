@@ -15,8 +15,8 @@ def hashes(earlier: Mapping[str, str] | None = None) -> dict[str, str]:
     Args:
         earlier: the recorded hashes. Their modules are hashed again, even if they are not imported yet.
     """
-    later = {name: stamp(file)[:16] for name in earlier or () if (file := _on_path(name))}
-    return later | {name: content[:16] for name, (_, content) in _imported().items()}
+    not_imported = {name: stamp(file)[:16] for name in earlier or () if (file := _on_path(name))}
+    return not_imported | {name: content[:16] for name, (_, content) in _imported().items()}
 
 
 def changed_files(recorded: Mapping[str, str]) -> list[Path]:
@@ -34,13 +34,13 @@ def changed_files(recorded: Mapping[str, str]) -> list[Path]:
 
 def _imported() -> dict[str, tuple[Path, str]]:
     """Return the files and hashes of the user's modules, by their paths in the nearest folder of `sys.path`."""
-    folders = sorted({Path(os.path.abspath(each)) for each in sys.path}, key=lambda folder: -len(folder.parts))
-    found = {}
+    folders = sorted({Path(os.path.abspath(folder)) for folder in sys.path}, key=lambda folder: -len(folder.parts))
+    modules = {}
     for name, content in sorted(users_sources().items()):
         file = Path(name)
-        folder = next((each for each in folders if file.is_relative_to(each)), None)
-        found[str(file.relative_to(folder) if folder else Path(*file.parts[-2:]))] = file, content
-    return found
+        folder = next((parent for parent in folders if file.is_relative_to(parent)), None)
+        modules[str(file.relative_to(folder) if folder else Path(*file.parts[-2:]))] = file, content
+    return modules
 
 
 def _on_path(name: str) -> Path | None:

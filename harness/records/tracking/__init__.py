@@ -161,19 +161,21 @@ class WandB(Tracking):
 
         The current WANDB_MODE and WANDB_DIR apply, whatever mode and directory the run had.
         """
-        usual = {"project": DEFAULT_PROJECT, "entity": None, "id": None, "directory": config.get("runs_dir", "runs")}
-        usual["is_project_typed"] = False
-        found = usual | {key: value for key, value in config.get("tracking", {}).items() if key in usual}
-        found["directory"] = os.environ.get("WANDB_DIR") or found["directory"]
-        return cls(**found, mode=os.environ.get("WANDB_MODE", "offline"))
+        defaults = {"project": DEFAULT_PROJECT, "entity": None, "id": None, "directory": config.get("runs_dir", "runs")}
+        defaults["is_project_typed"] = False
+        settings = defaults | {key: value for key, value in config.get("tracking", {}).items() if key in defaults}
+        settings["directory"] = os.environ.get("WANDB_DIR") or settings["directory"]
+        return cls(**settings, mode=os.environ.get("WANDB_MODE", "offline"))
 
     @classmethod
     def recorded_in(cls, config: Mapping[str, Any]) -> "WandB | None":
         """Return the settings with which a run with this configuration was tracked; None if it is not on W&B."""
-        given = config.get("tracking", {})
-        if not {"project", "entity", "mode", "directory"} <= given.keys() or given["mode"] == "disabled":
+        tracking = config.get("tracking", {})
+        if not {"project", "entity", "mode", "directory"} <= tracking.keys() or tracking["mode"] == "disabled":
             return None
-        return cls(**{field.name: given[field.name] for field in fields(cls) if field.name in given})._direct_run()
+        return cls(
+            **{field.name: tracking[field.name] for field in fields(cls) if field.name in tracking}
+        )._direct_run()
 
     @override
     def open(self, info: RunInfo) -> Tracker:
@@ -201,9 +203,9 @@ def with_destination(config: dict[str, Any]) -> dict[str, Any]:
     tracking = config.get("tracking", {})
     if tracking.get("_target_") != f"{__name__}.WandB" or MODES.get(tracking["mode"]) != "online":
         return config
-    named = WandB(tracking["project"], tracking["entity"], "online", "")
-    used = replace(named, is_project_typed=tracking.get("is_project_typed", False))._follow_init()
-    if (used.entity, used.project) == (named.entity, named.project):
+    configured = WandB(tracking["project"], tracking["entity"], "online", "")
+    used = replace(configured, is_project_typed=tracking.get("is_project_typed", False))._follow_init()
+    if (used.entity, used.project) == (configured.entity, configured.project):
         return config
     return config | {"tracking": tracking | {"entity": used.entity, "project": used.project, "is_project_typed": True}}
 

@@ -44,12 +44,12 @@ class UsersTracking(Tracking):
 
     @override
     def open(self, info: RunInfo) -> Tracker:
-        own = copy.deepcopy(self.tracker)
+        tracker = copy.deepcopy(self.tracker)
         folder = Path(info.folder or "")
         folder.mkdir(parents=True, exist_ok=True)
-        with reported(f"tracking: {type(own).__name__}.begin fails", "correct its code or its settings"):
-            own.begin(info.name, folder, copy.deepcopy(info.config))
-        return _Guarded(own)
+        with reported(f"tracking: {type(tracker).__name__}.begin fails", "correct its code or its settings"):
+            tracker.begin(info.name, folder, copy.deepcopy(info.config))
+        return _Guarded(tracker)
 
 
 class _Guarded(Tracker):

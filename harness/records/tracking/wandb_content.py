@@ -130,5 +130,5 @@ def logged_summary(info: RunInfo, summary: Mapping[str, Any]) -> Summary:
 
 def running_summary(info: RunInfo) -> Summary:
     """Return what `summary.json` holds until a run ends."""
-    named = {"run/id": info.id, "run/name": info.name, "run/kind": info.kind}
-    return named | {"run/status": "running", "time/clock": info.clock_kind}
+    identity = {"run/id": info.id, "run/name": info.name, "run/kind": info.kind}
+    return identity | {"run/status": "running", "time/clock": info.clock_kind}

@@ -111,8 +111,8 @@ def describe_offline(settings: "WandB", parts: Sequence[Path]) -> str:
     """Return the commands that show and upload an offline run, with paths that work where the user has typed."""
     home = Path(settings.directory, "wandb")
     everything = str(home) if home.is_absolute() else os.path.relpath(home, typed_in())
-    own = [os.path.relpath(each, typed_in()) for each in parts]
-    return f"wandb leet {shlex.quote(everything)}; to upload: wandb sync {shlex.join(own)}"
+    paths = [os.path.relpath(part, typed_in()) for part in parts]
+    return f"wandb leet {shlex.quote(everything)}; to upload: wandb sync {shlex.join(paths)}"
 
 
 def mark_latest(folder: Path) -> None:
@@ -168,13 +168,15 @@ class OfflineRun:
             exit_code: None for a run that goes on.
             absorbed: further folders in which W&B's service has written the run.
         """
-        parts = list(dict.fromkeys(each.absolute() for each in (*self.parts(), *absorbed)))
+        parts = list(dict.fromkeys(folder.absolute() for folder in (*self.parts(), *absorbed)))
         self._axes = Axes(self._info)
         records = [*self._beginning(parts, tags), *self._encoded(rows, first_step=0)]
-        kept = self._kept(parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES})
-        if self._info.working_git and not any(wandb_log.ENVIRONMENT in wandb_log.field_numbers(each) for each in kept):
-            kept.append(wandb_log.encode_environment(self._info.working_git))
-        records += kept
+        old_records = self._kept(parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES})
+        if self._info.working_git and not any(
+            wandb_log.ENVIRONMENT in wandb_log.field_numbers(record) for record in old_records
+        ):
+            old_records.append(wandb_log.encode_environment(self._info.working_git))
+        records += old_records
         runtime_s = int(rows[-1].get("time/wall_s", 0)) if rows else 0
         times = {"_runtime": runtime_s, "_wandb": {"runtime": runtime_s}} | ({"_step": len(rows) - 1} if rows else {})
         if (position := find_compared_up_to(rows)) >= 0:
@@ -184,9 +186,9 @@ class OfflineRun:
             records.append(wandb_log.encode_exit(exit_code, runtime_s))
         self._replace(wandb_log.HEADER + wandb_log.frame_records(records, len(wandb_log.HEADER)))
         self._num_rows = len(rows)
-        for each in parts:
-            if each != self._folder:
-                shutil.rmtree(each)
+        for folder in parts:
+            if folder != self._folder:
+                shutil.rmtree(folder)
 
     def append_rows(self, rows: Sequence[Row]) -> None:
         """Add rows to the file that `write` has begun."""
@@ -214,9 +216,9 @@ class OfflineRun:
     def _beginning(self, parts: Sequence[Path], tags: Sequence[str]) -> list[bytes]:
         fields = run_fields(self._settings, self._info, tags)
         fields |= {"entity": self._settings.entity, "project": self._settings.project}
-        others = [each for each in folders(self._settings, self._id) if each.absolute() not in parts]
+        others = [folder for folder in folders(self._settings, self._id) if folder.absolute() not in parts]
         run = wandb_log.encode_run(fields, self._started_s, bool(self._settings.id and others), self._info.working_git)
-        return [run, *(wandb_log.encode_metric(**each) for each in metric_definitions(self._info))]
+        return [run, *(wandb_log.encode_metric(**definition) for definition in metric_definitions(self._info))]
 
     def _encoded(self, rows: Sequence[Row], first_step: int) -> list[bytes]:
         records = []
@@ -231,8 +233,8 @@ class OfflineRun:
         return records
 
     def _kept(self, parts: Sequence[Path], kinds: set[int]) -> list[bytes]:
-        records = (each for part in parts for each in wandb_log.read_records((part / self._file.name).read_bytes()))
-        return [each for each in records if wandb_log.field_numbers(each) & kinds]
+        records = (record for part in parts for record in wandb_log.read_records((part / self._file.name).read_bytes()))
+        return [record for record in records if wandb_log.field_numbers(record) & kinds]
 
     def _replace(self, content: bytes) -> None:
         if self._file.exists() and self._file.read_bytes() == content:

@@ -82,7 +82,11 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     Raises:
         UserError: if the runs cannot be written offline either.
     """
-    online = [each for each in revisions if each.settings.mode == "online" and not unsent(each.settings, each.id)]
+    online = [
+        revision
+        for revision in revisions
+        if revision.settings.mode == "online" and not unsent(revision.settings, revision.id)
+    ]
     baselines = write_baselines(revisions)
     done: set[str] = set()
     if online:
@@ -90,12 +94,12 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
             UserError, ImportError
         ):  # stop at the first failure, so that the others do not wait for the server
             _write_online(online, done, baselines)
-    offline = [each for each in revisions if each.id not in done]
-    for each in offline:
+    offline = [revision for revision in revisions if revision.id not in done]
+    for revision in offline:
         try:
-            _write_offline(each)
+            _write_offline(revision)
         except OSError as error:
-            raise UserError(unwritable(Path(each.settings.directory, "wandb"), error)) from error
+            raise UserError(unwritable(Path(revision.settings.directory, "wandb"), error)) from error
     refused = [revision for revision in offline if revision.settings.mode == "online"]
     if not all(any(folder.glob("*.wandb.synced")) for folder in baselines):
         refused += online
@@ -133,17 +137,17 @@ def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequ
     from harness.records.tracking import wandb_runs, wandb_tracker  # noqa: PLC0415 - wandb takes a second to import
 
     with wandb_runs.uploading(revisions[0].settings, "the new summaries"):
-        for each in revisions:
-            earlier = folders(each.settings, each.id)
-            run = wandb_tracker.begin_run(each.settings, each.info, resumes=True)
+        for revision in revisions:
+            earlier = folders(revision.settings, revision.id)
+            run = wandb_tracker.begin_run(revision.settings, revision.info, resumes=True)
             try:
                 # Points against a new baseline must not continue the curves that the server has against the old one.
-                if OWN_ID not in each.summary or run.summary.get(COMPARED_UP_TO) is None:
-                    wandb_tracker.send_missing_rows(run, each.info, each.rows, Axes(each.info))
-                wandb_tracker.replace_summary(run, each.info, each.summary)
+                if OWN_ID not in revision.summary or run.summary.get(COMPARED_UP_TO) is None:
+                    wandb_tracker.send_missing_rows(run, revision.info, revision.rows, Axes(revision.info))
+                wandb_tracker.replace_summary(run, revision.info, revision.summary)
             finally:
-                wandb_runs.finish_run(run, exit_code_of(each.summary))
-            done.add(each.id)
+                wandb_runs.finish_run(run, exit_code_of(revision.summary))
+            done.add(revision.id)
             if earlier:  # the new folder has no curves, and `wandb leet` would open on it
                 shutil.rmtree(run.settings.sync_dir, ignore_errors=True)
                 mark_latest(earlier[-1])

@@ -211,7 +211,7 @@ def begin(
     """
     Path(settings.directory).mkdir(parents=True, exist_ok=True)
     timeout_s = float(os.environ.get("WANDB_INIT_TIMEOUT") or INIT_TIMEOUT_S)
-    own = wandb.Settings(
+    run_settings = wandb.Settings(
         console="off",
         disable_git=not git,
         finish_timeout=finish_timeout_s or FINISH_TIMEOUT_S,
@@ -230,7 +230,7 @@ def begin(
             mode="online" if settings.mode == "online" else "offline",
             dir=settings.directory,
             reinit="create_new",
-            settings=own,
+            settings=run_settings,
             **who,
         )
 
@@ -259,10 +259,10 @@ def _require_key() -> None:
     online = "tracking.mode=online (WANDB_MODE) needs a"
     try:
         # The public login() would prompt for a missing key.
-        found = authenticate_session(host=host, source="twinclock", prompt=False)
+        credentials = authenticate_session(host=host, source="twinclock", prompt=False)
     except wandb.errors.AuthenticationError as error:
         raise UserError(f"{online} valid W&B key ({error}): run `wandb login`") from error
-    if found is None:
+    if credentials is None:
         raise UserError(f"{online} W&B key for {host}: run `wandb login`, set WANDB_API_KEY, or choose offline")
 
 
@@ -302,12 +302,12 @@ def how_to_look(settings: WandB, run: wandb.Run) -> str:
     if settings.mode == "online":
         return str(run.url)
     parts = (*unsent(settings, run.id), Path(run.settings.sync_dir))
-    return describe_offline(settings, list(dict.fromkeys(each.absolute() for each in parts)))
+    return describe_offline(settings, list(dict.fromkeys(part.absolute() for part in parts)))
 
 
 def sync_command(settings: WandB, run: wandb.Run) -> str:
     """Return the command that uploads a run, with its offline parts from before it was resumed."""
-    parts = dict.fromkeys(os.path.relpath(str(each)) for each in (*unsent(settings, run.id), run.settings.sync_dir))
+    parts = dict.fromkeys(os.path.relpath(str(part)) for part in (*unsent(settings, run.id), run.settings.sync_dir))
     return f"wandb sync {'' if run.settings.mode == 'offline' else '--include-online '}{shlex.join(parts)}"
 
 

@@ -136,8 +136,8 @@ def _unmark_failed(folders: Sequence[Path], scratch: Path) -> list[str]:
     """Delete the markers of the runs for which the command has logged or printed an error, and return the errors."""
     errors = read_log(scratch.glob(LOGS), GIVEN_UP)
     for line in _read_errors(scratch):
-        if named := re.search(r"ERROR \[[^]]*/([^]]+)]", line):  # ERROR [project/id] ...
-            errors.setdefault(f"run-{named[1]}.wandb", line)
+        if match := re.search(r"ERROR \[[^]]*/([^]]+)]", line):  # ERROR [project/id] ...
+            errors.setdefault(f"run-{match[1]}.wandb", line)
     failures = []
     for folder in folders:
         error = errors.get(_find_run_file(folder).name)

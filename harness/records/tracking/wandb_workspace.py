@@ -312,7 +312,7 @@ def _replace_symbols(name: str) -> str:
     >>> _replace_symbols("lr=0.1: a~b")
     'lr-0.1: a-b'
     """
-    return "".join("-" if unicodedata.category(each).startswith(("S", "Cs")) else each for each in name)
+    return "".join("-" if unicodedata.category(character).startswith(("S", "Cs")) else character for character in name)
 
 
 def _report_sections(report: ShownReport) -> list[ws.Section]:

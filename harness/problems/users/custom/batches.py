@@ -122,18 +122,18 @@ class Batches:
 
     def read_samples(self, indices: list[int]) -> list[Any]:
         """Return samples as the dataset gives them. An error names the one that cannot be read."""
-        at_once = getattr(self.dataset, "__getitems__", None)
+        read_many = getattr(self.dataset, "__getitems__", None)
         samples = []
         try:
-            if at_once:
-                return at_once(indices)
+            if read_many:
+                return read_many(indices)
             for index in indices:
                 samples.append(self.dataset[index])
             return samples
         except TwinclockError:
             raise
         except Exception:
-            failed = indices if at_once else [indices[len(samples)]]
+            failed = indices if read_many else [indices[len(samples)]]
             for index in failed if len(failed) > 1 else ():
                 self.read_samples([index])
             with reported(f"{_named(failed)} of {self.field} cannot be read", "correct the dataset or its files"):
@@ -141,12 +141,12 @@ class Batches:
 
     def _blamed(self, indices: list[int]) -> UserError | None:
         """Narrow a failing batch down to one sample, two samples or all of them, and return that part's error."""
-        alone = [[each] for each in indices]
-        pairs = [[indices[0], each] for each in indices[1:]]
+        singles = [[index] for index in indices]
+        pairs = [[indices[0], index] for index in indices[1:]]
         # Every sample fails alone: all are bad, or `collate_fn` needs several.
-        if len(indices) > 1 and all(map(self._error_of, alone)):
-            alone = []
-        for part in (*alone, *pairs, indices):
+        if len(indices) > 1 and all(map(self._error_of, singles)):
+            singles = []
+        for part in (*singles, *pairs, indices):
             if error := self._error_of(part):
                 return UserError(f"in {_named(part)} of {self.field}, {error}")
         return None
@@ -181,8 +181,8 @@ class Batches:
             parts = dict(enumerate(sample if isinstance(sample, tuple | list) else [sample]))
         if self.user is not None:
             self.user.remove_from_(parts)
-        usual = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else list(parts)[-1:]
-        target = usual[0] if self.target is None and len(usual) == 1 else self.target
+        candidates = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else list(parts)[-1:]
+        target = candidates[0] if self.target is None and len(candidates) == 1 else self.target
         inputs = self.inputs or [key for key, part in parts.items() if key != target and not _is_text(part)]
         if self.has_own_loss and parts.keys() >= set(inputs) and (target in parts or self.target is None):
             taken = [key for key in parts if key in (*inputs, target)] if not self.inputs else [*inputs, target]
@@ -198,8 +198,8 @@ class Batches:
         parts: dict = {name: getattr(batch, str(name)) for name in names if getattr(batch, str(name), None) is not None}
         if self.user is not None:
             self.user.remove_from_(parts)
-        usual = [name for name in _TARGETS if name in parts]
-        target = usual[0] if self.target is None and len(usual) == 1 else self.target
+        candidates = [name for name in _TARGETS if name in parts]
+        target = candidates[0] if self.target is None and len(candidates) == 1 else self.target
         rule = f"must name an attribute of the {type(batch).__name__} that is a batch"
         require(parts.keys() >= set(self.inputs), "problem.inputs", rule, self.inputs)
         require(target in parts or (self.has_own_loss and self.target is None), "problem.target", rule, target)
@@ -228,7 +228,7 @@ def _named(indices: list[int]) -> str:
     >>> _named([37]), _named([3, 37]), _named([*range(20)])
     ('sample 37', 'samples 3 and 37', 'samples 0, 1, 2, 3, 4, 5, 6, 7 and 12 more')
     """
-    indices = [each % SHARE_INDICES for each in indices]
+    indices = [index % SHARE_INDICES for index in indices]
     *first, last = indices if len(indices) <= _LISTED else [*indices[:_LISTED], f"{len(indices) - _LISTED} more"]
     return f"samples {', '.join(map(str, first))} and {last}" if first else f"sample {last}"
 
@@ -245,7 +245,7 @@ def _is_plain_tensor(value: Any) -> bool:
 
 
 def _is_text(part: Any) -> bool:
-    return not isinstance(part, torch.Tensor | np.ndarray) and all(isinstance(each, str) for each in tree_leaves(part))
+    return not isinstance(part, torch.Tensor | np.ndarray) and all(isinstance(leaf, str) for leaf in tree_leaves(part))
 
 
 def _with_arrays(value: Any) -> Any:
@@ -253,9 +253,9 @@ def _with_arrays(value: Any) -> Any:
     if isinstance(value, np.ndarray) or _is_numbers(value):
         return np.array(value)
     if isinstance(value, Mapping):
-        return {key: _with_arrays(item) for key, item in value.items()}
+        return {key: _with_arrays(part) for key, part in value.items()}
     return type(value)(map(_with_arrays, value)) if type(value) in (tuple, list) else value
 
 
 def _is_numbers(value: Any) -> bool:
-    return isinstance(value, list) and all(isinstance(item, Number) or _is_numbers(item) for item in value)
+    return isinstance(value, list) and all(isinstance(member, Number) or _is_numbers(member) for member in value)

@@ -50,9 +50,9 @@ class Caster:
         """Cast the model to the dtype. Before `decide`, all of its floating-point buffers are cast too."""
         buffers = self._keepable(model)
         getattr(model, CASTS[self._dtype])()
-        for each in buffers:
-            if each.kind in (self._kept or ()):
-                each.module._buffers[each.name] = each.original
+        for buffer in buffers:
+            if buffer.kind in (self._kept or ()):
+                buffer.module._buffers[buffer.name] = buffer.original
         return model
 
     def is_undecided(self, model: nn.Module) -> bool:
@@ -77,31 +77,33 @@ class Caster:
         prepare_(getattr(model, CASTS[self._dtype])())
 
         def works(kept: Collection[Kind]) -> bool:
-            for each in buffers:
-                dtype = each.original.dtype if each.kind in kept else getattr(torch, self._dtype)
-                each.module._buffers[each.name] = each.original.to(next(model.parameters()).device, dtype, copy=True)
+            for buffer in buffers:
+                dtype = buffer.original.dtype if buffer.kind in kept else getattr(torch, self._dtype)
+                buffer.module._buffers[buffer.name] = buffer.original.to(
+                    next(model.parameters()).device, dtype, copy=True
+                )
             return _trains(model, loss)
 
-        kinds = dict.fromkeys(each.kind for each in buffers)
-        kept = set[Kind]()
+        kinds = dict.fromkeys(buffer.kind for buffer in buffers)
+        uncast = set[Kind]()
         if works(kinds):
-            kept.update(kinds)
+            uncast.update(kinds)
         for kind in kinds:
-            if kind not in kept and works({*kept, kind}):
-                kept.add(kind)
-        self._results[_KEPT] = tuple(sorted(kept))
-        return bool(kept) or works(kept)
+            if kind not in uncast and works({*uncast, kind}):
+                uncast.add(kind)
+        self._results[_KEPT] = tuple(sorted(uncast))
+        return bool(uncast) or works(uncast)
 
     def _keepable(self, model: nn.Module) -> list[_Buffer]:
         """Return the buffers that a cast would round; if the parameters need no cast, all that a cast would change."""
         dtype = getattr(torch, self._dtype)
-        is_cast = all(each.dtype == dtype for each in model.parameters() if each.is_floating_point())
+        is_cast = all(parameter.dtype == dtype for parameter in model.parameters() if parameter.is_floating_point())
         return [
-            _Buffer(module, name, each)
+            _Buffer(module, name, buffer)
             for module in model.modules()
-            for name, each in module.named_buffers(recurse=False, remove_duplicate=False)
-            if each.is_floating_point() and each.dtype != dtype and not nn.parameter.is_lazy(each)
-            if is_cast or each.itemsize >= dtype.itemsize
+            for name, buffer in module.named_buffers(recurse=False, remove_duplicate=False)
+            if buffer.is_floating_point() and buffer.dtype != dtype and not nn.parameter.is_lazy(buffer)
+            if is_cast or buffer.itemsize >= dtype.itemsize
         ]
 
 

@@ -59,14 +59,14 @@ def _listed_targets(dataset: Any, column: int) -> torch.Tensor:
         return _listed_targets(dataset.dataset, column)[dataset.indices]
     if isinstance(dataset, TensorDataset):
         return dataset.tensors[column]
-    listed = (getattr(dataset, name, None) for name in ("targets", "labels", "y"))
-    return torch.as_tensor(next((each for each in listed if isinstance(each, list | torch.Tensor)), None))
+    candidates = (getattr(dataset, name, None) for name in ("targets", "labels", "y"))
+    return torch.as_tensor(next((targets for targets in candidates if isinstance(targets, list | torch.Tensor)), None))
 
 
 def tokens_in(batch: tuple) -> int:
     """Return the number of tokens in a batch's first input of integer sequences; 0 if there is no such input."""
     inputs = tree_leaves(batch[:2])
-    return next((each.numel() for each in inputs if each.dtype == torch.int64 and each.dim() == 2), 0)
+    return next((tensor.numel() for tensor in inputs if tensor.dtype == torch.int64 and tensor.dim() == 2), 0)
 
 
 def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bool]) -> int | None:
@@ -75,11 +75,11 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
     Returns:
         None if samples have no tokens, or if their number depends on the order of a map-style dataset.
     """
-    of_pair = tokens_in(batches.read([0, 1 % len(batches.dataset)]))
-    if not of_pair:
+    pair_tokens = tokens_in(batches.read([0, 1 % len(batches.dataset)]))
+    if not pair_tokens:
         return None
     if has_one_shape():
-        return math.ceil(tokens / (of_pair // 2))
+        return math.ceil(tokens / (pair_tokens // 2))
     if not isinstance(batches.dataset, Stream):
         return None
     size = 2

@@ -55,8 +55,8 @@ def list_test_set_notes(problem: "Supervised") -> list[str]:
         is_cut = isinstance(dataset, Stream) and size == most
         notes += note_untested_samples(problem, most, None if is_cut else size)
     elif size > most:
-        some = f"eval/* are measured on {most:,} of the {size:,} samples of problem.test_dataset"
-        notes.append(f"{some}: for all of them set problem.evaluated_samples={size}")
+        warning = f"eval/* are measured on {most:,} of the {size:,} samples of problem.test_dataset"
+        notes.append(f"{warning}: for all of them set problem.evaluated_samples={size}")
     if isinstance(dataset, Stream) and not dataset.is_repeatable:
         notes.append("problem.test_dataset has no seed, so runs may measure eval/* on different samples")
     return notes

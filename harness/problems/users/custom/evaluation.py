@@ -60,11 +60,11 @@ def _classified(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Ten
     if outputs.dim() == 2 and targets.shape == outputs.shape[:1]:
         scores = outputs
         labels = targets
-    elif found := next((each for each in losses if _has_all_labels(each, targets)), None):
-        assert found.scores is not None
-        scores = found.scores.movedim(1, -1).flatten(0, -2)
-        labels = found.labels.flatten()
-        ignored = found.ignored
+    elif matching := next((loss for loss in losses if _has_all_labels(loss, targets)), None):
+        assert matching.scores is not None
+        scores = matching.scores.movedim(1, -1).flatten(0, -2)
+        labels = matching.labels.flatten()
+        ignored = matching.ignored
     else:
         return None
     counted = (labels >= 0) & (labels.long() < scores.shape[1]) & (labels.long() != ignored)
@@ -75,10 +75,10 @@ def _has_all_labels(loss: Labelled, targets: Tensor) -> bool:
     """Return whether a loss got exactly the targets that are not ignored, perhaps without the first position."""
     if loss.scores is None or loss.scores.dim() < 2 or targets.dim() < 2:
         return False
-    given = loss.labels.long()
+    loss_labels = loss.labels.long()
     classes = loss.scores.shape[1]
-    for wanted in (targets.long(), targets[:, 1:].long()):
-        counted = (wanted >= 0) & (wanted < classes) & (wanted != loss.ignored)
-        if torch.equal(given[given != loss.ignored], wanted[counted]):
+    for expected in (targets.long(), targets[:, 1:].long()):
+        counted = (expected >= 0) & (expected < classes) & (expected != loss.ignored)
+        if torch.equal(loss_labels[loss_labels != loss.ignored], expected[counted]):
             return True
     return False

@@ -70,10 +70,12 @@ def build_on_meta(
         model = (caster or Caster(dtype)).cast_(_made(node, problem))
     if model is None or _is_lazy(model):
         model = build_on_cpu(node, dtype, forward, caster, loss, problem)
-    if all(each.is_meta for each in (*model.parameters(), *model.buffers())):
+    if all(tensor.is_meta for tensor in (*model.parameters(), *model.buffers())):
         return model
-    copies = {id(each): each.to("meta") for each in model.buffers()}
-    copies |= {id(each): nn.Parameter(each.to("meta"), each.requires_grad) for each in model.parameters()}
+    copies = {id(buffer): buffer.to("meta") for buffer in model.buffers()}
+    copies |= {
+        id(parameter): nn.Parameter(parameter.to("meta"), parameter.requires_grad) for parameter in model.parameters()
+    }
     return copy.deepcopy(model, copies)  # `to("meta")` would untie weights
 
 

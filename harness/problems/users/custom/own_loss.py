@@ -24,14 +24,14 @@ def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[tor
         kwargs = {"labels" if key == "label" else key: value for key, value in kwargs.items()}
     outputs = model(*args, **kwargs)
     if isinstance(outputs, tuple | list) and not hasattr(outputs, "loss"):
-        scalars = [each for each in outputs if torch.is_tensor(each) and each.dim() == 0]
-        others = [each for each in outputs if torch.is_tensor(each) and each.dim()]
+        scalars = [output for output in outputs if torch.is_tensor(output) and output.dim() == 0]
+        others = [output for output in outputs if torch.is_tensor(output) and output.dim()]
         loss = next(iter(scalars), None)
         outputs = next(iter(others), None)
     else:
         loss = outputs.get("loss") if isinstance(outputs, Mapping) else getattr(outputs, "loss", outputs)
     if not (isinstance(loss, torch.Tensor) and loss.dim() == 0):
-        given = ", ".join(kwargs) or "the parts of a sample"
+        arguments = ", ".join(kwargs) or "the parts of a sample"
         fix = "give the samples `labels`, let the model return a scalar or an output with `loss`, or name a loss"
-        raise UserError(f"problem.loss={OWN}, and the model returns no loss for {given}: {fix}")
+        raise UserError(f"problem.loss={OWN}, and the model returns no loss for {arguments}: {fix}")
     return loss, outputs

@@ -133,24 +133,29 @@ class Supervised(Layered):
 
         with suppress(UserError, SystemExit):  # imports keep their order, but `result.model` must work without data
             imported(self.dataset, "problem.dataset")
-        given = imported(self.model, "problem.model"), self.dtype, self._shape_lazy_layers_, self._caster, loss
+        arguments = imported(self.model, "problem.model"), self.dtype, self._shape_lazy_layers_, self._caster, loss
         with forked_generators(seed):  # seed again, since the first import may have drawn random numbers
             if device.type == "meta":
-                model = build_on_meta(*given, None if self.is_fake else self).to(device)
+                model = build_on_meta(*arguments, None if self.is_fake else self).to(device)
             else:
-                model = build_on_cpu(*given, self).to(device)
+                model = build_on_cpu(*arguments, self).to(device)
             model.train()
         return model
 
     @override
     def tokenizer_to_save(self, model: nn.Module) -> Any:
-        held = (getattr(each, "tokenizer", None) for each in (self._batches().collate_fn, self._batches().dataset))
-        return next((each for each in held if hasattr(each, "save_pretrained")), super().tokenizer_to_save(model))
+        tokenizers = (
+            getattr(owner, "tokenizer", None) for owner in (self._batches().collate_fn, self._batches().dataset)
+        )
+        return next(
+            (tokenizer for tokenizer in tokenizers if hasattr(tokenizer, "save_pretrained")),
+            super().tokenizer_to_save(model),
+        )
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the tensors of a batch, on the device of the indices: the inputs, then the targets."""
         rows = self._batches().read_leaves(samples.tolist())
-        return tuple([each if samples.is_cpu and each.is_cpu else each.to(samples.device) for each in rows])
+        return tuple([row if samples.is_cpu and row.is_cpu else row.to(samples.device) for row in rows])
 
     @property
     @override
@@ -203,8 +208,12 @@ class Supervised(Layered):
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
         train = evaluate_set(self, model, "dataset", {} if self.test_dataset else self._metrics)
         test = evaluate_set(self, model, "test_dataset", self._metrics) if self.test_dataset else {}
-        own = {key: value for key, value in train.items() if key != "accuracy" or (key in self._metrics and not test)}
-        return {f"train/{key}": own[key] for key in own} | {f"eval/{key}": test[key] for key in test}
+        reported_train = {
+            key: value for key, value in train.items() if key != "accuracy" or (key in self._metrics and not test)
+        }
+        return {f"train/{key}": reported_train[key] for key in reported_train} | {
+            f"eval/{key}": test[key] for key in test
+        }
 
     @property
     @override
@@ -215,19 +224,19 @@ class Supervised(Layered):
         """Evaluate the mean probabilities if the loss is torch's cross entropy or NLL, otherwise the mean outputs."""
         require(self.loss_ != OWN, "problem.loss", "must take the mean outputs of an ensemble's members", OWN)
         loss = self._get_losses(torch.device("cpu")).first
-        of_classes = nn.CrossEntropyLoss, nn.NLLLoss, nn.functional.cross_entropy, nn.functional.nll_loss
-        has_probabilities = getattr(loss, "func", type(loss)) in of_classes
+        class_losses = nn.CrossEntropyLoss, nn.NLLLoss, nn.functional.cross_entropy, nn.functional.nll_loss
+        has_probabilities = getattr(loss, "func", type(loss)) in class_losses
         return self.evaluate(MeanProbability(models, dim=1) if has_probabilities else MeanOutput(models))
 
     @override
     def samples_to_inspect(self) -> torch.Tensor:
-        usual = super().samples_to_inspect()
+        samples = super().samples_to_inspect()
         user = self._batches().user
         is_user_last = user is not None and user.key == (user.num_parts or 0) - 1
-        unusual = extreme_targets(self._batches().dataset, -2 if is_user_last else -1)
-        if len(usual) == self.num_samples:
-            return usual
-        return torch.tensor(list(dict.fromkeys(torch.cat([usual[:4], unusual, usual[4:]]).tolist())))
+        extremes = extreme_targets(self._batches().dataset, -2 if is_user_last else -1)
+        if len(samples) == self.num_samples:
+            return samples
+        return torch.tensor(list(dict.fromkeys(torch.cat([samples[:4], extremes, samples[4:]]).tolist())))
 
     @property
     @override

@@ -22,8 +22,8 @@ def naming_bad_lines(pattern: str, column: str) -> Iterator[None]:
         yield
     except Exception as error:
         for path in [Path(pattern)] if Path(pattern).is_file() else map(Path, sorted(glob.glob(pattern))):
-            if ".jsonl" in path.suffixes and (found := _first_fault(path, column)):
-                raise UserError(f"problem.dataset={path} {found}: correct or remove that line") from error
+            if ".jsonl" in path.suffixes and (fault := _first_fault(path, column)):
+                raise UserError(f"problem.dataset={path} {fault}: correct or remove that line") from error
         raise
 
 

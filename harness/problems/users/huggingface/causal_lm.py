@@ -218,14 +218,18 @@ class CausalLM(NextToken):
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the mean loss per token, over evenly spaced samples of each set."""
-        own = Measurement(build_metrics(self.metrics))
+        measurement = Measurement(build_metrics(self.metrics))
         has_test = bool(self._corpus.test.num_samples)
-        loss, _ = self._measure(model, self._corpus.train, self.evaluated_samples, None if has_test else own.add)
-        found = {"train/loss": loss}
+        loss, _ = self._measure(
+            model, self._corpus.train, self.evaluated_samples, None if has_test else measurement.add
+        )
+        scores = {"train/loss": loss}
         if has_test:
             tested = count_tested_samples(self, self.evaluated_samples)
-            found["eval/loss"], found["eval/accuracy"] = self._measure(model, self._corpus.test, tested, own.add)
-        return found | own.values("eval/" if has_test else "train/")
+            scores["eval/loss"], scores["eval/accuracy"] = self._measure(
+                model, self._corpus.test, tested, measurement.add
+            )
+        return scores | measurement.values("eval/" if has_test else "train/")
 
     @property
     @override
@@ -244,8 +248,10 @@ class CausalLM(NextToken):
     def model_size(self) -> tuple[int, str] | None:
         if self.fake:
             return None
-        trained = [each for each in shapes_of(self).parameters() if each.requires_grad]
-        return sum(each.nbytes for each in trained), f"{sum(map(torch.numel, trained)):,} trainable parameters"
+        trained = [parameter for parameter in shapes_of(self).parameters() if parameter.requires_grad]
+        return sum(
+            parameter.nbytes for parameter in trained
+        ), f"{sum(map(torch.numel, trained)):,} trainable parameters"
 
     @override
     def notices(self) -> list[str]:
@@ -256,13 +262,13 @@ class CausalLM(NextToken):
             return [*super().notices(), *assumed, *self._source.notes_of_config()]
         # Reading the samples now refuses ids from a different tokenizer before the run.
         self.gather(evenly(self._corpus.train.num_samples, self.evaluated_samples))
-        found = [*super().notices(), *self._corpus.notices, *self._source.notes_of_config()]
+        notes = [*super().notices(), *self._corpus.notices, *self._source.notes_of_config()]
         if missing := self._source.missing_weights:
             lacks = f"lacks {len(missing)} weights, such as {missing[0]}"
-            found.append(f"problem.model={self.model} {lacks}: they start at random")
+            notes.append(f"problem.model={self.model} {lacks}: they start at random")
         size = self._corpus.test.num_samples
         is_cut = self.training_stream is not None and not self.test_path and size == self.evaluated_samples
-        return found + note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
+        return notes + note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
 
     def _measure(self, model: nn.Module, windows: Windows, most: int, seen: Seen | None) -> tuple[float, float]:
         batches = evenly(windows.num_samples, most).split(self.minibatch_size)

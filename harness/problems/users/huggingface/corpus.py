@@ -89,7 +89,9 @@ def _needed_tokens(problem: "CausalLM") -> int | None:
         return None
     held_out = 0.0 if problem.test_path or problem.test_split else problem.test_fraction
     shares = [(problem.max_samples, 1 - held_out), (problem.evaluated_samples, held_out)]
-    return max(_ALWAYS_TOKENIZED, *(math.ceil((n * problem.context + 2) / share) for n, share in shares if share))
+    return max(
+        _ALWAYS_TOKENIZED, *(math.ceil((count * problem.context + 2) / share) for count, share in shares if share)
+    )
 
 
 def between_words(parts: Iterable[str]) -> Iterator[str]:
@@ -101,7 +103,7 @@ def between_words(parts: Iterable[str]) -> Iterator[str]:
     rest = ""
     for part in parts:
         if rest:
-            end = found.end() if (found := _UP_TO_LAST_WORD.match(rest)) else len(rest)
+            end = match.end() if (match := _UP_TO_LAST_WORD.match(rest)) else len(rest)
             yield rest[:end]
             rest = rest[end:]
         rest += part
@@ -119,7 +121,9 @@ class Reader:
     def files(self, pattern: str, field: str, most: int | None = None) -> Tokens:
         """Return the tokens of some files. Tokenizing ends after `most` tokens."""
         name = os.path.expanduser(pattern)
-        paths = [] if os.path.exists(name) else [Path(each) for each in sorted(glob.glob(name)) if os.path.isfile(each)]
+        paths = (
+            [] if os.path.exists(name) else [Path(match) for match in sorted(glob.glob(name)) if os.path.isfile(match)]
+        )
         paths = paths or [find(pattern, self._problem.download, field)]
         for path in paths:
             if path.suffix in _BUILDERS:
@@ -141,7 +145,7 @@ class Reader:
             texts = [name for name, kind in rows.features.items() if "string" in str(getattr(kind, "dtype", ""))]
             rule = f"must be a column of text in {problem.dataset} ({', '.join(texts) or 'it has none'})"
             require(problem.text_column in texts, "problem.text_column", rule, problem.text_column)
-        files = [stamp(Path(each["filename"])) for each in rows.cache_files]
+        files = [stamp(Path(cache_file["filename"])) for cache_file in rows.cache_files]
         source = [rows._fingerprint, *files, split, problem.text_column]
         return Tokens([self._cached(source, (partial(self._joined, texts) for texts in self._texts(rows)), most)])
 

@@ -21,11 +21,11 @@ def check_dense(model: nn.Module, name: str) -> None:
     unpriced = {_RECURRENT: "recurrent layers, whose kernels have no cost model"}
     if not experts_in(model):
         unpriced[_ROUTED] = "experts with code of their own, whose tokens cannot be routed evenly"
-    for kind in dict.fromkeys(type(module).__name__ for module in model.modules()):
-        for pattern, what in unpriced.items():
-            if re.search(pattern, kind):
-                way = "train it with problem.fake=false, or predict a transformer of similar sizes"
-                raise UserError(f"problem.model={name} has {what} ({kind}): {way}")
+    for class_name in dict.fromkeys(type(module).__name__ for module in model.modules()):
+        for pattern, description in unpriced.items():
+            if re.search(pattern, class_name):
+                fix = "train it with problem.fake=false, or predict a transformer of similar sizes"
+                raise UserError(f"problem.model={name} has {description} ({class_name}): {fix}")
 
 
 def flops_per_token(model: nn.Module, config: Any, context: int) -> float:
@@ -35,15 +35,15 @@ def flops_per_token(model: nn.Module, config: Any, context: int) -> float:
     Attention counts in full, although half of it is masked, unless a fused kernel skips all but a window.
     """
     matrices: list[tuple[Any, float]] = [
-        (each.weight, 1.0)
-        for each in model.modules()
-        if type(each).__name__ == "Conv1D" or isinstance(each, nn.Linear) or _is_router(each)
+        (module.weight, 1.0)
+        for module in model.modules()
+        if type(module).__name__ == "Conv1D" or isinstance(module, nn.Linear) or _is_router(module)
     ]
     for name, experts in experts_in(model).items():
         share = _choices(model.get_submodule(name.rpartition(".")[0]), config) / experts.num_experts
-        matrices += [(each, share) for each in experts.parameters() if each.dim() == 3]
-    weights = sum((6 if each.requires_grad else 4) * each.numel() * share for each, share in matrices)
-    return float(_count_attention_flops(config, context) + weights)
+        matrices += [(weight, share) for weight in experts.parameters() if weight.dim() == 3]
+    matmul_flops = sum((6 if weight.requires_grad else 4) * weight.numel() * share for weight, share in matrices)
+    return float(_count_attention_flops(config, context) + matmul_flops)
 
 
 def _is_router(module: Any) -> bool:
@@ -52,8 +52,10 @@ def _is_router(module: Any) -> bool:
 
 def _choices(layer: nn.Module, config: Any) -> int:
     """Return the number of experts that a token goes through in a layer."""
-    given = [getattr(each, "top_k", None) for each in layer.modules()]
-    return next(each for each in given + [getattr(config, key, None) for key in _CHOICES] if isinstance(each, int))
+    candidates = [getattr(module, "top_k", None) for module in layer.modules()]
+    return next(
+        count for count in candidates + [getattr(config, key, None) for key in _CHOICES] if isinstance(count, int)
+    )
 
 
 def _head_sizes(config: Any) -> int:

@@ -23,7 +23,7 @@ def fuse_attention_(model: Any, context: int) -> None:
     config = model.config.get_text_config()
     has_sinks = any(getattr(module, "sinks", None) is not None for module in model.modules())
     has_cap = bool(list_layer_values(config, "attn_logit_softcapping"))
-    has_window = any(0 < each < context for each in list_layer_values(config, "sliding_window"))
+    has_window = any(0 < window < context for window in list_layer_values(config, "sliding_window"))
     # A model that takes no kernel of transformers computes with its mask, as DeepSeek-V4 does.
     takes_kernels = model._supports_flash_attn or model._supports_sdpa or model._supports_flex_attn
     if takes_kernels and (has_sinks or has_cap or has_window):
@@ -59,10 +59,10 @@ def _attention(
         size = value.shape[-1]
         if size != query.shape[-1]:  # FlashAttention has one size of head, to which smaller ones are padded
             widest = max(size, query.shape[-1])
-            query, key, value = (_pad_heads(each, widest) for each in (query, key, value))
-        given = *(each.transpose(1, 2) for each in (query, key, value)), None, None, length, length, dropout
+            query, key, value = (_pad_heads(heads, widest) for heads in (query, key, value))
+        arguments = *(heads.transpose(1, 2) for heads in (query, key, value)), None, None, length, length, dropout
         window = {"window_size_left": sliding_window, "window_size_right": 0}
-        output = torch.ops.aten._flash_attention_forward(*given, True, False, **window)[0]
+        output = torch.ops.aten._flash_attention_forward(*arguments, True, False, **window)[0]
         output = output if output.shape[-1] == size else output[..., :size]
     else:
         options: dict[str, Any] = {"is_causal": mask is None, "enable_gqa": query.shape[1] != key.shape[1]}

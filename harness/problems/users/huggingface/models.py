@@ -54,8 +54,8 @@ class ModelSource:
         config.use_cache = config.get_text_config().use_cache = False
         # This entry of the config describes only the weight files.
         if self._problem.fake or not self._problem.pretrained:
-            for each in (config, config.get_text_config()):
-                vars(each).pop("quantization_config", None)
+            for part in (config, config.get_text_config()):
+                vars(part).pop("quantization_config", None)
         _check(config, self._problem)
         return config
 
@@ -202,14 +202,16 @@ class ModelSource:
             target_modules=problem.lora_modules or None,
             fan_in_fan_out=any(isinstance(module, transposed) for module in model.modules()),
         )
-        layers = {name.split(".")[-1] for name, each in model.named_modules() if type(each) in (nn.Linear, transposed)}
+        layers = {
+            name.split(".")[-1] for name, module in model.named_modules() if type(module) in (nn.Linear, transposed)
+        }
         fix = f"list some of {', '.join(sorted(layers))}"
         with loading("problem.lora_modules", problem.lora_modules, fix), _without_idle_warnings():
             peft.inject_adapter_in_model(config, model)
         is_as_named = problem.pretrained and not (problem.config or problem.fake or self._adapter_file)
         config.base_model_name_or_path = self._name if is_as_named and not self.missing_weights else None
         config.revision = problem.revision
-        for adapter in (each for each in model.parameters() if each.requires_grad):
+        for adapter in (parameter for parameter in model.parameters() if parameter.requires_grad):
             # On the meta device peft leaves the adapters in float32.
             adapter.data = adapter.data.to(getattr(torch, problem.dtype))
         return model
@@ -217,12 +219,12 @@ class ModelSource:
 
 def _make_trainable_(model: Any, dtype: torch.dtype) -> None:
     """Give a mixture of experts one dtype, and loop over its experts if torch's grouped matmul cannot run them."""
-    if not (found := experts_in(model).values()):
+    if not (experts := experts_in(model).values()):
         return
     for parameter in model.parameters():
         if parameter.dtype != dtype:  # such as DeepSeek's routers, which still compute in float32
             parameter.data = parameter.data.to(dtype)
-    if not all(has_grouped_matmul(each) for module in found for each in module.parameters() if each.dim() == 3):
+    if not all(has_grouped_matmul(weight) for module in experts for weight in module.parameters() if weight.dim() == 3):
         model.set_experts_implementation("eager")
 
 
@@ -251,17 +253,17 @@ def _version(name: str, revision: str | None, file: str) -> str:
 
 def _check(config: Any, problem: "CausalLM") -> None:
     """Refuse a model that cannot be trained to predict the next token from `problem.context` earlier ones."""
-    named = f"problem.model={problem.model}"
+    setting = f"problem.model={problem.model}"
     text = config.get_text_config()
     encoders = library("transformers.models.auto.modeling_auto").MODEL_FOR_MASKED_LM_MAPPING_NAMES
     is_encoder = config.model_type in encoders and not getattr(config, "is_decoder", False)
     if config.is_encoder_decoder or is_encoder or getattr(config, "attn_type", None) == "bi":  # the last is XLNet
-        raise UserError(f"{named} has an encoder, which sees the tokens that it should predict: {_NAME_A_MODEL}")
+        raise UserError(f"{setting} has an encoder, which sees the tokens that it should predict: {_NAME_A_MODEL}")
     if getattr(config, "quantization_config", None):
         fix = "name the unquantized model, or set problem.pretrained=false"
-        raise UserError(f"{named} has quantized weights, which cannot be trained here: {fix}")
+        raise UserError(f"{setting} has quantized weights, which cannot be trained here: {fix}")
     if getattr(text, "output_router_logits", False) and not problem.own_loss:
         fix = "set problem.own_loss=true, or +problem.config.output_router_logits=false to train without it"
-        raise UserError(f"{named} asks for an auxiliary loss of its routers, which the cross entropy lacks: {fix}")
+        raise UserError(f"{setting} asks for an auxiliary loss of its routers, which the cross entropy lacks: {fix}")
     most = max(0, getattr(text, "max_position_embeddings", None) or 0) or problem.context
-    require(problem.context <= most, "problem.context", f"must be <= {most} for {named}", problem.context)
+    require(problem.context <= most, "problem.context", f"must be <= {most} for {setting}", problem.context)

@@ -175,13 +175,13 @@ class _PackedShare(_Packed):
             yield from (row[column] for row in rows if row[column])
 
     def _find_first_texts(self, num_tokens: int) -> set[str]:
-        found = set()
+        texts = set()
         for text in self._read_texts(self._rows):
-            found.add(text)
+            texts.add(text)
             num_tokens -= len(self._reader.tokenize_document(text))
             if num_tokens <= 0:
                 break
-        return found
+        return texts
 
 
 def _stream(problem: "CausalLM", split: str, start: int, stop: int | None, length: int | None = None) -> Stream:

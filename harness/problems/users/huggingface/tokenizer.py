@@ -37,15 +37,15 @@ def _loaded(problem: "CausalLM", field: str, name: str, revision: str | None) ->
     fix = "set problem.tokenizer to a model that has a tokenizer, such as openai-community/gpt2, or to bytes"
     with loading(field, name, fix), quiet():
         folder = str(Path(name).parent) if os.path.isfile(name) else name
-        found = auto.from_pretrained(folder, revision=revision, trust_remote_code=problem.trust_remote_code)
-        if not has_vocabulary(found):
+        tokenizer = auto.from_pretrained(folder, revision=revision, trust_remote_code=problem.trust_remote_code)
+        if not has_vocabulary(tokenizer):
             raise ValueError("it has no vocabulary")
-    return found
+    return tokenizer
 
 
 def beginning_of(tokenizer: Any) -> list[int]:
     """Return the beginning-of-sequence token in a list if the tokenizer puts it before a text, else an empty list."""
     if (bos := getattr(tokenizer, "bos_token_id", None)) is None:
         return []
-    usual, bare = (tokenizer("a", add_special_tokens=special).input_ids for special in (True, False))
-    return [bos] if usual[: len(bare) + 1] == [bos, *bare] else []
+    full, bare = (tokenizer("a", add_special_tokens=special).input_ids for special in (True, False))
+    return [bos] if full[: len(bare) + 1] == [bos, *bare] else []

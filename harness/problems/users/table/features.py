@@ -82,27 +82,29 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     columns = reading.columns
     labels = reading.labels
     first_rows = len(reading.files[0].lines)
-    known = ~np.isnan(labels) if _is_numeric(labels) else np.array([each.lower() not in MISSING for each in labels])
-    train, test = _split(problem, np.flatnonzero(known), first_rows)
+    has_label = (
+        ~np.isnan(labels) if _is_numeric(labels) else np.array([label.lower() not in MISSING for label in labels])
+    )
+    train, test = _split(problem, np.flatnonzero(has_label), first_rows)
     users = _find_users(problem, reading.files[0], train)
     train = users.rows
     rows = np.concatenate([train, test])
     count = len(train)
     targets, num_outputs, scale = _targets(problem, labels[rows], count)
     unseen = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
-    guessed = {
-        name: each for name, each in columns.items() if not _is_numeric(each) and name not in reading.categorical
+    text_columns = {
+        name: values for name, values in columns.items() if not _is_numeric(values) and name not in reading.categorical
     }
-    ids = dict.fromkeys(name for name, values in guessed.items() if _is_id(values[train]))
-    kept = {name: values for name, values in columns.items() if name not in ids}
-    numbering = [] if problem.keep_row_numbers else _find_row_numbers(kept, first_rows, num_outputs > 1)
-    used = [values[rows] for name, values in kept.items() if name not in numbering]
+    ids = dict.fromkeys(name for name, values in text_columns.items() if _is_id(values[train]))
+    remaining = {name: values for name, values in columns.items() if name not in ids}
+    numbering = [] if problem.keep_row_numbers else _find_row_numbers(remaining, first_rows, num_outputs > 1)
+    used = [values[rows] for name, values in remaining.items() if name not in numbering]
     if not used:
         raise UserError(f"{files[0]} has no columns to predict {problem.label} from: check problem.ignore and the file")
     features = _features(used, count, problem.dtype)
-    numeric = sum(map(_is_numeric, used))
+    num_numeric = sum(map(_is_numeric, used))
     task = f"{num_outputs} classes" if num_outputs > 1 else "regression"
-    kinds = f"{numeric} numeric and {len(used) - numeric} categorical columns"
+    kinds = f"{num_numeric} numeric and {len(used) - num_numeric} categorical columns"
     notices = [f"problem.label={problem.label}: {task}, from {kinds} of {count:,} training rows"]
     if ids:
         notices.append(
@@ -111,13 +113,13 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     if numbering:
         fix = "problem.keep_row_numbers=true keeps them"
         notices.append(f"columns that number the rows are left out ({fix}): {listed(numbering)}")
-    if doubtful := [name for name, values in guessed.items() if name not in ids and has_quantities(values)]:
+    if doubtful := [name for name, values in text_columns.items() if name not in ids and has_quantities(values)]:
         reason = "since they also have text, several units or few values"
         notices.append(f"columns with numbers are read as categories, {reason}: {listed(doubtful)}")
     notices += [*reading.notices, *unseen, *users.notices]
     notices += [] if _is_numeric(labels) else _similar_classes(labels[rows])
-    if not known.all():
-        notices.append(f"rows without a label are left out: {(~known).sum():,} of {len(known):,}")
+    if not has_label.all():
+        notices.append(f"rows without a label are left out: {(~has_label).sum():,} of {len(has_label):,}")
     train_set, test_set = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
     mean = float(labels[rows][:count].mean()) if targets.is_floating_point() else 0.0
     choices = [*reading.choices, *users.choices, *(f"without {name}" for name in numbering)]
@@ -184,14 +186,14 @@ def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndar
 
 def _targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
     """Return classes or standardised labels, the number of outputs, and the scale. `count` rows are for training."""
-    named = f"problem.label={problem.label}"
+    setting = f"problem.label={problem.label}"
     is_numeric = _is_numeric(labels)
     if len(set(labels[:count].tolist())) < 2:
-        raise UserError(f"{named} has no two different values in {count:,} training rows: name another column")
+        raise UserError(f"{setting} has no two different values in {count:,} training rows: name another column")
     classes, index = np.unique(labels, return_inverse=True) if is_numeric else numbered_texts(labels)
     if not is_numeric and (problem.task == "regression" or (problem.task == "auto" and _is_id(labels))):
         fix = "write plain numbers, or set problem.task=classification"
-        raise UserError(f"{named} has {len(classes):,} different texts, such as {classes[-1]!r:.40}: {fix}")
+        raise UserError(f"{setting} has {len(classes):,} different texts, such as {classes[-1]!r:.40}: {fix}")
     if problem.task == "classification" or (problem.task == "auto" and not _is_quantity(labels)):
         return torch.from_numpy(index), len(classes), 1.0
     return torch.from_numpy(_standardised(labels, count).astype(problem.dtype)), 1, float(labels[:count].std())
@@ -205,10 +207,10 @@ def _check_test_labels(
     problem: "Table", reading: Reading, train: np.ndarray, test: np.ndarray, has_classes: bool
 ) -> list[str]:
     """Refuse a test file with classes that the training file lacks; only warn if they are few and rare."""
-    table, other = reading.files
+    table, test_table = reading.files
     labels = reading.labels
     if not len(test):
-        raise UserError(f"{other.path} has no row with a label: name a test file with labels, or none")
+        raise UserError(f"{test_table.path} has no row with a label: name a test file with labels, or none")
     classes = set(labels[train].tolist())
     would_have_classes = problem.task == "auto" and not _is_quantity(labels[train]) and 2 * len(classes) <= len(train)
     unseen = [row for row, label in zip(test, labels[test].tolist(), strict=True) if label not in classes]
@@ -217,12 +219,12 @@ def _check_test_labels(
     spellings = set() if _is_numeric(labels) else set(map(_spelling, classes))
     misspelt = [row for row in unseen if spellings and _spelling(labels[row]) in spellings]
     row = (misspelt or unseen)[0]
-    shown = "{:g}".format if _is_numeric(labels) else repr
-    found = f"{other.place(row - len(table.lines))} has the label {shown(labels[row])}, which {table.path} lacks"
+    format_label = "{:g}".format if _is_numeric(labels) else repr
+    finding = f"{test_table.place(row - len(table.lines))} has the label {format_label(labels[row])}, which {table.path} lacks"
     if misspelt or len(unseen) > _RARE * len(test):
-        fix = f"use its labels, {listed(map(shown, sorted(classes)))}"
-        raise UserError(f"{found}: {fix}{', or set problem.task=regression' if _is_numeric(labels) else ''}")
-    return [f"{found}: {len(unseen):,} of {len(test):,} test rows have such labels"]
+        fix = f"use its labels, {listed(map(format_label, sorted(classes)))}"
+        raise UserError(f"{finding}: {fix}{', or set problem.task=regression' if _is_numeric(labels) else ''}")
+    return [f"{finding}: {len(unseen):,} of {len(test):,} test rows have such labels"]
 
 
 def _spelling(label: str) -> str:
@@ -260,10 +262,10 @@ def _features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor
 
 def _standardised(values: np.ndarray, count: int) -> np.ndarray:
     """Return values with mean 0 and variance 1 in the first `count` rows; missing and constant ones become 0."""
-    known = values[:count][~np.isnan(values[:count])]
-    if not len(known) or known.min() == known.max():
+    present = values[:count][~np.isnan(values[:count])]
+    if not len(present) or present.min() == present.max():
         return np.zeros_like(values)
-    return np.nan_to_num((values - known.mean()) / known.std())
+    return np.nan_to_num((values - present.mean()) / present.std())
 
 
 def _is_numeric(values: np.ndarray) -> bool:

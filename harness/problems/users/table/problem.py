@@ -83,21 +83,21 @@ class Table(MLP):
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss of both sets, the test accuracy or the test error in the label's own unit, and `metrics`."""
         device = next(model.parameters()).device
-        found = dict[str, float]()
+        scores = dict[str, float]()
         encoded = self._encoded
         sets = {"train": encoded.train} | ({"eval": encoded.test} if len(encoded.test[1]) else {})
         for name, (features, labels) in sets.items():
             most = count_tested_samples(self, self.evaluated_samples) if name == "eval" else self.evaluated_samples
             rows = subset(len(labels), most, self.seed)
             outputs = torch.cat([model(features[part].to(device)).cpu() for part in rows.split(AT_ONCE)])
-            found[f"{name}/loss"] = float(self.objective(outputs, targets := labels[rows].cpu()))
+            scores[f"{name}/loss"] = float(self.objective(outputs, targets := labels[rows].cpu()))
         if targets.is_floating_point():
-            outputs, targets = (each * encoded.scale + encoded.mean for each in (outputs[:, 0], targets))
-            found |= {"eval/rmse": encoded.scale * found["eval/loss"] ** 0.5} if name == "eval" else {}
+            outputs, targets = (values * encoded.scale + encoded.mean for values in (outputs[:, 0], targets))
+            scores |= {"eval/rmse": encoded.scale * scores["eval/loss"] ** 0.5} if name == "eval" else {}
         elif name == "eval":
-            found["eval/accuracy"] = float((outputs.argmax(1) == targets).double().mean())
-        (own := Measurement(build_metrics(self.metrics))).add(outputs, targets)
-        return found | own.values(f"{name}/")
+            scores["eval/accuracy"] = float((outputs.argmax(1) == targets).double().mean())
+        (measurement := Measurement(build_metrics(self.metrics))).add(outputs, targets)
+        return scores | measurement.values(f"{name}/")
 
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
@@ -123,8 +123,8 @@ class Table(MLP):
     @cached_property
     def _loaded(self) -> tuple[str, Encoded]:
         """A stamp of the files and of how they were read, and the encoded rows."""
-        named = {"problem.path": self.path, "problem.test_path": self.test_path}
-        files: list[Path] = [find(path, self.download, field) for field, path in named.items() if path]
+        paths = {"problem.path": self.path, "problem.test_path": self.test_path}
+        files: list[Path] = [find(path, self.download, field) for field, path in paths.items() if path]
         stamps = list(map(stamp, files))
         encoded = encode(self, files)
         return joined([*stamps, *encoded.choices]), encoded

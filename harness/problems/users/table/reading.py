@@ -47,27 +47,27 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     ignored = set(table.names(problem.ignore, "problem.ignore"))
     if problem.user is not None:
         ignored.add(table.name(str(problem.user), "problem.user"))
-    texts = set(table.names(problem.categorical, "problem.categorical"))
+    categorical = set(table.names(problem.categorical, "problem.categorical"))
     names = [name for name, cells in table.cells.items() if name == label or (name not in ignored and any(cells != ""))]
-    numbers, styles, units = _numbers(table, [name for name in names if name not in texts], problem.decimal)
-    if label not in numbers and label not in texts and _is_mostly_numbers(table.cells[label]):
+    numbers, styles, units = _numbers(table, [name for name in names if name not in categorical], problem.decimal)
+    if label not in numbers and label not in categorical and _is_mostly_numbers(table.cells[label]):
         numeric_columns(table, [label], problem.decimal, required=True)  # a mistyped number must not become a class
     columns = {name: numbers.get(name, table.cells[name]) for name in names}
     tests = [_test_file(problem, file, table, label, names) for file in files[1:]]
     for test in tests:
         # another separator means that another program has saved the file
-        usual = styles if test.separator == table.separator else ()
-        more = test.cells | numeric_columns(_bare(test, units), numbers, problem.decimal, True, usual)[0]
-        columns = {name: np.concatenate([values, more[name]]) for name, values in columns.items()}
-    notices = [notice for each in (table, *tests) for notice in each.notices]
+        known_styles = styles if test.separator == table.separator else ()
+        test_columns = test.cells | numeric_columns(_bare(test, units), numbers, problem.decimal, True, known_styles)[0]
+        columns = {name: np.concatenate([values, test_columns[name]]) for name, values in columns.items()}
+    notices = [notice for file_table in (table, *tests) for notice in file_table.notices]
     choices = [f"{name} in {unit}" for name, unit in units.items()]
     if with_unit := [f"{name} ({unit})" for name, unit in units.items() if unit]:
         notices.append(f"columns with a unit are read as numbers: {listed(with_unit)}")
     if not table.has_header or str(problem.label).lstrip("-").isdecimal() > (label == problem.label):
-        some = listed(list(dict.fromkeys(table.cells[label][:1000].tolist()))[:3])
+        examples = listed(list(dict.fromkeys(table.cells[label][:1000].tolist()))[:3])
         choices.append(f"column {label}")
-        notices.append(f"problem.label={problem.label} is the column {label}, with values such as {some:.60}")
-    return Reading(columns, columns.pop(label), [table, *tests], texts, notices, choices)
+        notices.append(f"problem.label={problem.label} is the column {label}, with values such as {examples:.60}")
+    return Reading(columns, columns.pop(label), [table, *tests], categorical, notices, choices)
 
 
 def has_quantities(cells: np.ndarray) -> bool:
@@ -107,6 +107,8 @@ def _test_file(problem: "Table", file: Path, table: Columns, label: str, names: 
     if not (table.has_header and test.has_header) and len(test.header) != len(table.header):
         counts = f"{file} has {len(test.header)} columns, and {table.path} has {len(table.header)}"
         raise UserError(f"{counts}: without a header, both need the same columns in the same order")
-    own = dict(zip(names, test.names(names, "the training column", by_position=not table.has_header), strict=True))
-    typed = {name for name in names if own[name] in test.typed}
-    return test._replace(cells={name: test.cells[own[name]] for name in names}, typed=typed)
+    test_names = dict(
+        zip(names, test.names(names, "the training column", by_position=not table.has_header), strict=True)
+    )
+    typed = {name for name in names if test_names[name] in test.typed}
+    return test._replace(cells={name: test.cells[test_names[name]] for name in names}, typed=typed)
