@@ -61,7 +61,9 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
     nearest = min(cases, key=distance, default=None)
     if nearest is None or distance(nearest)[0]:
         return f"unknown: algorithm={algorithm} was not measured on this machine"
-    case_name = "this case" if distance(nearest) == (False, False, 0.0) else f"the nearest case ({_named(nearest)})"
+    case_name = (
+        "this case" if distance(nearest) == (False, False, 0.0) else f"the nearest case ({_describe_case(nearest)})"
+    )
     finding = (
         f"the time per epoch of {case_name} was off by {signed(nearest.error)} when it was measured on this machine"
     )
@@ -91,5 +93,5 @@ def signed(error: float) -> str:
     return f"{percent:+.{decimals}f}%"
 
 
-def _named(case: Case) -> str:
+def _describe_case(case: Case) -> str:
     return f"{case.problem}, {case.num_workers} worker{'s' if case.num_workers > 1 else ''}"

@@ -159,9 +159,9 @@ class Dependencies:
         if self.has_user_code:
             first = reads.first_stamps()
             sources = [entry[5:] for entry in first if entry.endswith(".py") and _is_loose(entry[5:])]
-            first = dict(_loaded_code()) | first
+            first = dict(_stamp_loaded_code()) | first
             self._first |= {entry: stamp for entry, stamp in first.items() if self._counts(entry)}
-            mentioned |= set(_mentioned(self._components, sources))
+            mentioned |= set(_list_mentioned(self._components, sources))
         new = mentioned - self._first.keys() - self._input_trees
         self._first |= {
             entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in new if self._counts(entry)
@@ -212,7 +212,7 @@ def stamp_entry(entry: str, runs_dir: str) -> str:
         return tree_stamp(name, skipped=runs_dir)
     if kind == "variable":
         return joined([os.environ[name]]) if name in os.environ else ""
-    return {"module": _place_of, "list": listing_stamp}.get(kind, file_stamp)(name)
+    return {"module": _locate_module, "list": listing_stamp}.get(kind, file_stamp)(name)
 
 
 def stamp_again(entry: str, earlier: str, runs_dir: str) -> str:
@@ -274,7 +274,7 @@ def installed_packages() -> list[str]:
 
 def users_sources() -> dict[str, str]:
     """Return the hashes of the user's Python files as this process and its workers have loaded them, by path."""
-    stamps = dict(_loaded_code()) | reads.first_stamps() if reads.packages else {}
+    stamps = dict(_stamp_loaded_code()) | reads.first_stamps() if reads.packages else {}
     files = {entry[5:]: stamp for entry, stamp in stamps.items() if entry.startswith("file:") and entry.endswith(".py")}
     return {file: stamp for file, stamp in files.items() if stamp and _is_loose(file)}
 
@@ -287,16 +287,16 @@ def has_user_code(components: Sequence[Any]) -> bool:
 def _list_users_modules(components: Sequence[Any]) -> list[str]:
     modules: list[str] = []
     for component in components:
-        modules += filter(reads.is_users, _modules_of(component))
+        modules += filter(reads.is_users, _list_modules(component))
     return modules
 
 
-def _modules_of(component: Any) -> Iterator[str]:
+def _list_modules(component: Any) -> Iterator[str]:
     """Yield the modules of a component's class, of its parts, and of the imported classes that its settings name."""
     yield type(component).__module__
     for value in (getattr(component, setting.name) for setting in fields(component)):
         if is_dataclass(value):
-            yield from _modules_of(value)
+            yield from _list_modules(value)
         for module, _, name in (text.replace(":", ".").rpartition(".") for text in texts_in(value)):
             if module in sys.modules and hasattr(sys.modules[module], name):
                 yield module
@@ -307,26 +307,26 @@ def _is_loose(file: str) -> bool:
     return os.path.isabs(file) and not file.startswith((*LIBRARIES, *_PROJECT))
 
 
-def _module_files() -> Iterator[tuple[str, str]]:
+def _list_module_files() -> Iterator[tuple[str, str]]:
     for name, module in list(sys.modules.items()):
         if isinstance(file := getattr(module, "__dict__", {}).get("__file__"), str):
             yield name, file
 
 
-def _loaded_code() -> Iterator[tuple[str, str]]:
+def _stamp_loaded_code() -> Iterator[tuple[str, str]]:
     """Yield (entry, stamp) for each loaded module that is not installed, or whose package a setting names."""
-    for name, file in _module_files():
+    for name, file in _list_module_files():
         package = name.partition(".")[0]
         if package in reads.packages or (_is_loose(file) and not name.startswith("__")):
-            yield from ((f"file:{file}", _loaded_stamp(file)), (f"module:{package}", _place_of(package)))
+            yield from ((f"file:{file}", _loaded_stamp(file)), (f"module:{package}", _locate_module(package)))
 
 
-def _mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
+def _list_mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
     """Yield an entry for each path and environment variable that the components or the user's code mention."""
     users_modules = set(_list_users_modules(components))
     settings = texts_in(list(map(asdict, components))) - {".", ".."}
     paths = set(existing(texts_in(components) - {".", ".."}, [Path()]))
-    for file in {*sources, *(file for name, file in _module_files() if name in users_modules)}:
+    for file in {*sources, *(file for name, file in _list_module_files() if name in users_modules)}:
         texts = texts_in_source(file)
         variables = {text for text in texts if text in os.environ or re.fullmatch(r"[A-Z][A-Z\d_]+", text)}
         yield from (f"variable:{name}" for name in variables)
@@ -337,7 +337,7 @@ def _mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[str]:
     yield from (f"tree:{path}" for path in paths)
 
 
-def _place_of(module: str) -> str:
+def _locate_module(module: str) -> str:
     try:
         spec = find_spec(module)
     except (ImportError, ValueError):

@@ -60,7 +60,7 @@ class RunIndex:
         Raises:
             UserError: if the index cannot be written.
         """
-        line = to_json(asdict(self._entry(key, record)))
+        line = to_json(asdict(self._make_entry(key, record)))
         try:
             self.root.mkdir(parents=True, exist_ok=True)
             append_line(self.path, line)
@@ -96,7 +96,7 @@ class RunIndex:
             logger.warning("%s: %d damaged line(s) left out", self.path, len(lines.damaged))
         return lines.entries
 
-    def _entry(self, key: str, record: Record) -> Entry:
+    def _make_entry(self, key: str, record: Record) -> Entry:
         manifest = record.manifest()
         summary = record.summary()
         directory = os.path.relpath(record.directory, self.root)

@@ -79,7 +79,7 @@ class Command:
     def earlier_folder(self) -> Path | None:
         """Return the folder that the command had before the restart, or None."""
         for job in self.jobs:
-            for name, restarts in self._folders(job).items():
+            for name, restarts in self._read_folders(job).items():
                 if restarts < job.restarts and (folder := Path(os.path.abspath(self.runs_dir / name))).is_dir():
                     return folder
         return None
@@ -92,7 +92,7 @@ class Command:
         """
         name = os.path.relpath(folder, self.runs_dir)
         for job in self.jobs:
-            folders = self._folders(job) if job.is_script else {}
+            folders = self._read_folders(job) if job.is_script else {}
             folders[name] = int(job.restarts) if math.isfinite(job.restarts) else 0
             path = self._path(job)
             try:
@@ -102,7 +102,7 @@ class Command:
             except OSError as error:
                 raise UserError(unwritable(path, error)) from error
 
-    def _folders(self, job: Job) -> dict[str, int]:
+    def _read_folders(self, job: Job) -> dict[str, int]:
         """Return the command's folders, oldest first, each with the job's restart count at its last use."""
         try:
             return {name: int(count) for name, count in json.loads(self._path(job).read_text("utf-8")).items()}

@@ -119,11 +119,15 @@ def run_name(
     'real-hogwild(locking=atomic,batch_size=9)-numa2-w2-s0'
     """
     clock = "sim" if kind == "simulated" else kind
-    run = [_with(algorithm, settings), _with(hardware.removeprefix("sim_"), hardware_settings), *more]
+    run = [
+        _append_settings(algorithm, settings),
+        _append_settings(hardware.removeprefix("sim_"), hardware_settings),
+        *more,
+    ]
     return "-".join([clock, *run, f"w{num_workers}", f"s{seed}"])
 
 
-def _with(option: str, settings: Mapping[str, Any] | None) -> str:
+def _append_settings(option: str, settings: Mapping[str, Any] | None) -> str:
     written = [
         f"{key}={f'{value:g}' if isinstance(value, float) else value}" for key, value in (settings or {}).items()
     ]
@@ -179,11 +183,11 @@ def read_num_hosts(recorded: Mapping[str, Any]) -> int | None:
 
 def versions() -> dict[str, str]:
     """Return the versions of Python and of the installed packages that decide a result."""
-    return dict(_versions(folder_stamps(sys.path)))
+    return dict(_read_versions(folder_stamps(sys.path)))
 
 
 @lru_cache(1)
-def _versions(stamps: str) -> dict[str, str]:
+def _read_versions(stamps: str) -> dict[str, str]:
     """Read the versions. The cache is keyed by the folders' time stamps, which installing a package changes."""
     by_package = {"python": platform.python_version()}
     for package in PACKAGES:
@@ -217,10 +221,10 @@ def host() -> dict[str, Any]:
 def git_state(file: Path) -> dict[str, Any]:
     """Return commit and dirty flag of the repository that tracks `file`, under the key "git"; empty if none does."""
     # An installed package may lie inside another project's repository, which does not track it.
-    if _git(file.parent, "ls-files", "--error-unmatch", file.name) is None:
+    if _run_git(file.parent, "ls-files", "--error-unmatch", file.name) is None:
         return {}
-    commit = _git(file.parent, "rev-parse", "HEAD")
-    changes = _git(file.parent, "status", "--porcelain")
+    commit = _run_git(file.parent, "rev-parse", "HEAD")
+    changes = _run_git(file.parent, "status", "--porcelain")
     return {} if commit is None else {"git": {"commit": commit, "dirty": bool(changes)}}
 
 
@@ -233,14 +237,14 @@ def find_working_git() -> dict[str, str]:
 @lru_cache(1)
 def _read_working_git(folder: Path) -> dict[str, str]:
     """Ask git once for all jobs of a sweep. The user name and the password in a remote's URL are left out."""
-    commit = _git(folder, "rev-parse", "HEAD")
+    commit = _run_git(folder, "rev-parse", "HEAD")
     if commit is None:
         return {}
-    remote = _git(folder, "config", "--get", "remote.origin.url")
+    remote = _run_git(folder, "config", "--get", "remote.origin.url")
     return {"commit": commit} | ({"remote": re.sub(r"(?<=://).*@", "", remote)} if remote else {})
 
 
-def _git(folder: Path, *arguments: str) -> str | None:
+def _run_git(folder: Path, *arguments: str) -> str | None:
     try:
         done = subprocess.run(
             ["git", "--no-optional-locks", "-C", str(folder), *arguments],

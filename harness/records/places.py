@@ -91,19 +91,19 @@ class Places:
         path = Path(os.path.abspath(self.working / os.path.expanduser(recorded)))
         needed = [file.relative_to(path) for file in self.files if file.is_relative_to(path) and file != path]
 
-        def files_in(folder: Path) -> int:
+        def count_needed_files(folder: Path) -> int:
             return sum(_exists(folder / file) for file in needed)
 
         beside = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
         candidates = []
         if self.folder.is_relative_to(path):  # a parent of the record always exists, so require more evidence
-            if beside / self.folder.relative_to(path) == self.now or files_in(beside) > 0:
+            if beside / self.folder.relative_to(path) == self.now or count_needed_files(beside) > 0:
                 candidates.append(beside)
         elif self.now != self.folder or self.folder.is_relative_to(self.working):
             candidates.append(beside)
         if path.is_relative_to(self.working):
             candidates.append(Path.cwd() / path.relative_to(self.working))
-        return max(filter(_exists, [*candidates, path]), key=files_in, default=path)
+        return max(filter(_exists, [*candidates, path]), key=count_needed_files, default=path)
 
 
 def _exists(path: Path) -> bool:

@@ -98,7 +98,7 @@ class Record:
     def append(self, row: Row) -> None:
         """Append one row to the history. If the disk is full, no partial row is left."""
         path = self._path("history.jsonl")
-        with _explained(path):
+        with _explain_write_errors(path):
             append_line(path, to_json(row))
 
     def rewrite(self, rows: Sequence[Row], name: str = "history.jsonl") -> None:
@@ -127,7 +127,7 @@ class Record:
         """Add a file of any kind, atomically."""
         path = self._path(name)
         aside = self._path(f".{os.getpid()}.{name}")
-        with _explained(path):
+        with _explain_write_errors(path):
             try:
                 write(aside)
                 aside.replace(path)
@@ -171,24 +171,24 @@ class Record:
         try:
             lines = read_lines(path)
         except OSError as error:
-            raise _unreadable(path, error) from error
+            raise _make_read_error(path, error) from error
         if lines.damaged:  # a curve that lacks a row would mislead
-            raise _unreadable(path, f"line {lines.damaged[0]} is no JSON")
+            raise _make_read_error(path, f"line {lines.damaged[0]} is no JSON")
         return lines.entries
 
     def _make(self) -> None:
-        with _explained(self.directory):
+        with _explain_write_errors(self.directory):
             self.directory.mkdir(parents=True, exist_ok=True)
 
     def _path(self, name: str) -> Path:
         return self.directory / name
 
     def _write(self, name: str, content: dict[str, Any]) -> None:
-        content = content | {key: _scrubbed(content[key]) for key in SENTENCES if key in content}
+        content = content | {key: _scrub_sentences(content[key]) for key in SENTENCES if key in content}
         text = to_json(content, indent=2) + "\n"
         path = self._path(name)
         aside = self._path(f".{name}.{os.getpid()}")
-        with _explained(path):
+        with _explain_write_errors(path):
             try:
                 with aside.open("w", encoding="utf-8") as file:
                     file.write(text)
@@ -204,17 +204,17 @@ class Record:
         try:
             content = json.loads(path.read_text(encoding="utf-8"))
         except (OSError, ValueError) as error:
-            raise _unreadable(path, error) from error
+            raise _make_read_error(path, error) from error
         if not isinstance(content, dict):
-            raise _unreadable(path, "no JSON object")
+            raise _make_read_error(path, "no JSON object")
         return content
 
 
-def _scrubbed(entry: Any) -> Any:
+def _scrub_sentences(entry: Any) -> Any:
     """Return a sentence, a caveat or a list of these without the values of environment variables."""
     if isinstance(entry, dict):
         return entry | {key: scrubbed(entry[key]) for key in ("sentence", "fix")}
-    return scrubbed(entry) if isinstance(entry, str) else list(map(_scrubbed, entry))
+    return scrubbed(entry) if isinstance(entry, str) else list(map(_scrub_sentences, entry))
 
 
 def has_run(directory: Path) -> bool:
@@ -225,12 +225,12 @@ def has_run(directory: Path) -> bool:
         return False
 
 
-def _unreadable(path: Path, reason: object) -> UserError:
+def _make_read_error(path: Path, reason: object) -> UserError:
     return UserError(f"{path} cannot be read ({reason}): choose another run, or run it again")
 
 
 @contextmanager
-def _explained(path: Path) -> Iterator[None]:
+def _explain_write_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:

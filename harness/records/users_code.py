@@ -15,24 +15,24 @@ def hashes(earlier: Mapping[str, str] | None = None) -> dict[str, str]:
     Args:
         earlier: the recorded hashes. Their modules are hashed again, even if they are not imported yet.
     """
-    not_imported = {name: stamp(file)[:16] for name in earlier or () if (file := _on_path(name))}
-    return not_imported | {name: content[:16] for name, (_, content) in _imported().items()}
+    not_imported = {name: stamp(file)[:16] for name in earlier or () if (file := _find_on_path(name))}
+    return not_imported | {name: content[:16] for name, (_, content) in _list_imported().items()}
 
 
 def changed_files(recorded: Mapping[str, str]) -> list[Path]:
     """Return the files of the recorded modules that are different now."""
-    imported = _imported()
+    imported = _list_imported()
     changed = []
     for name, then in recorded.items():
         if name in imported:
             if imported[name][1][:16] != then:
                 changed.append(imported[name][0])
-        elif (file := _on_path(name)) and stamp(file)[:16] != then:
+        elif (file := _find_on_path(name)) and stamp(file)[:16] != then:
             changed.append(file)
     return changed
 
 
-def _imported() -> dict[str, tuple[Path, str]]:
+def _list_imported() -> dict[str, tuple[Path, str]]:
     """Return the files and hashes of the user's modules, by their paths in the nearest folder of `sys.path`."""
     folders = sorted({Path(os.path.abspath(folder)) for folder in sys.path}, key=lambda folder: -len(folder.parts))
     modules = {}
@@ -43,5 +43,5 @@ def _imported() -> dict[str, tuple[Path, str]]:
     return modules
 
 
-def _on_path(name: str) -> Path | None:
+def _find_on_path(name: str) -> Path | None:
     return next((file for folder in sys.path if (file := Path(folder, name).absolute()).is_file()), None)

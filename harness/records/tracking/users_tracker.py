@@ -63,34 +63,34 @@ class _Guarded(Tracker):
     @property
     @override
     def hint(self) -> str:
-        with self._guarded("hint"):
+        with self._warn_on_error("hint"):
             return self._tracker.hint
         return ""
 
     @override
     def log(self, rows: Sequence[Row]) -> None:
-        with self._guarded("log"):
+        with self._warn_on_error("log"):
             self._tracker.log([dict(row) for row in rows])
 
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
-        with self._guarded("catch_up"):
+        with self._warn_on_error("catch_up"):
             self._tracker.catch_up([dict(row) for row in rows])
 
     @override
     def replace_rows(self, rows: Sequence[Row]) -> None:
-        with self._guarded("replace_rows"):
+        with self._warn_on_error("replace_rows"):
             self._tracker.replace_rows([dict(row) for row in rows])
 
     @override
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
         if not self._has_ended:
             self._has_ended = True
-            with self._guarded("finish"):
+            with self._warn_on_error("finish"):
                 self._tracker.finish(dict(summary), exit_code, tags)
 
     @contextmanager
-    def _guarded(self, method: str) -> Iterator[None]:
+    def _warn_on_error(self, method: str) -> Iterator[None]:
         try:
             with reported(f"tracking: {type(self._tracker).__name__}.{method} fails", "the run's files are complete"):
                 yield

@@ -29,17 +29,17 @@ def encode_run(fields: Mapping[str, Any], started_s: int, resumes: bool, git: Ma
         git: the `commit` and the `remote` of the user's repository.
     """
     parts = [_field(number, fields[name]) for name, number in RUN_FIELDS.items() if fields[name]]
-    parts.append(_field(4, _items(fields["config"])))
+    parts.append(_field(4, _encode_items(fields["config"])))
     parts += [_field(10, tag) for tag in fields["tags"]]
     parts.append(_field(17, _field(1, started_s)))
-    parts += [_field(21, _repository(git))] if git else []
+    parts += [_field(21, _encode_repository(git))] if git else []
     parts.append(_field(24, resumes))
     return _field(RUN, b"".join(parts))
 
 
 def encode_environment(git: Mapping[str, str]) -> bytes:
     """Return the record from which W&B makes `wandb-metadata.json`, with only the user's repository."""
-    return _field(ENVIRONMENT, _field(9, _repository(git)) + _field(199, "twinclock"))
+    return _field(ENVIRONMENT, _field(9, _encode_repository(git)) + _field(199, "twinclock"))
 
 
 def encode_files(paths: Iterable[str]) -> bytes:
@@ -60,12 +60,12 @@ def encode_metric(name: str, step_metric: str | None = None, hidden: bool = Fals
 
 def encode_row(row: Mapping[str, Any], step: int) -> bytes:
     """Return the record of a row of the history."""
-    return _field(HISTORY, _items({**row, "_step": step}) + _field(2, _field(1, step)))
+    return _field(HISTORY, _encode_items({**row, "_step": step}) + _field(2, _field(1, step)))
 
 
 def encode_summary(summary: Mapping[str, Any]) -> bytes:
     """Return the record that sets these keys of the summary."""
-    return _field(SUMMARY, _items(summary))
+    return _field(SUMMARY, _encode_items(summary))
 
 
 def encode_exit(exit_code: int, runtime_s: int) -> bytes:
@@ -86,7 +86,7 @@ def frame_records(records: Iterable[bytes], offset: int) -> bytes:
                 continue
             chunk, rest = rest[:room], rest[room:]
             kind = (FIRST if rest else WHOLE) if is_first else (MIDDLE if rest else LAST)
-            framed += CHUNK_HEADER.pack(_checksum(kind, chunk), len(chunk), kind) + chunk
+            framed += CHUNK_HEADER.pack(_compute_checksum(kind, chunk), len(chunk), kind) + chunk
             is_first = False
     return bytes(framed)
 
@@ -108,7 +108,7 @@ def read_records(content: bytes) -> Iterator[bytes]:
         checksum, length, kind = CHUNK_HEADER.unpack_from(content, offset)
         offset += CHUNK_HEADER.size + length
         chunk = content[offset - length : offset]
-        if checksum != _checksum(kind, chunk):
+        if checksum != _compute_checksum(kind, chunk):
             return
         record += chunk
         if kind in (WHOLE, LAST):
@@ -148,15 +148,15 @@ def _read_fields(message: bytes) -> dict[int, bytes]:
     return contents
 
 
-def _checksum(kind: int, chunk: bytes) -> int:
+def _compute_checksum(kind: int, chunk: bytes) -> int:
     return zlib.crc32(bytes([kind]) + chunk)
 
 
-def _repository(git: Mapping[str, str]) -> bytes:
+def _encode_repository(git: Mapping[str, str]) -> bytes:
     return _field(1, git.get("remote", "")) + _field(2, git["commit"])
 
 
-def _items(values: Mapping[str, Any]) -> bytes:
+def _encode_items(values: Mapping[str, Any]) -> bytes:
     """Encode the items of a row, a summary or a config: each has a key, and its value as JSON."""
     return b"".join(_field(1, _field(1, key) + _field(16, json.dumps(value))) for key, value in values.items())
 
@@ -164,13 +164,13 @@ def _items(values: Mapping[str, Any]) -> bytes:
 def _field(number: int, value: int | str | bytes) -> bytes:
     """Encode one field of a protobuf message: an integer >= 0, a text, or an encoded message."""
     if isinstance(value, int):
-        return _varint(number << 3) + _varint(value)
+        return _encode_varint(number << 3) + _encode_varint(value)
     content = value.encode(errors="replace") if isinstance(value, str) else value
-    return _varint(number << 3 | 2) + _varint(len(content)) + content
+    return _encode_varint(number << 3 | 2) + _encode_varint(len(content)) + content
 
 
-def _varint(value: int) -> bytes:
-    return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + _varint(value >> 7)
+def _encode_varint(value: int) -> bytes:
+    return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + _encode_varint(value >> 7)
 
 
 def _read_varint(content: bytes, offset: int) -> tuple[int, int]:

@@ -134,7 +134,7 @@ class OfflineRun:
         self._settings = settings
         self._info = info
         self._id = settings.run_id(info.id)
-        self._folder = next(iter(self.parts()), None) or self._new_folder(started.astimezone())
+        self._folder = next(iter(self.parts()), None) or self._choose_new_folder(started.astimezone())
         self._file = self._folder / f"run-{self._id}.wandb"
         self._started_s = int(read_start(self._folder).timestamp())
         self._axes = Axes(info)
@@ -151,7 +151,7 @@ class OfflineRun:
         Several runs may have been given the same `tracking.id`. Each has its own folder, and continues the one before.
         """
         parts = [folder.absolute() for folder in list_offline(self._settings, self._id)]
-        return [folder for folder in parts if not self._settings.id or self._marker(folder).exists()]
+        return [folder for folder in parts if not self._settings.id or self._locate_marker(folder).exists()]
 
     def write(
         self,
@@ -170,8 +170,10 @@ class OfflineRun:
         """
         parts = list(dict.fromkeys(folder.absolute() for folder in (*self.parts(), *absorbed)))
         self._axes = Axes(self._info)
-        records = [*self._beginning(parts, tags), *self._encoded(rows, first_step=0)]
-        old_records = self._kept(parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES})
+        records = [*self._encode_beginning(parts, tags), *self._encoded(rows, first_step=0)]
+        old_records = self._read_old_records(
+            parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES}
+        )
         if self._info.working_git and not any(
             wandb_log.ENVIRONMENT in wandb_log.field_numbers(record) for record in old_records
         ):
@@ -205,15 +207,15 @@ class OfflineRun:
         """Make this the run that W&B's commands open."""
         mark_latest(self._folder)
 
-    def _new_folder(self, started: datetime) -> Path:
+    def _choose_new_folder(self, started: datetime) -> Path:
         folder = Path(self._settings.directory, "wandb", name_folder(started, self._id)).absolute()
         is_taken = self._settings.id and os.path.exists(folder)
-        return self._new_folder(started + timedelta(seconds=1)) if is_taken else folder
+        return self._choose_new_folder(started + timedelta(seconds=1)) if is_taken else folder
 
-    def _marker(self, folder: Path) -> Path:
+    def _locate_marker(self, folder: Path) -> Path:
         return folder / f"twinclock-{self._info.id}"
 
-    def _beginning(self, parts: Sequence[Path], tags: Sequence[str]) -> list[bytes]:
+    def _encode_beginning(self, parts: Sequence[Path], tags: Sequence[str]) -> list[bytes]:
         fields = run_fields(self._settings, self._info, tags)
         fields |= {"entity": self._settings.entity, "project": self._settings.project}
         others = [folder for folder in folders(self._settings, self._id) if folder.absolute() not in parts]
@@ -232,7 +234,7 @@ class OfflineRun:
             records.append(wandb_log.encode_row(logged | times, step))
         return records
 
-    def _kept(self, parts: Sequence[Path], kinds: set[int]) -> list[bytes]:
+    def _read_old_records(self, parts: Sequence[Path], kinds: set[int]) -> list[bytes]:
         records = (record for part in parts for record in wandb_log.read_records((part / self._file.name).read_bytes()))
         return [record for record in records if wandb_log.field_numbers(record) & kinds]
 
@@ -241,7 +243,7 @@ class OfflineRun:
             return
         (self._folder / "files").mkdir(parents=True, exist_ok=True)
         if self._settings.id:
-            self._marker(self._folder).touch()
+            self._locate_marker(self._folder).touch()
         self._file.with_suffix(".wandb.synced").unlink(missing_ok=True)
         aside = self._folder / f".{os.getpid()}.part"
         try:
@@ -277,7 +279,7 @@ class OfflineTracker(Tracker):
         self._rows += rows
         if self._has_failed:
             return
-        with self._guarded():
+        with self._warn_on_error():
             if self._has_begun:
                 self._run.append_rows(rows)
             else:
@@ -286,13 +288,13 @@ class OfflineTracker(Tracker):
     @override
     def catch_up(self, rows: Sequence[Row]) -> None:
         self._rows = list(rows)
-        with self._guarded():
+        with self._warn_on_error():
             self._begin()
 
     @override
     def replace_rows(self, rows: Sequence[Row]) -> None:
         if self._has_begun and not self._has_ended:
-            with self._guarded():  # a `wandb leet` that has the file open does not see it replaced
+            with self._warn_on_error():  # a `wandb leet` that has the file open does not see it replaced
                 self._run.append_rows(list_late_points(rows, find_compared_up_to(self._rows)))
         self._rows = list(rows)
 
@@ -301,7 +303,7 @@ class OfflineTracker(Tracker):
         if self._has_ended:
             return
         self._has_ended = True
-        with self._guarded():
+        with self._warn_on_error():
             if self._has_begun:
                 self._run.append_exit(summary, exit_code)
             self._run.write(self._rows, summary, exit_code, tags)
@@ -314,7 +316,7 @@ class OfflineTracker(Tracker):
         self._has_begun = True
 
     @contextmanager
-    def _guarded(self) -> Iterator[None]:
+    def _warn_on_error(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:

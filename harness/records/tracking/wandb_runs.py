@@ -58,18 +58,18 @@ def contained(mode: str) -> Iterator[None]:
     Args:
         mode: "offline" or "online".
     """
-    environment = _wandb_environment()
+    environment = _read_wandb_variables()
     os.environ.update(WANDB_MODE=mode, WANDB_ERROR_REPORTING="false", WANDB_SILENT="true")
     try:
         with patch(sys, "exit", sys.exit), patch(sys, "excepthook", sys.excepthook):
             yield
     finally:
-        for name in _wandb_environment().keys() - environment.keys():
+        for name in _read_wandb_variables().keys() - environment.keys():
             del os.environ[name]
         os.environ.update(environment)
 
 
-def _wandb_environment() -> dict[str, str]:
+def _read_wandb_variables() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name.startswith("WANDB_")}
 
 
@@ -131,7 +131,7 @@ def uploading(settings: WandB, what: str) -> Iterator[None]:
         UserError: if W&B cannot be reached or refuses the upload.
     """
     try:
-        with contained(settings.mode), _service(settings):
+        with contained(settings.mode), _guard_service(settings):
             yield
             end_service()
     except UserError:
@@ -176,7 +176,7 @@ def default_entity() -> str:
 
 
 @contextmanager
-def _service(settings: WandB) -> Iterator[None]:
+def _guard_service(settings: WandB) -> Iterator[None]:
     """Require an API key if W&B is online. End W&B's service if the key is missing or this block fails."""
     try:
         if settings.mode == "online":
@@ -193,7 +193,7 @@ def start_service(settings: WandB) -> None:
     Raises:
         UserError: if W&B is online and there is no key.
     """
-    with _service(settings):
+    with _guard_service(settings):
         wandb.setup()
 
 

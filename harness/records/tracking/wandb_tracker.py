@@ -127,7 +127,7 @@ class RunTracker(Tracker):
         """
         self._info = info
         self._axes = Axes(info)
-        with self._guarded("start"), contained(self._settings.mode):
+        with self._warn_on_error("start"), contained(self._settings.mode):
             wandb_runs.start_service(self._settings)
             self._starter = threading.Thread(target=self._start, args=(info,), name="W&B start", daemon=True)
             self._starter.start()
@@ -148,7 +148,7 @@ class RunTracker(Tracker):
         with self._lock:
             self._logged_rows += rows
             if self._run is not None and self._info is not None:
-                with self._guarded("log"):
+                with self._warn_on_error("log"):
                     send_rows(self._run, self._info, rows, self._axes)
 
     @override
@@ -156,7 +156,7 @@ class RunTracker(Tracker):
         with self._lock:
             self._recorded_rows = rows
             if self._run is not None and self._info is not None:
-                with self._guarded("log"):
+                with self._warn_on_error("log"):
                     send_missing_rows(self._run, self._info, rows, self._axes)
 
     @override
@@ -166,7 +166,7 @@ class RunTracker(Tracker):
             if self._run is None or self._info is None or not rows:
                 return
             if self._info.kind != "real" or rows[-1].get("time/run_s", 0) >= HELD_BACK_S:
-                with self._guarded("log"):
+                with self._warn_on_error("log"):
                     send_rows(self._run, self._info, list_late_points(rows, self._compared_up_to), self._axes)
                 self._compared_up_to = max(self._compared_up_to, find_compared_up_to(rows))
 
@@ -184,7 +184,7 @@ class RunTracker(Tracker):
             logger.warning("W&B was not waited for, the run is kept offline: %s", self._hint)
             raise
         run, self._run = self._run, None
-        with self._guarded("finish"), contained(self._settings.mode):
+        with self._warn_on_error("finish"), contained(self._settings.mode):
             if run is None:
                 wandb_runs.end_service()
             else:
@@ -220,7 +220,7 @@ class RunTracker(Tracker):
         except Exception as error:  # wandb's errors have no common base class
             self._warn("start", error)
             return
-        with self._lock, self._guarded("log"):
+        with self._lock, self._warn_on_error("log"):
             self._run = run
             self._has_begun = True
             self._hint = wandb_runs.how_to_look(self._settings, run)
@@ -230,15 +230,15 @@ class RunTracker(Tracker):
             send_rows(run, info, self._logged_rows, self._axes)
 
     @contextmanager
-    def _guarded(self, what: str) -> Iterator[None]:
+    def _warn_on_error(self, action: str) -> Iterator[None]:
         try:
             yield
         except UserError:
             raise
         except Exception as error:  # wandb's errors have no common base class, and none should fail the run
-            self._warn(what, error)
+            self._warn(action, error)
 
-    def _warn(self, what: str, error: Exception) -> None:
+    def _warn(self, action: str, error: Exception) -> None:
         if not self._has_failed:
-            logger.warning("W&B could not %s, the run is kept offline: %s", what, reason(error))
+            logger.warning("W&B could not %s, the run is kept offline: %s", action, reason(error))
         self._has_failed = True

@@ -156,7 +156,7 @@ def build_workspace(
     )
     sections = _list_first_sections(panels, report, averages_seeds)
     if report:
-        sections += _report_sections(report)
+        sections += _list_report_sections(report)
     sections += _list_folded_sections(panels)
     return Workspace(
         entity=entity,
@@ -228,14 +228,14 @@ def _list_first_sections(panels: _Panels, report: ShownReport | None, averages_s
     """Return the results by algorithm and over each swept setting, the main curves, and the user's curves."""
     results = panels.list_results()
     bars = [panels.make_bars(title, [key], averages_seeds) for key, title in results.items()]
-    sections = [_section("By algorithm", bars, is_open=True, columns=3)]
+    sections = [_make_section("By algorithm", bars, is_open=True, columns=3)]
     for setting in report.swept if report else ():
         is_log = report is not None and setting in report.logarithmic
         word = "workers" if setting == WORKERS else setting
         x = SummaryMetric(WORKERS_IN_SUMMARY) if setting == WORKERS else Config(setting)
         plots = [ScatterPlot(title=title, x=x, y=SummaryMetric(key), log_x=is_log) for key, title in results.items()]
         sections.append(
-            _section(f"Over {word} (a point for each run, paler if simulated)", plots, is_open=True, columns=3)
+            _make_section(f"Over {word} (a point for each run, paler if simulated)", plots, is_open=True, columns=3)
         )
     curves = []
     for key, name in RATIO_CURVES.items():
@@ -246,7 +246,7 @@ def _list_first_sections(panels: _Panels, report: ShownReport | None, averages_s
     for key in sorted(panels.row_keys):
         if key != LOSS and not key.startswith(BUILT_IN):
             curves += panels.make_curves(key, axis, key)
-    return [*sections, _section("Curves", curves, is_open=True)]
+    return [*sections, _make_section("Curves", curves, is_open=True)]
 
 
 def _list_folded_sections(panels: _Panels) -> list[ws.Section]:
@@ -262,7 +262,7 @@ def _list_folded_sections(panels: _Panels) -> list[ws.Section]:
         present = [key for key in keys if key in panels.summary_keys and key not in panels.list_results()]
         if present:
             bars.append(panels.make_bars(title, present))
-    return [_section("More curves", curves, is_open=False), _section("Time", bars, is_open=False)]
+    return [_make_section("More curves", curves, is_open=False), _make_section("Time", bars, is_open=False)]
 
 
 def _write_filter(ids: Sequence[str], groups: Sequence[str]) -> str:
@@ -300,9 +300,9 @@ def _order_runs(panels: _Panels) -> list[expr.Ordering]:
 
 def _colour_runs(runs: Sequence[ShownRun], baselines: Sequence[ShownBaseline]) -> dict[str, ws.RunSettings]:
     colours = dict(zip(dict.fromkeys(run.series for run in runs), cycle(COLOURS)))
-    settings = {run.id: ws.RunSettings(color=_shade(colours[run.series], run.is_simulated)) for run in runs}
+    settings = {run.id: ws.RunSettings(color=_shade_colour(colours[run.series], run.is_simulated)) for run in runs}
     for baseline in baselines:
-        settings[baseline.id] = ws.RunSettings(color=_shade(BASELINE_COLOUR, baseline.is_simulated))
+        settings[baseline.id] = ws.RunSettings(color=_shade_colour(BASELINE_COLOUR, baseline.is_simulated))
     return settings
 
 
@@ -315,30 +315,32 @@ def _replace_symbols(name: str) -> str:
     return "".join("-" if unicodedata.category(character).startswith(("S", "Cs")) else character for character in name)
 
 
-def _report_sections(report: ShownReport) -> list[ws.Section]:
+def _list_report_sections(report: ShownReport) -> list[ws.Section]:
     """Return the conclusion and the first figures of each problem, the table, and the other figures, folded."""
     sections = []
     further = []
     for problem, headlines, keys in report.parts:
-        text = "\n\n".join(f"**{_escape(label)}:** {_escape(sentence)}" for label, sentence in headlines)
+        text = "\n\n".join(
+            f"**{_escape_markdown(label)}:** {_escape_markdown(sentence)}" for label, sentence in headlines
+        )
         figures = [MediaBrowser(title=key.rpartition("/")[2], media_keys=[key], num_columns=1) for key in keys]
-        sections.append(_section(f"Conclusion: {problem}", [MarkdownPanel(markdown=text)] if text else [], True))
-        sections.append(_section(f"Results: {problem}", figures[:FIRST_FIGURES], is_open=True))
-        further.append(_section(f"More figures: {problem}", figures[FIRST_FIGURES:], is_open=False))
-    table = _section("Table", [WeavePanelSummaryTable(table_name=report.table_key)], is_open=True)
+        sections.append(_make_section(f"Conclusion: {problem}", [MarkdownPanel(markdown=text)] if text else [], True))
+        sections.append(_make_section(f"Results: {problem}", figures[:FIRST_FIGURES], is_open=True))
+        further.append(_make_section(f"More figures: {problem}", figures[FIRST_FIGURES:], is_open=False))
+    table = _make_section("Table", [WeavePanelSummaryTable(table_name=report.table_key)], is_open=True)
     return [*sections, table, *further]
 
 
-def _escape(text: str) -> str:
+def _escape_markdown(text: str) -> str:
     """Return text that Markdown shows as it is. It keeps a line break only after two spaces."""
     return re.sub(r"([\\`*_~$<\[\]])", r"\\\1", text).replace("\n", "  \n")
 
 
-def _section(name: str, panels: list[Any], is_open: bool, columns: int = 2) -> ws.Section:
+def _make_section(name: str, panels: list[Any], is_open: bool, columns: int = 2) -> ws.Section:
     layout = ws.SectionLayoutSettings(columns=min(columns, len(panels)) or 1, rows=2 if len(panels) > columns else 1)
     return ws.Section(name=name, panels=panels, is_open=is_open, layout_settings=layout)
 
 
-def _shade(colour: str, is_simulated: bool) -> str:
+def _shade_colour(colour: str, is_simulated: bool) -> str:
     white = SIMULATED_WHITE if is_simulated else 0
     return "#" + bytes(round(value + (255 - value) * white) for value in bytes.fromhex(colour[1:])).hex()

@@ -83,7 +83,7 @@ class Batches:
         if not self.columns:
             return tree_leaves(self.read(indices))
         rows = torch.from_numpy(np.array(indices, np.int64))
-        return [self._tensor(column.index_select(0, rows)) for column in self.columns]
+        return [self._convert_leaf(column.index_select(0, rows)) for column in self.columns]
 
     @cached_property
     def columns(self) -> list[torch.Tensor]:
@@ -113,9 +113,9 @@ class Batches:
     def collate(self, samples: list[Any], indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
         """Collate samples that were already read, as `read` does. An error names the sample that does not fit."""
         try:
-            return self._collated(samples)
+            return self._collate_and_split(samples)
         except UserError as error:
-            raise self._blamed(indices) or error from error.__cause__
+            raise self._blame_samples(indices) or error from error.__cause__
 
     def _read(self, indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
         return self.collate(self.read_samples(indices), indices)
@@ -136,38 +136,40 @@ class Batches:
             failed = indices if read_many else [indices[len(samples)]]
             for index in failed if len(failed) > 1 else ():
                 self.read_samples([index])
-            with reported(f"{_named(failed)} of {self.field} cannot be read", "correct the dataset or its files"):
+            with reported(
+                f"{_describe_samples(failed)} of {self.field} cannot be read", "correct the dataset or its files"
+            ):
                 raise
 
-    def _blamed(self, indices: list[int]) -> UserError | None:
+    def _blame_samples(self, indices: list[int]) -> UserError | None:
         """Narrow a failing batch down to one sample, two samples or all of them, and return that part's error."""
         singles = [[index] for index in indices]
         pairs = [[indices[0], index] for index in indices[1:]]
         # Every sample fails alone: all are bad, or `collate_fn` needs several.
-        if len(indices) > 1 and all(map(self._error_of, singles)):
+        if len(indices) > 1 and all(map(self._try_collating, singles)):
             singles = []
         for part in (*singles, *pairs, indices):
-            if error := self._error_of(part):
-                return UserError(f"in {_named(part)} of {self.field}, {error}")
+            if error := self._try_collating(part):
+                return UserError(f"in {_describe_samples(part)} of {self.field}, {error}")
         return None
 
-    def _error_of(self, indices: list[int]) -> UserError | None:
+    def _try_collating(self, indices: list[int]) -> UserError | None:
         samples = self.read_samples(indices)  # read the samples again, since `collate_fn` may have changed them
         try:
-            self._collated(samples)
+            self._collate_and_split(samples)
         except UserError as error:
             return error
         return None
 
-    def _collated(self, samples: list[Any]) -> tuple[tuple, dict[str, Any], Any]:
+    def _collate_and_split(self, samples: list[Any]) -> tuple[tuple, dict[str, Any], Any]:
         fix = "correct the data, or name a problem.collate_fn that makes tensors of a list of such samples"
         with reported("the values do not form a batch", fix):
             if self.collate_fn:
                 is_kept = isinstance(self.dataset, Stream)  # a stream keeps its samples, which may be read again
-                inputs, target = self._split(self.collate_fn(_copies(samples) if is_kept else samples))
+                inputs, target = self._split(self.collate_fn(_copy_samples(samples) if is_kept else samples))
             else:
-                inputs, target = default_collate([_with_arrays(self._split(sample)) for sample in samples])
-        inputs, target = tree_map(self._tensor, (inputs, target), is_leaf=is_batch_object)
+                inputs, target = default_collate([_convert_to_arrays(self._split(sample)) for sample in samples])
+        inputs, target = tree_map(self._convert_leaf, (inputs, target), is_leaf=is_batch_object)
         by_name = len(inputs) > 1 and all(isinstance(key, str) for key in inputs)
         return ((), inputs, target) if by_name else (tuple(inputs.values()), {}, target)
 
@@ -208,7 +210,7 @@ class Batches:
         taken = [*self.inputs, target] if self.has_own_loss and target in parts else self.inputs
         return {name: parts[name] for name in taken}, parts.get(target, ())
 
-    def _tensor(self, value: Any) -> Any:
+    def _convert_leaf(self, value: Any) -> Any:
         """Return a leaf of a batch as a row: a tensor, or an `ObjectRow`."""
         if isinstance(value, np.ndarray):
             value = torch.from_numpy(value.copy())
@@ -222,10 +224,10 @@ class Batches:
         return value.long() if value.dtype in (torch.int16, torch.int32, torch.uint16, torch.uint32) else value
 
 
-def _named(indices: list[int]) -> str:
+def _describe_samples(indices: list[int]) -> str:
     """Describe the samples with these indices in words, for an error message.
 
-    >>> _named([37]), _named([3, 37]), _named([*range(20)])
+    >>> _describe_samples([37]), _named([3, 37]), _named([*range(20)])
     ('sample 37', 'samples 3 and 37', 'samples 0, 1, 2, 3, 4, 5, 6, 7 and 12 more')
     """
     indices = [index % SHARE_INDICES for index in indices]
@@ -233,7 +235,7 @@ def _named(indices: list[int]) -> str:
     return f"samples {', '.join(map(str, first))} and {last}" if first else f"sample {last}"
 
 
-def _copies(samples: list[Any]) -> list[Any]:
+def _copy_samples(samples: list[Any]) -> list[Any]:
     with _disable_current_modes():  # a simulated device is not charged for these operators
         return list(map(copied, samples))
 
@@ -248,13 +250,13 @@ def _is_text(part: Any) -> bool:
     return not isinstance(part, torch.Tensor | np.ndarray) and all(isinstance(leaf, str) for leaf in tree_leaves(part))
 
 
-def _with_arrays(value: Any) -> Any:
+def _convert_to_arrays(value: Any) -> Any:
     """Turn lists of numbers into arrays, since torch would transpose lists. Copy arrays, which may be flipped views."""
     if isinstance(value, np.ndarray) or _is_numbers(value):
         return np.array(value)
     if isinstance(value, Mapping):
-        return {key: _with_arrays(part) for key, part in value.items()}
-    return type(value)(map(_with_arrays, value)) if type(value) in (tuple, list) else value
+        return {key: _convert_to_arrays(part) for key, part in value.items()}
+    return type(value)(map(_convert_to_arrays, value)) if type(value) in (tuple, list) else value
 
 
 def _is_numbers(value: Any) -> bool:

@@ -48,7 +48,7 @@ class Caster:
 
     def cast_(self, model: nn.Module) -> nn.Module:
         """Cast the model to the dtype. Before `decide`, all of its floating-point buffers are cast too."""
-        buffers = self._keepable(model)
+        buffers = self._list_keepable_buffers(model)
         getattr(model, CASTS[self._dtype])()
         for buffer in buffers:
             if buffer.kind in (self._kept or ()):
@@ -57,7 +57,7 @@ class Caster:
 
     def is_undecided(self, model: nn.Module) -> bool:
         """Return whether `decide` has yet to be called for models like this new one."""
-        return self._kept is None and bool(self._keepable(model))
+        return self._kept is None and bool(self._list_keepable_buffers(model))
 
     def decide(
         self,
@@ -73,16 +73,16 @@ class Caster:
         Returns:
             whether the model has completed a pass with the chosen dtypes.
         """
-        buffers = self._keepable(model)
+        buffers = self._list_keepable_buffers(model)
         prepare_(getattr(model, CASTS[self._dtype])())
 
-        def works(kept: Collection[Kind]) -> bool:
+        def works(uncast: Collection[Kind]) -> bool:
             for buffer in buffers:
-                dtype = buffer.original.dtype if buffer.kind in kept else getattr(torch, self._dtype)
+                dtype = buffer.original.dtype if buffer.kind in uncast else getattr(torch, self._dtype)
                 buffer.module._buffers[buffer.name] = buffer.original.to(
                     next(model.parameters()).device, dtype, copy=True
                 )
-            return _trains(model, loss)
+            return _can_train(model, loss)
 
         kinds = dict.fromkeys(buffer.kind for buffer in buffers)
         uncast = set[Kind]()
@@ -94,7 +94,7 @@ class Caster:
         self._results[_KEPT] = tuple(sorted(uncast))
         return bool(uncast) or works(uncast)
 
-    def _keepable(self, model: nn.Module) -> list[_Buffer]:
+    def _list_keepable_buffers(self, model: nn.Module) -> list[_Buffer]:
         """Return the buffers that a cast would round; if the parameters need no cast, all that a cast would change."""
         dtype = getattr(torch, self._dtype)
         is_cast = all(parameter.dtype == dtype for parameter in model.parameters() if parameter.is_floating_point())
@@ -107,7 +107,7 @@ class Caster:
         ]
 
 
-def _trains(model: nn.Module, loss: Callable[[nn.Module], torch.Tensor]) -> bool:
+def _can_train(model: nn.Module, loss: Callable[[nn.Module], torch.Tensor]) -> bool:
     try:
         with forked_generators(0), torch.enable_grad(), eager(), warnings.catch_warnings(action="ignore"):
             model.eval()

@@ -48,15 +48,15 @@ def extreme_targets(dataset: Any, column: int = -1) -> torch.Tensor:
         column: the position of the targets among the tensors of a `TensorDataset`.
     """
     with suppress(TypeError, ValueError, RuntimeError, IndexError):  # the targets are not numbers, or differ in length
-        targets = _listed_targets(dataset, column)
+        targets = _read_listed_targets(dataset, column)
         targets = targets.reshape(len(dataset), -1)
         return torch.stack([targets.amin(1).argmin(), targets.amax(1).argmax()])
     return torch.empty(0, dtype=torch.int64)
 
 
-def _listed_targets(dataset: Any, column: int) -> torch.Tensor:
+def _read_listed_targets(dataset: Any, column: int) -> torch.Tensor:
     if isinstance(dataset, Subset):
-        return _listed_targets(dataset.dataset, column)[dataset.indices]
+        return _read_listed_targets(dataset.dataset, column)[dataset.indices]
     if isinstance(dataset, TensorDataset):
         return dataset.tensors[column]
     candidates = (getattr(dataset, name, None) for name in ("targets", "labels", "y"))

@@ -31,24 +31,24 @@ def measure(
     hits = 0
     labels = 0
 
-    def loss_of(batch: Tensor) -> Tensor:
+    def compute_loss(batch: Tensor) -> Tensor:
         loss, *last[:] = compute(batch)
         return loss
 
-    def seen(watcher: Reductions) -> None:
+    def count_batch(watcher: Reductions) -> None:
         nonlocal hits, labels
-        if classified := _classified(last[0], last[1], watcher.labelled):
+        if classified := _extract_classification(last[0], last[1], watcher.labelled):
             hits += int((classified[0].argmax(1) == classified[1]).sum())
             labels += len(classified[1])
         measurement.add(*classified or last)
 
-    if (loss := whole_loss(terms, batches, loss_of, seen)) is None:
+    if (loss := whole_loss(terms, batches, compute_loss, count_batch)) is None:
         fix = "correct its labels, or raise problem.evaluated_samples"
         raise UserError(f"no sample of {field} that is evaluated has a label that the loss counts: {fix}")
     return {"loss": loss} | ({"accuracy": hits / labels} if labels else {}) | measurement.values()
 
 
-def _classified(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Tensor, Tensor] | None:
+def _extract_classification(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Tensor, Tensor] | None:
     """Return the scores, shape (labels, classes), and the labels that are not ignored; None if there are no classes.
 
     The scores of tokens or pixels are taken from the loss function's arguments, since the model may have shifted them

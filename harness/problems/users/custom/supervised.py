@@ -181,7 +181,7 @@ class Supervised(Layered):
         if self.loss_ == OWN:
             raise TypeError("the model computes its loss itself")
         first = targets if isinstance(targets, torch.Tensor) else find_tensors(targets)[0]
-        return self._get_losses(first.device).compute(_unwrapped(outputs), targets)
+        return self._get_losses(first.device).compute(_unwrap_logits(outputs), targets)
 
     @override
     def _build_rank_loss(self, device: torch.device) -> RankLoss | None:
@@ -334,8 +334,8 @@ class Supervised(Layered):
         """Return the loss, the outputs and the targets of a batch."""
         if self.loss_ == OWN:
             loss, outputs = own_loss(model, args, kwargs)
-            return loss, _unwrapped(outputs), targets
-        outputs = _unwrapped(outside_of_loss(model, *args, **kwargs))
+            return loss, _unwrap_logits(outputs), targets
+        outputs = _unwrap_logits(outside_of_loss(model, *args, **kwargs))
         return self.objective(outputs, targets), outputs, targets
 
     @property
@@ -412,6 +412,6 @@ class Supervised(Layered):
         return True
 
 
-def _unwrapped(outputs: Any) -> Any:
+def _unwrap_logits(outputs: Any) -> Any:
     """Return the logits in the output of a Hugging Face model, and any other output as it is."""
     return getattr(outputs, "logits", outputs) if isinstance(outputs, Mapping) else outputs

@@ -22,20 +22,20 @@ def naming_bad_lines(pattern: str, column: str) -> Iterator[None]:
         yield
     except Exception as error:
         for path in [Path(pattern)] if Path(pattern).is_file() else map(Path, sorted(glob.glob(pattern))):
-            if ".jsonl" in path.suffixes and (fault := _first_fault(path, column)):
+            if ".jsonl" in path.suffixes and (fault := _find_first_fault(path, column)):
                 raise UserError(f"problem.dataset={path} {fault}: correct or remove that line") from error
         raise
 
 
-def _first_fault(path: Path, column: str) -> str:
+def _find_first_fault(path: Path, column: str) -> str:
     with suppress(KeyError, OSError, EOFError, lzma.LZMAError), _OPENERS[path.suffix](path, "rb") as file:
         for number, line in enumerate(file, start=1):
-            if line.strip() and (fault := _fault(line, column)):
+            if line.strip() and (fault := _describe_fault(line, column)):
                 return f"has line {number}, which {fault}"
     return ""
 
 
-def _fault(line: bytes, column: str) -> str:
+def _describe_fault(line: bytes, column: str) -> str:
     try:
         record = json.loads(line.decode("utf-8-sig").rstrip())
     except UnicodeDecodeError:

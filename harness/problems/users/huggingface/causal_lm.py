@@ -270,9 +270,9 @@ class CausalLM(NextToken):
         is_cut = self.training_stream is not None and not self.test_path and size == self.evaluated_samples
         return notes + note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
 
-    def _measure(self, model: nn.Module, windows: Windows, most: int, seen: Seen | None) -> tuple[float, float]:
+    def _measure(self, model: nn.Module, windows: Windows, most: int, on_batch: Seen | None) -> tuple[float, float]:
         batches = evenly(windows.num_samples, most).split(self.minibatch_size)
-        return measure(model, (self._rows(windows, batch) for batch in batches), seen)
+        return measure(model, (self._rows(windows, batch) for batch in batches), on_batch)
 
     def _rows(self, windows: Windows, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         ids = np.empty((len(samples), self.context + 1), np.int64)

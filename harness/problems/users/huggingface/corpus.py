@@ -58,7 +58,7 @@ def load_corpus(problem: "CausalLM") -> Corpus:
         UserError: if the data cannot be read, or a set is shorter than one sample.
     """
     reader = Reader(problem)
-    most = _needed_tokens(problem)
+    most = _count_needed_tokens(problem)
     train = reader.files(problem.path, "problem.path", most) if problem.path else reader.dataset(problem.split, most)
     if problem.test_path:
         test = reader.files(problem.test_path, "problem.test_path")
@@ -83,7 +83,7 @@ def load_corpus(problem: "CausalLM") -> Corpus:
     return Corpus(Windows(train, 0, used), Windows(test, start, counts[1]), joined(reader.stamps), notices)
 
 
-def _needed_tokens(problem: "CausalLM") -> int | None:
+def _count_needed_tokens(problem: "CausalLM") -> int | None:
     """Return how many tokens give `max_samples` samples, and `evaluated_samples` held-out ones; None for all."""
     if problem.max_samples is None:
         return None
@@ -130,7 +130,7 @@ class Reader:
                 raise UserError(f"{field}={pattern} holds records, not plain text: use problem.dataset={pattern}")
         shards = []
         for path in paths:
-            shards.append(self._file(path.absolute(), most))
+            shards.append(self._open_file(path.absolute(), most))
             most = most and max(0, most - shards[-1].num_tokens)
         return Tokens(shards)
 
@@ -147,12 +147,14 @@ class Reader:
             require(problem.text_column in texts, "problem.text_column", rule, problem.text_column)
         files = [stamp(Path(cache_file["filename"])) for cache_file in rows.cache_files]
         source = [rows._fingerprint, *files, split, problem.text_column]
-        return Tokens([self._cached(source, (partial(self._joined, texts) for texts in self._texts(rows)), most)])
+        return Tokens(
+            [self._load_cached_shard(source, (partial(self._joined, texts) for texts in self._read_texts(rows)), most)]
+        )
 
-    def _file(self, path: Path, most: int | None) -> Shard:
+    def _open_file(self, path: Path, most: int | None) -> Shard:
         if path.suffix not in (".bin", ".npy"):
             parts = (partial(self._encode_one, part) for part in between_words(pieces(path)))
-            return self._cached([stamp(path)], chain([self._beginning], parts), most)
+            return self._load_cached_shard([stamp(path)], chain([self._beginning], parts), most)
         shard = open_shard(path, self._problem.token_bits)
         self.stamps.append(stamp(path))
         if not shard.header_bytes and (bits := 8 * shard.dtype.itemsize) > 16:
@@ -163,28 +165,28 @@ class Reader:
 
     def documents(self, rows: Any) -> Iterator[list[int]]:
         """Yield the tokens of each document that is not empty, followed by the end-of-text token or a line feed."""
-        for texts in self._texts(rows):
-            yield from self._documents(texts)
+        for texts in self._read_texts(rows):
+            yield from self._tokenize_documents(texts)
 
     def tokenize_document(self, text: str) -> list[int]:
         """Return the tokens of one document, as `documents` yields them."""
-        return self._documents([text])[0]
+        return self._tokenize_documents([text])[0]
 
-    def _texts(self, rows: Any) -> Iterator[list[str]]:
+    def _read_texts(self, rows: Any) -> Iterator[list[str]]:
         column = self._problem.text_column
         for batch in rows.select_columns(column).with_format(None).iter(256):
             if texts := [text for text in batch[column] if text]:
                 yield texts
 
-    def _documents(self, texts: list[str]) -> list[list[int]]:
+    def _tokenize_documents(self, texts: list[str]) -> list[list[int]]:
         end = getattr(self._tokenizer, "eos_token_id", None)
         separator = self._encode_one("\n") if end is None else [end]
         return [self._beginning + ids + separator for ids in self._encode(texts)]
 
     def _joined(self, texts: list[str]) -> list[int]:
-        return list(chain.from_iterable(self._documents(texts)))
+        return list(chain.from_iterable(self._tokenize_documents(texts)))
 
-    def _cached(self, source: list[str], parts: Iterable[Part], most: int | None) -> Shard:
+    def _load_cached_shard(self, source: list[str], parts: Iterable[Part], most: int | None) -> Shard:
         self.stamps.append(key := joined([*source, self.tokenizer_stamp, *map(str, self._beginning)]))
         return cached_shard(key if most is None else f"{key}-{most}", parts, most)
 

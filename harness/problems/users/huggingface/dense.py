@@ -40,7 +40,7 @@ def flops_per_token(model: nn.Module, config: Any, context: int) -> float:
         if type(module).__name__ == "Conv1D" or isinstance(module, nn.Linear) or _is_router(module)
     ]
     for name, experts in experts_in(model).items():
-        share = _choices(model.get_submodule(name.rpartition(".")[0]), config) / experts.num_experts
+        share = _count_chosen_experts(model.get_submodule(name.rpartition(".")[0]), config) / experts.num_experts
         matrices += [(weight, share) for weight in experts.parameters() if weight.dim() == 3]
     matmul_flops = sum((6 if weight.requires_grad else 4) * weight.numel() * share for weight, share in matrices)
     return float(_count_attention_flops(config, context) + matmul_flops)
@@ -50,7 +50,7 @@ def _is_router(module: Any) -> bool:
     return hasattr(module, "top_k") and getattr(module._parameters.get("weight"), "ndim", 0) == 2
 
 
-def _choices(layer: nn.Module, config: Any) -> int:
+def _count_chosen_experts(layer: nn.Module, config: Any) -> int:
     """Return the number of experts that a token goes through in a layer."""
     candidates = [getattr(module, "top_k", None) for module in layer.modules()]
     return next(
@@ -58,7 +58,7 @@ def _choices(layer: nn.Module, config: Any) -> int:
     )
 
 
-def _head_sizes(config: Any) -> int:
+def _sum_head_sizes(config: Any) -> int:
     """Return the head size of a key plus the head size of a value. They differ in DeepSeek's latent attention."""
     if getattr(config, "qk_nope_head_dim", None):
         return config.qk_nope_head_dim + config.qk_rope_head_dim + config.v_head_dim
@@ -73,5 +73,5 @@ def _count_attention_flops(config: Any, context: int) -> int:
     for kind, layer in zip(kinds[: config.num_hidden_layers], cycle(list_layer_configs(config))):
         skips_keys = kind == "sliding_attention" and config._attn_implementation == FUSED
         window = getattr(layer, "sliding_window", None) if skips_keys else None
-        flops += 6 * layer.num_attention_heads * _head_sizes(layer) * min(context, window or context)
+        flops += 6 * layer.num_attention_heads * _sum_head_sizes(layer) * min(context, window or context)
     return flops

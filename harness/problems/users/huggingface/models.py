@@ -56,7 +56,7 @@ class ModelSource:
         if self._problem.fake or not self._problem.pretrained:
             for part in (config, config.get_text_config()):
                 vars(part).pop("quantization_config", None)
-        _check(config, self._problem)
+        _check_causal(config, self._problem)
         return config
 
     @property
@@ -92,14 +92,14 @@ class ModelSource:
             if problem.pretrained and not problem.fake and self._adapter_file and not self._first_load[1]:
                 config.tie_word_embeddings = config.get_text_config().tie_word_embeddings = False
             with torch.device("meta"):
-                return self._with_lora(self._fresh(config))
+                return self._add_lora(self._build_fresh(config))
         if not problem.pretrained:
-            return self._with_lora(self._fresh(config))
+            return self._add_lora(self._build_fresh(config))
         _ = self._first_load
-        model = self._pretrained(local_files_only=True)[0]
+        model = self._load_pretrained(local_files_only=True)[0]
         for parameter in model.parameters():  # otherwise memory-mapped weights would be read during the timed run
             parameter.data = parameter.data.clone()
-        return self._with_lora(model)
+        return self._add_lora(model)
 
     def restore_cache_(self, model: Any) -> None:
         """Restore `use_cache` to the value in the model's own configuration."""
@@ -148,21 +148,21 @@ class ModelSource:
 
         def load() -> tuple[list[str], bool]:
             with torch.random.fork_rng(devices=[]):
-                model, report = self._pretrained()
+                model, report = self._load_pretrained()
             return sorted(report["missing_keys"]), getattr(model.config, "tie_word_embeddings", False)
 
         with suppress(UserError, NotRecorded), without_large_values(self._problem):
             return load()
         return load()  # e.g. torch files that cannot be memory-mapped; a real mistake will raise again
 
-    def _fresh(self, config: Any) -> nn.Module:
+    def _build_fresh(self, config: Any) -> nn.Module:
         problem = self._problem
         auto = library("transformers").AutoModelForCausalLM
         with loading("problem.model", problem.model, _NAME_A_MODEL), quiet():
             dtype = getattr(torch, problem.dtype)
             return auto.from_config(config, dtype=dtype, trust_remote_code=problem.trust_remote_code)
 
-    def _pretrained(self, **options: Any) -> tuple[Any, dict[str, Any]]:
+    def _load_pretrained(self, **options: Any) -> tuple[Any, dict[str, Any]]:
         """Return the pretrained model with its adapters merged, and transformers' loading report."""
         problem = self._problem
         auto = library("transformers").AutoModelForCausalLM
@@ -172,7 +172,7 @@ class ModelSource:
             raise UserError(f"problem.model={problem.model} is a configuration without weights: {fix}")
         if self._adapter_file:
             library("peft")  # without peft, transformers would leave the adapters out
-        with loading("problem.model", problem.model, fix), quiet(), _without_idle_warnings():
+        with loading("problem.model", problem.model, fix), quiet(), _hide_peft_warnings():
             config = copy.deepcopy(self.config)
             dtype = getattr(torch, problem.dtype)
             options |= self._options | {"config": config, "dtype": dtype, "output_loading_info": True}
@@ -185,9 +185,9 @@ class ModelSource:
                 peft.set_peft_model_state_dict(
                     model, peft.load_peft_weights(self._name, "cpu", revision=problem.revision)
                 )
-            return _merged(model) if self._adapter_file else model, report
+            return _merge_into_base(model) if self._adapter_file else model, report
 
-    def _with_lora(self, model: nn.Module) -> nn.Module:
+    def _add_lora(self, model: nn.Module) -> nn.Module:
         problem = self._problem
         _make_trainable_(model, getattr(torch, problem.dtype))
         if not problem.lora_rank:
@@ -206,7 +206,7 @@ class ModelSource:
             name.split(".")[-1] for name, module in model.named_modules() if type(module) in (nn.Linear, transposed)
         }
         fix = f"list some of {', '.join(sorted(layers))}"
-        with loading("problem.lora_modules", problem.lora_modules, fix), _without_idle_warnings():
+        with loading("problem.lora_modules", problem.lora_modules, fix), _hide_peft_warnings():
             peft.inject_adapter_in_model(config, model)
         is_as_named = problem.pretrained and not (problem.config or problem.fake or self._adapter_file)
         config.base_model_name_or_path = self._name if is_as_named and not self.missing_weights else None
@@ -228,7 +228,7 @@ def _make_trainable_(model: Any, dtype: torch.dtype) -> None:
         model.set_experts_implementation("eager")
 
 
-def _merged(model: Any) -> Any:
+def _merge_into_base(model: Any) -> Any:
     """Merge a model's adapters into its weights, and make all weights trainable."""
     merge_adapters_(model)
     model = base_of(model).requires_grad_()
@@ -238,7 +238,7 @@ def _merged(model: Any) -> Any:
 
 
 @contextmanager
-def _without_idle_warnings() -> Iterator[None]:
+def _hide_peft_warnings() -> Iterator[None]:
     """Hide peft's warnings of tied layers, which are handled here, and of a setting that it corrects itself."""
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Model (has|with) `tie_word_embeddings=True`|fan_in_fan_out is set")
@@ -251,7 +251,7 @@ def _version(name: str, revision: str | None, file: str) -> str:
     return Path(library("huggingface_hub").try_to_load_from_cache(name, file, revision=revision)).parent.name
 
 
-def _check(config: Any, problem: "CausalLM") -> None:
+def _check_causal(config: Any, problem: "CausalLM") -> None:
     """Refuse a model that cannot be trained to predict the next token from `problem.context` earlier ones."""
     setting = f"problem.model={problem.model}"
     text = config.get_text_config()

@@ -46,7 +46,7 @@ def training_stream(problem: "CausalLM") -> Stream:
     """Return the training samples. Without a test set, the first `evaluated_samples` of the split are held out."""
     start = problem.evaluated_samples if _holds_out(problem) else 0
     stop = problem.max_samples and start + problem.max_samples
-    return _stream(problem, problem.split, start, stop, problem.epoch_samples or problem.max_samples)
+    return _open_stream(problem, problem.split, start, stop, problem.epoch_samples or problem.max_samples)
 
 
 def streamed_corpus(problem: "CausalLM", train: Stream) -> Corpus:
@@ -58,7 +58,7 @@ def streamed_corpus(problem: "CausalLM", train: Stream) -> Corpus:
         test = Windows(tokens, 0, max(0, len(tokens) - 1) // context)
         require(test.num_samples > 0, "problem.context", f"must be below the {len(tokens):,} test tokens", context)
     elif problem.test_split or _holds_out(problem):
-        stream = _stream(problem, problem.test_split or problem.split, 0, problem.evaluated_samples)
+        stream = _open_stream(problem, problem.test_split or problem.split, 0, problem.evaluated_samples)
         test = Windows(StreamedTokens(stream, context), 0, len(stream))
     else:
         test = Windows(Tokens([]), 0, 0)
@@ -184,7 +184,7 @@ class _PackedShare(_Packed):
         return texts
 
 
-def _stream(problem: "CausalLM", split: str, start: int, stop: int | None, length: int | None = None) -> Stream:
+def _open_stream(problem: "CausalLM", split: str, start: int, stop: int | None, length: int | None = None) -> Stream:
     make = partial(_Packed, problem.without_data(), split, start, stop)
     make_divided = partial(_PackedShare, problem.without_data(), split, start)
     return Stream(make, "problem.dataset", 0, problem.evaluated_samples, length, make_divided=make_divided)

@@ -90,7 +90,7 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     train = users.rows
     rows = np.concatenate([train, test])
     count = len(train)
-    targets, num_outputs, scale = _targets(problem, labels[rows], count)
+    targets, num_outputs, scale = _encode_targets(problem, labels[rows], count)
     unseen = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
     text_columns = {
         name: values for name, values in columns.items() if not _is_numeric(values) and name not in reading.categorical
@@ -101,7 +101,7 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     used = [values[rows] for name, values in remaining.items() if name not in numbering]
     if not used:
         raise UserError(f"{files[0]} has no columns to predict {problem.label} from: check problem.ignore and the file")
-    features = _features(used, count, problem.dtype)
+    features = _encode_features(used, count, problem.dtype)
     num_numeric = sum(map(_is_numeric, used))
     task = f"{num_outputs} classes" if num_outputs > 1 else "regression"
     kinds = f"{num_numeric} numeric and {len(used) - num_numeric} categorical columns"
@@ -117,7 +117,7 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
         reason = "since they also have text, several units or few values"
         notices.append(f"columns with numbers are read as categories, {reason}: {listed(doubtful)}")
     notices += [*reading.notices, *unseen, *users.notices]
-    notices += [] if _is_numeric(labels) else _similar_classes(labels[rows])
+    notices += [] if _is_numeric(labels) else _warn_of_similar_classes(labels[rows])
     if not has_label.all():
         notices.append(f"rows without a label are left out: {(~has_label).sum():,} of {len(has_label):,}")
     train_set, test_set = ((features[part], targets[part]) for part in (slice(count), slice(count, None)))
@@ -133,13 +133,13 @@ def _find_row_numbers(columns: dict[str, np.ndarray], first_rows: int, has_class
     Many files are sorted by their label, which the number of a row then gives away. In a regression, a column such as
     `day` counts the rows too, so there only an id's name decides.
     """
-    names = [name for name, values in columns.items() if _numbers_rows(name, values[:first_rows])]
+    names = [name for name, values in columns.items() if _is_row_number(name, values[:first_rows])]
     if not has_classes:
         names = [name for name in names if _ID_NAME.search(name)]
     return names if len(names) < len(columns) else []
 
 
-def _numbers_rows(name: str, values: np.ndarray) -> bool:
+def _is_row_number(name: str, values: np.ndarray) -> bool:
     """Return whether a column counts the rows from 0 or 1, or has an id's name and almost no number twice."""
     if not _is_numeric(values) or len(values) <= _MOST_CLASSES:
         return False
@@ -184,7 +184,7 @@ def _split(problem: "Table", rows: np.ndarray, first_rows: int) -> tuple[np.ndar
     return rows[~is_test], rows[is_test]
 
 
-def _targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
+def _encode_targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Tensor, int, float]:
     """Return classes or standardised labels, the number of outputs, and the scale. `count` rows are for training."""
     setting = f"problem.label={problem.label}"
     is_numeric = _is_numeric(labels)
@@ -196,7 +196,7 @@ def _targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[torch.Te
         raise UserError(f"{setting} has {len(classes):,} different texts, such as {classes[-1]!r:.40}: {fix}")
     if problem.task == "classification" or (problem.task == "auto" and not _is_quantity(labels)):
         return torch.from_numpy(index), len(classes), 1.0
-    return torch.from_numpy(_standardised(labels, count).astype(problem.dtype)), 1, float(labels[:count].std())
+    return torch.from_numpy(_standardise(labels, count).astype(problem.dtype)), 1, float(labels[:count].std())
 
 
 def _is_quantity(labels: np.ndarray) -> bool:
@@ -216,8 +216,8 @@ def _check_test_labels(
     unseen = [row for row, label in zip(test, labels[test].tolist(), strict=True) if label not in classes]
     if not unseen or not (has_classes or would_have_classes):
         return []
-    spellings = set() if _is_numeric(labels) else set(map(_spelling, classes))
-    misspelt = [row for row in unseen if spellings and _spelling(labels[row]) in spellings]
+    spellings = set() if _is_numeric(labels) else set(map(_normalize_spelling, classes))
+    misspelt = [row for row in unseen if spellings and _normalize_spelling(labels[row]) in spellings]
     row = (misspelt or unseen)[0]
     format_label = "{:g}".format if _is_numeric(labels) else repr
     finding = f"{test_table.place(row - len(table.lines))} has the label {format_label(labels[row])}, which {table.path} lacks"
@@ -227,26 +227,26 @@ def _check_test_labels(
     return [f"{finding}: {len(unseen):,} of {len(test):,} test rows have such labels"]
 
 
-def _spelling(label: str) -> str:
+def _normalize_spelling(label: str) -> str:
     return folded(normalize("NFKC", label)).rstrip(".")
 
 
-def _similar_classes(labels: np.ndarray) -> list[str]:
+def _warn_of_similar_classes(labels: np.ndarray) -> list[str]:
     """Return a warning if two labels differ only in case, blanks or a final period, which may be a typing error."""
     first: dict[str, str] = {}
     for label in sorted(set(labels.tolist())):
-        if (other := first.setdefault(_spelling(label), label)) != label:
+        if (other := first.setdefault(_normalize_spelling(label), label)) != label:
             return [f"the labels {other!r} and {label!r} are two classes: spell them the same if they are one"]
     return []
 
 
-def _features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor:
+def _encode_features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor:
     """Return the features: standardised numbers, flags for missing numbers, and one-hot categories."""
     dense = []
     codes = []
     for values in columns:
         if _is_numeric(values):
-            dense += [_standardised(values, count), *([np.isnan(values)] if np.isnan(values[:count]).any() else [])]
+            dense += [_standardise(values, count), *([np.isnan(values)] if np.isnan(values[:count]).any() else [])]
         else:
             index = numbered_texts(values)[1]
             codes += [(index, code) for code in np.unique(index[:count])]
@@ -260,7 +260,7 @@ def _features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor
     return torch.from_numpy(features)
 
 
-def _standardised(values: np.ndarray, count: int) -> np.ndarray:
+def _standardise(values: np.ndarray, count: int) -> np.ndarray:
     """Return values with mean 0 and variance 1 in the first `count` rows; missing and constant ones become 0."""
     present = values[:count][~np.isnan(values[:count])]
     if not len(present) or present.min() == present.max():

@@ -49,15 +49,17 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
         ignored.add(table.name(str(problem.user), "problem.user"))
     categorical = set(table.names(problem.categorical, "problem.categorical"))
     names = [name for name, cells in table.cells.items() if name == label or (name not in ignored and any(cells != ""))]
-    numbers, styles, units = _numbers(table, [name for name in names if name not in categorical], problem.decimal)
+    numbers, styles, units = _parse_numbers(table, [name for name in names if name not in categorical], problem.decimal)
     if label not in numbers and label not in categorical and _is_mostly_numbers(table.cells[label]):
         numeric_columns(table, [label], problem.decimal, required=True)  # a mistyped number must not become a class
     columns = {name: numbers.get(name, table.cells[name]) for name in names}
-    tests = [_test_file(problem, file, table, label, names) for file in files[1:]]
+    tests = [_read_test_file(problem, file, table, label, names) for file in files[1:]]
     for test in tests:
         # another separator means that another program has saved the file
         known_styles = styles if test.separator == table.separator else ()
-        test_columns = test.cells | numeric_columns(_bare(test, units), numbers, problem.decimal, True, known_styles)[0]
+        test_columns = (
+            test.cells | numeric_columns(_strip_units(test, units), numbers, problem.decimal, True, known_styles)[0]
+        )
         columns = {name: np.concatenate([values, test_columns[name]]) for name, values in columns.items()}
     notices = [notice for file_table in (table, *tests) for notice in file_table.notices]
     choices = [f"{name} in {unit}" for name, unit in units.items()]
@@ -76,14 +78,16 @@ def has_quantities(cells: np.ndarray) -> bool:
     return 2 * sum(quantity(cell) is not None for cell in first) > len(first)
 
 
-def _numbers(table: Columns, names: list[str], decimal: str) -> tuple[dict[str, np.ndarray], set[str], dict[str, str]]:
+def _parse_numbers(
+    table: Columns, names: list[str], decimal: str
+) -> tuple[dict[str, np.ndarray], set[str], dict[str, str]]:
     """Return the columns of numbers, the decimal separators that they show, and the units that were stripped."""
-    units = {name: unit for name in names if (unit := _unit(table.cells[name])) is not None}
-    numbers, styles = numeric_columns(_bare(table, units), names, decimal, required=False)
+    units = {name: unit for name in names if (unit := _find_unit(table.cells[name])) is not None}
+    numbers, styles = numeric_columns(_strip_units(table, units), names, decimal, required=False)
     return numbers, styles, {name: unit for name, unit in units.items() if name in numbers}
 
 
-def _unit(cells: np.ndarray) -> str | None:
+def _find_unit(cells: np.ndarray) -> str | None:
     """Return the unit that keeps a column from parsing as numbers. A few repeated values stay categories."""
     first = islice(filter(None, cells), 100)
     if all(_NUMERALS.issuperset(cell) for cell in first) or len(set(cells.tolist())) <= min(FEW, len(cells) // 2):
@@ -97,11 +101,11 @@ def _is_mostly_numbers(cells: np.ndarray) -> bool:
     return bool(np.isfinite(values).any(axis=1).sum() > np.isinf(values).all(axis=1).sum())
 
 
-def _bare(table: Columns, units: dict[str, str]) -> Columns:
+def _strip_units(table: Columns, units: dict[str, str]) -> Columns:
     return table._replace(cells=table.cells | {name: without_unit(table.cells[name], units[name]) for name in units})
 
 
-def _test_file(problem: "Table", file: Path, table: Columns, label: str, names: list[str]) -> Columns:
+def _read_test_file(problem: "Table", file: Path, table: Columns, label: str, names: list[str]) -> Columns:
     """Return the test file's columns, under the names that they have in the training file."""
     test = read_columns(file, label, problem.header)
     if not (table.has_header and test.has_header) and len(test.header) != len(table.header):
