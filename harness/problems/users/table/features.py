@@ -219,10 +219,10 @@ def _check_test_labels(
     spellings = set() if _is_numeric(labels) else set(map(_normalize_spelling, classes))
     misspelt = [row for row in unseen if spellings and _normalize_spelling(labels[row]) in spellings]
     row = (misspelt or unseen)[0]
-    format_label = "{:g}".format if _is_numeric(labels) else repr
-    finding = f"{test_table.place(row - len(table.lines))} has the label {format_label(labels[row])}, which {table.path} lacks"
+    show = "{:g}".format if _is_numeric(labels) else repr
+    finding = f"{test_table.place(row - len(table.lines))} has the label {show(labels[row])}, which {table.path} lacks"
     if misspelt or len(unseen) > _RARE * len(test):
-        fix = f"use its labels, {listed(map(format_label, sorted(classes)))}"
+        fix = f"use its labels, {listed(map(show, sorted(classes)))}"
         raise UserError(f"{finding}: {fix}{', or set problem.task=regression' if _is_numeric(labels) else ''}")
     return [f"{finding}: {len(unseen):,} of {len(test):,} test rows have such labels"]
 
