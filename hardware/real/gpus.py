@@ -91,7 +91,7 @@ class Gpus(Hardware):
 
     @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
-        return _GpusWithServers(**{each.name: getattr(self, each.name) for each in fields(Gpus)}, servers=servers)
+        return _GpusWithServers(**{field.name: getattr(self, field.name) for field in fields(Gpus)}, servers=servers)
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run the program in processes; see `Hardware.execute`."""

@@ -87,15 +87,15 @@ class LinkedHosts(Hardware):
     @override
     def check(self, num_servers: int = 0) -> list[str]:
         check_stragglers(self.stragglers, self.workers_offered)
-        shared = self._oversubscription(num_servers)
-        return ([shared] if shared else []) + ([UNPINNED] if self.pinning and not may_pin() else [])
+        sharing = self._oversubscription(num_servers)
+        return ([sharing] if sharing else []) + ([UNPINNED] if self.pinning and not may_pin() else [])
 
     @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
         if have_own_hosts:
             return self
         return _HostsWithServers(
-            **{each.name: getattr(self, each.name) for each in fields(LinkedHosts)}, servers=servers
+            **{setting.name: getattr(self, setting.name) for setting in fields(LinkedHosts)}, servers=servers
         )
 
     @override
@@ -159,5 +159,5 @@ class _HostsWithServers(LinkedHosts):
     @override
     def hosts(self) -> Sequence[int]:
         num_workers = self.servers.start
-        of_servers = [rank % num_workers for rank in self.servers]
-        return [*range(num_workers), *of_servers, *range(num_workers, self.workers_offered - len(self.servers))]
+        server_hosts = [rank % num_workers for rank in self.servers]
+        return [*range(num_workers), *server_hosts, *range(num_workers, self.workers_offered - len(self.servers))]

@@ -98,12 +98,18 @@ def connected(num_hosts: int, links: Links) -> Iterator[list[str]]:
 def _connect(router: str, host: int, namespace: str, links: Links) -> None:
     """Connect a host with the router."""
     port = f"port{host}"
-    own = address(host)
-    gateway = f"{own[:-1]}1"
+    host_address = address(host)
+    gateway = f"{host_address[:-1]}1"
     _configure(router, "ip", [f"link add {port} type veth peer name eth0 netns {namespace}"])
     _configure(router, "ip", [f"address add {gateway}/24 dev {port}", f"link set {port} up"])
-    whole = f"gso_max_size {links.packet_bytes}"  # tc would cut longer packets into frames, which takes processor time
-    _configure(namespace, "ip", ["link set lo up", f"address add {own}/24 dev eth0", f"link set eth0 {whole} up"])
+    segmentation = (
+        f"gso_max_size {links.packet_bytes}"  # tc would cut longer packets into frames, which takes processor time
+    )
+    _configure(
+        namespace,
+        "ip",
+        ["link set lo up", f"address add {host_address}/24 dev eth0", f"link set eth0 {segmentation} up"],
+    )
     _configure(namespace, "ip", [f"route add default via {gateway}"])
     # CUBIC mistakes the jitter of a busy machine for a full queue, and then uses a fraction of the link for seconds
     _set(namespace, "tcp_congestion_control", "reno")
@@ -134,8 +140,11 @@ def _delayed(router: str, latency_s: float) -> Iterator[None]:
         _configure(
             router, "ip", [f"link set {name} txqueuelen 10000 up", f"route add default dev {name} table 2", *rules]
         )
-        for each in ("all", name):  # otherwise the kernel drops packets that do not arrive from their sender's port
-            _set(router, f"conf/{each}/rp_filter", "0")
+        for interface in (
+            "all",
+            name,
+        ):  # otherwise the kernel drops packets that do not arrive from their sender's port
+            _set(router, f"conf/{interface}/rp_filter", "0")
         yield
     finally:
         with process:  # leaving the block waits for the process to end

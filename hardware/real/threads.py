@@ -167,10 +167,10 @@ class _Run:
             if timeout_s is not None and time.perf_counter() - begin_s >= timeout_s:
                 raise waited_in_vain(f"worker {rank}", timeout_s) from None
             raise _Stopped from None
-        together = [arrivals[len(self._arrivals[rank]) - 1] for arrivals in self._arrivals]
-        for other, place in enumerate(together):
-            if place != together[0]:
-                raise disagreement(together[0], f"worker {other}", place)
+        latest_arrivals = [arrivals[len(self._arrivals[rank]) - 1] for arrivals in self._arrivals]
+        for other_rank, arrival in enumerate(latest_arrivals):
+            if arrival != latest_arrivals[0]:
+                raise disagreement(latest_arrivals[0], f"worker {other_rank}", arrival)
 
     def holds(self, model: Model) -> bool:
         """Return whether other workers share the model; for a split model, its part that is not replicated."""
@@ -178,9 +178,9 @@ class _Run:
 
     def note(self, rank: int, kernel: Kernel, model: Model) -> None:
         """Record a kernel's unshared tensors for the manifest: a private replica, or data rows as they were loaded."""
-        own, name = (model.hot, "hot coordinates") if isinstance(model, SplitModel) else (model, kernel.model_name)
-        if not self._shares(own):
-            self.replicas.setdefault((rank, name), own)
+        tensor, name = (model.hot, "hot coordinates") if isinstance(model, SplitModel) else (model, kernel.model_name)
+        if not self._shares(tensor):
+            self.replicas.setdefault((rank, name), tensor)
         if kernel.row_data is None or not self._shares(kernel.indptr):
             self.loaded_rows = kernel.arrays | self.loaded_rows
 
@@ -209,7 +209,7 @@ class _Run:
             execution.metrics["async/lost_frac"] = 0.0
         if tensors := [*self.shared, *self._private()]:
             execution.facts["placement"] = {
-                each.name: {**each.placed, "pages_by_node": prove(each.tensor)} for each in tensors
+                placed.name: {**placed.placed, "pages_by_node": prove(placed.tensor)} for placed in tensors
             }
         return execution
 
@@ -224,7 +224,7 @@ class _Run:
 
     def _shares(self, tensor: torch.Tensor) -> bool:
         address = tensor.untyped_storage().data_ptr()
-        return any(each.tensor.untyped_storage().data_ptr() == address for each in self.shared)
+        return any(placed.tensor.untyped_storage().data_ptr() == address for placed in self.shared)
 
     def _give_up(self, who: str) -> None:
         """Record that threads are abandoned: nothing can end a thread that never calls into the harness."""

@@ -98,9 +98,9 @@ class Torchrun(Hardware):
             return self._world.size // self._world.planned_hosts
         # Slurm's values look like "8(x4),2"
         names = ("LOCAL_WORLD_SIZE", "SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE")
-        given = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))
-        if given:
-            return int(given[0])
+        number = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))
+        if number:
+            return int(number[0])
         return max(1, len(cuda.devices())) if self.backend == "nccl" else self.workers_offered
 
     def sequential(self) -> Hardware:
@@ -157,7 +157,7 @@ class Torchrun(Hardware):
 
     @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
-        settings = {each.name: getattr(self, each.name) for each in fields(Torchrun)}
+        settings = {setting.name: getattr(self, setting.name) for setting in fields(Torchrun)}
         return _WorldWithServers(**settings, servers=servers, have_own_hosts=have_own_hosts)
 
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
@@ -293,8 +293,8 @@ class Torchrun(Hardware):
         }
         if self.backend == "nccl":
             facts |= cuda.versions()
-            seen = ((rank, card.device_facts) for rank, card in enumerate(self._cards_on_gpus))
-            facts["devices"] = [{**asdict(device), "workers": [rank]} for rank, device in seen if device is not None]
+            devices = ((rank, card.device_facts) for rank, card in enumerate(self._cards_on_gpus))
+            facts["devices"] = [{**asdict(device), "workers": [rank]} for rank, device in devices if device is not None]
         return facts
 
 
@@ -310,13 +310,13 @@ class _WorldWithServers(Torchrun):
         notices = super().check(num_servers)
         if _is_planned():
             return notices
-        of_workers = {card.machine for card in self._cards[: self.servers.start]}
-        shared = of_workers & {self._cards[rank].machine for rank in self.servers}
-        wanted = 0 if self.have_own_hosts else min(len(of_workers), len(self.servers))
-        if len(shared) != wanted:
+        worker_hosts = {card.machine for card in self._cards[: self.servers.start]}
+        shared_hosts = worker_hosts & {self._cards[rank].machine for rank in self.servers}
+        num_expected = 0 if self.have_own_hosts else min(len(worker_hosts), len(self.servers))
+        if len(shared_hosts) != num_expected:
             notices.append(
-                f"algorithm.servers_on: {self._world.launcher} has put servers on {len(shared)} of the "
-                f"workers' hosts, and a simulated run puts them on {wanted}: start the last "
+                f"algorithm.servers_on: {self._world.launcher} has put servers on {len(shared_hosts)} of the "
+                f"workers' hosts, and a simulated run puts them on {num_expected}: start the last "
                 f"{_ranks(len(self.servers))} where the servers belong"
             )
         return notices

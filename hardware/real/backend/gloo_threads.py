@@ -82,17 +82,17 @@ def arrange_new() -> None:
 
 def place(policy: int, cpus: set[int]) -> int:
     """Give gloo's threads in this process a scheduling policy and CPUs, and return how many threads there are."""
-    found = 0
+    num_threads = 0
     for task in Path("/proc/self/task").iterdir():
         try:
             if (task / "comm").read_text().strip() in NAMES:
                 os.sched_setscheduler(int(task.name), policy, os.sched_param(0))
                 scheduling.hurry(int(task.name), policy == os.SCHED_OTHER)
                 os.sched_setaffinity(int(task.name), cpus)
-                found += 1
+                num_threads += 1
         except OSError:  # the thread has ended, or this system does not allow it
             continue
-    return found
+    return num_threads
 
 
 def are_others_busy(passed_s: float, busy_s: float, own_s: float) -> bool:

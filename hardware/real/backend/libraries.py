@@ -60,11 +60,13 @@ class Gloo(Library):
     """Gloo, which listens at an address. The constructor waits for all ranks of the group."""
 
     def __init__(self, options: Any, timeout: timedelta, address: str) -> None:
-        chosen = dist.ProcessGroupGloo._Options()
-        chosen._timeout = timeout
-        chosen._devices = [dist.ProcessGroupGloo.create_device(hostname=address)]
+        gloo_options = dist.ProcessGroupGloo._Options()
+        gloo_options._timeout = timeout
+        gloo_options._devices = [dist.ProcessGroupGloo.create_device(hostname=address)]
         store = dist.PrefixStore("gloo", options.store)
-        super().__init__(dist.ProcessGroupGloo(store, options.group_rank, options.group_size, chosen), "gloo", options)
+        super().__init__(
+            dist.ProcessGroupGloo(store, options.group_rank, options.group_size, gloo_options), "gloo", options
+        )
         self._is_pair_on_network = options.group_size == 2 and address != LOOPBACK
 
     @override
@@ -99,15 +101,15 @@ class Nccl(Library):
 
     def __init__(self, options: Any, timeout: timedelta, device: torch.device) -> None:
         request_early_connections()
-        chosen = dist.ProcessGroupNCCL.Options()
-        chosen._timeout = timeout
-        chosen.group_name = options.group_id
-        chosen.global_ranks_in_group = list(options.global_ranks_in_group)
+        nccl_options = dist.ProcessGroupNCCL.Options()
+        nccl_options._timeout = timeout
+        nccl_options.group_name = options.group_id
+        nccl_options.global_ranks_in_group = list(options.global_ranks_in_group)
         self._rank = options.group_rank
         self._size = options.group_size
         self._device = device
         store = dist.PrefixStore("nccl", options.store)
-        super().__init__(dist.ProcessGroupNCCL(store, self._rank, self._size, chosen), "nccl", options)
+        super().__init__(dist.ProcessGroupNCCL(store, self._rank, self._size, nccl_options), "nccl", options)
 
     def message(self, receives: bool, tensor: torch.Tensor, peer: int) -> dist.Work:
         """Start a send or a receive on the communicator of the two ranks."""

@@ -80,11 +80,11 @@ def keep_works_of_reducers() -> None:
 
     C++ keeps only its own half of a handle that is written in Python, and the `wait` of that half never returns.
     """
-    kept = WeakKeyDictionary[dist.Reducer, dist.Work]()
+    works = WeakKeyDictionary[dist.Reducer, dist.Work]()
     hand_over = dist.Reducer._set_forward_pass_work_handle
 
     def keep(reducer: dist.Reducer, work: dist.Work, *options: Any) -> None:
-        kept[reducer] = work
+        works[reducer] = work
         hand_over(reducer, work, *options)
 
     patch(dist.Reducer, "_set_forward_pass_work_handle", keep)

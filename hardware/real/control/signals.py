@@ -43,12 +43,12 @@ def deferred() -> Iterator[list[int]]:
     Yields:
         the signals that arrived, for the caller to act on.
     """
-    heard: list[int] = []
+    received: list[int] = []
     if threading.current_thread() is not threading.main_thread():
-        yield heard
+        yield received
         return
-    with _handled(lambda number, _: heard.append(number)):
-        yield heard
+    with _handled(lambda number, _: received.append(number)):
+        yield received
 
 
 @contextmanager

@@ -27,8 +27,8 @@ def devices() -> list[CudaDevice]:
     """Return all CUDA devices that torch may use, in torch's order."""
     if not torch.cuda.is_available():
         return []
-    seen = [torch.cuda.get_device_properties(number) for number in range(torch.cuda.device_count())]
-    return [CudaDevice(each.name, each.total_memory, f"{each.major}.{each.minor}") for each in seen]
+    properties = [torch.cuda.get_device_properties(number) for number in range(torch.cuda.device_count())]
+    return [CudaDevice(gpu.name, gpu.total_memory, f"{gpu.major}.{gpu.minor}") for gpu in properties]
 
 
 def why_no_device() -> str:
@@ -79,16 +79,16 @@ def has_nccl() -> bool:
 
 def versions() -> dict[str, Any]:
     """Return the versions of the driver and of torch's CUDA and NCCL; unknown versions are left out."""
-    found: dict[str, Any] = {"cuda": torch.version.cuda, "driver": _driver()}
+    by_name: dict[str, Any] = {"cuda": torch.version.cuda, "driver": _driver()}
     if has_nccl() and torch.cuda.is_available():
-        found["nccl"] = ".".join(map(str, torch.cuda.nccl.version()))
-    return {name: version for name, version in found.items() if version}
+        by_name["nccl"] = ".".join(map(str, torch.cuda.nccl.version()))
+    return {name: version for name, version in by_name.items() if version}
 
 
 def _driver() -> str | None:
     try:
-        asked = ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"]
-        lines = subprocess.run(asked, capture_output=True, text=True, check=True, timeout=30).stdout.split()
+        command = ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"]
+        lines = subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout.split()
     except (OSError, subprocess.SubprocessError):
         return None
     return lines[0] if lines else None

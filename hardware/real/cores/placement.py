@@ -70,9 +70,9 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
     number = MBIND.get(_name_architecture())
     if number is None:
         return f"unproved: mbind is not known on {_name_architecture()}"
-    chosen = nodes if policy == "interleave" else [int(node) for node in policy.removeprefix("bind:").split(",")]
+    allowed_nodes = nodes if policy == "interleave" else [int(node) for node in policy.removeprefix("bind:").split(",")]
     mask = np.zeros(MASK_BITS // 64, dtype=np.uint64)
-    for node in chosen:
+    for node in allowed_nodes:
         mask[node // 64] |= np.uint64(1 << node % 64)
     mode = MPOL_INTERLEAVE if policy == "interleave" else MPOL_BIND
     length = -(-tensor.nbytes // mmap.PAGESIZE) * mmap.PAGESIZE
@@ -106,7 +106,7 @@ def prove(tensor: torch.Tensor) -> dict[str, int] | str:
     refusal = _call(number, 0, len(pages), pages.ctypes.data, None, status.ctypes.data, 0)
     if refusal:
         return refusal
-    return {str(node) if node >= 0 else "untouched": n for node, n in sorted(Counter(status.tolist()).items())}
+    return {str(node) if node >= 0 else "untouched": count for node, count in sorted(Counter(status.tolist()).items())}
 
 
 def _name_architecture() -> str:

@@ -73,11 +73,11 @@ class _Unpacker(pickle.Unpickler):
     def persistent_load(self, described: Any) -> torch.Tensor:
         offset, span, dtype, shape, strides = described
         flat = torch.empty(span, dtype=dtype, device="cpu", pin_memory=self._pinned)
-        left = _bytes_of(flat)
-        while len(left):  # a call moves at most 2 GiB
-            done = os.preadv(self._descriptor, [left.data], offset)
-            left = left[done:]
-            offset = offset + done
+        unfilled = _bytes_of(flat)
+        while len(unfilled):  # a call moves at most 2 GiB
+            num_read = os.preadv(self._descriptor, [unfilled.data], offset)
+            unfilled = unfilled[num_read:]
+            offset = offset + num_read
         return flat.as_strided(shape, strides)
 
 
@@ -92,6 +92,6 @@ def _bytes_of(flat: torch.Tensor) -> np.ndarray:
 
 def _write(descriptor: int, data: memoryview, offset: int) -> None:
     while len(data):
-        done = os.pwrite(descriptor, data, offset)
-        data = data[done:]
-        offset = offset + done
+        num_written = os.pwrite(descriptor, data, offset)
+        data = data[num_written:]
+        offset = offset + num_written

@@ -44,6 +44,6 @@ class SharedValues:
 
     def _read(self, offset: int, length: int) -> bytes:
         data = b""
-        while more := os.pread(self._segment.fd, length - len(data), offset + len(data)):
-            data += more
+        while chunk := os.pread(self._segment.fd, length - len(data), offset + len(data)):
+            data += chunk
         return data

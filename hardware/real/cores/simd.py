@@ -49,7 +49,7 @@ def supported(cpuinfo: Path = Path("/proc/cpuinfo")) -> list[str]:
         return []
     lines = (line.partition(":") for line in cpuinfo.read_text().splitlines())
     present = next((set(flags.split()) for name, _, flags in lines if name.strip() == "flags"), set())
-    return [name for name, each in LEVELS.items() if each.flags <= present]
+    return [name for name, level in LEVELS.items() if level.flags <= present]
 
 
 def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> None:
@@ -61,9 +61,9 @@ def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> Non
     if level is None:
         return
     require_linux(f"hardware.simd={level}", "use hardware.simd=null")
-    having = supported(cpuinfo)
+    levels = supported(cpuinfo)
     require(
-        level in having, "hardware.simd", f"must be null or a level that this processor has: {', '.join(having)}", level
+        level in levels, "hardware.simd", f"must be null or a level that this processor has: {', '.join(levels)}", level
     )
 
 
@@ -78,9 +78,9 @@ def confirm(level: str | None) -> None:
     Raises:
         WorkerFailed: if torch had chosen its instructions before the variables were set.
     """
-    chosen = torch.backends.cpu.get_cpu_capability().lower()
-    if level is not None and chosen != level:
+    capability = torch.backends.cpu.get_cpu_capability().lower()
+    if level is not None and capability != level:
         raise WorkerFailed(
-            f"hardware.simd={level}: torch computes with {chosen}, because a module that workers import has computed "
+            f"hardware.simd={level}: torch computes with {capability}, because a module that workers import has computed "
             "something as it was imported: move that into a function, or use hardware.simd=null"
         )

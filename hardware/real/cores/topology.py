@@ -100,11 +100,11 @@ class Topology:
 
     def choose_cores(self, num_places: int = FEWEST_PLACES, policy: str = "spread") -> "Topology":
         """Return the fast cores, and as many slow ones as it takes to have `num_places`. None of them is spare."""
-        chosen = tuple(core for core in self.cores if core.cpus[0] not in self.spare_cpus)
+        cores = tuple(core for core in self.cores if core.cpus[0] not in self.spare_cpus)
         for core in self.cores:
-            if core.cpus[0] in self.spare_cpus and Topology(chosen).num_places(policy) < num_places:
-                chosen += (core,)
-        return Topology(chosen, self.virtual)
+            if core.cpus[0] in self.spare_cpus and Topology(cores).num_places(policy) < num_places:
+                cores += (core,)
+        return Topology(cores, self.virtual)
 
     def with_sockets(self, num_sockets: int) -> "Topology":
         """Return the same machine with `num_sockets` sockets.
@@ -185,18 +185,18 @@ def read_topology(root: Path = SYSFS, allowed: Set[int] | None = None) -> Topolo
         allowed: the hardware threads to use; None for those this process may run on.
     """
     allowed = allowed_cpus() if allowed is None else allowed
-    nodes = {cpu: node for node, cpus in _nodes(root) for cpu in cpus}
+    node_by_cpu = {cpu: node for node, cpus in _nodes(root) for cpu in cpus}
     siblings = {_siblings(root, cpu) for cpu in allowed}
-    numbered = {node: socket for socket, node in enumerate(sorted({nodes.get(cpu, 0) for cpu in allowed}))}
+    socket_by_node = {node: socket for socket, node in enumerate(sorted({node_by_cpu.get(cpu, 0) for cpu in allowed}))}
     # One package for each node: a virtual machine may show every core of a node as a package of its own.
-    packages = {nodes.get(cpu, 0): _package(root, cpu) for cpu in sorted(allowed)}
+    package_by_node = {node_by_cpu.get(cpu, 0): _package(root, cpu) for cpu in sorted(allowed)}
     cores = []
     for threads in siblings:
         cpus = tuple(cpu for cpu in threads if cpu in allowed)
-        node = nodes.get(cpus[0], 0)
-        cores.append(Core(cpus, node, numbered[node], packages[node], threads))
+        node = node_by_cpu.get(cpus[0], 0)
+        cores.append(Core(cpus, node, socket_by_node[node], package_by_node[node], threads))
     # With several nodes, leaving cores out could remove a socket that the user has asked for.
-    slow = find_slow_cpus(allowed, root) if len(numbered) == 1 else ()
+    slow = find_slow_cpus(allowed, root) if len(socket_by_node) == 1 else ()
     return Topology(tuple(sorted(cores, key=lambda core: (core.socket, core.cpus))), spare_cpus=slow)
 
 
@@ -212,8 +212,8 @@ def _package(root: Path, cpu: int) -> int | None:
 
 def _siblings(root: Path, cpu: int) -> tuple[int, ...]:
     path = root / "cpu" / f"cpu{cpu}" / "topology" / "thread_siblings_list"
-    together = parse_cpu_list(path.read_text()) if path.exists() else [cpu]
-    return tuple(together) if cpu in together else (cpu,)
+    siblings = parse_cpu_list(path.read_text()) if path.exists() else [cpu]
+    return tuple(siblings) if cpu in siblings else (cpu,)
 
 
 def _turns(
@@ -234,6 +234,6 @@ def _turns(
     threads.sort(key=(lambda thread: -len(cores[thread[1]])) if siblings else None)
     for first in count(0, cpus_per_worker):
         rounds, last = divmod(first + cpus_per_worker - 1, len(threads))
-        deepest = rounds, 0 if siblings else threads[last][0]
-        given = (threads[position % len(threads)] for position in range(first, first + cpus_per_worker))
-        yield deepest, tuple(sorted({cores[place][depth] for depth, place in given}))
+        sort_key = rounds, 0 if siblings else threads[last][0]
+        assigned = (threads[position % len(threads)] for position in range(first, first + cpus_per_worker))
+        yield sort_key, tuple(sorted({cores[place][depth] for depth, place in assigned}))

@@ -89,12 +89,12 @@ def _cpu_s(pid: int) -> float:
 
 def disturbance(usages: Sequence[CoreUsage | None]) -> dict[str, float]:
     """Return `perf/disturbed_frac`, the largest fraction of time that a worker lost to other programs, if known."""
-    known = [usage for usage in usages if usage is not None]
-    return {"perf/disturbed_frac": max(_lost_frac(usage, known) for usage in known)} if known else {}
+    measured = [usage for usage in usages if usage is not None]
+    return {"perf/disturbed_frac": max(_lost_frac(usage, measured) for usage in measured)} if measured else {}
 
 
 def _lost_frac(usage: CoreUsage, everyone: Sequence[CoreUsage]) -> float:
-    own_s = sum(each.own_s for each in everyone if each.host == usage.host and each.cpus & usage.cpus)
+    own_s = sum(other.own_s for other in everyone if other.host == usage.host and other.cpus & usage.cpus)
     foreign_s = usage.busy_s - own_s - usage.runner_s - TICK_S * len(usage.cpus)
     return max(0.0, min(usage.delay_s, foreign_s, usage.wall_s)) / usage.wall_s
 

@@ -165,12 +165,14 @@ class RunClock:
         self, start_s: float, pauses: Sequence[Sequence[tuple[float, float]]], shares: Sequence[float]
     ) -> None:
         self._start_s = start_s
-        times = np.array([time_s for each in pauses for pause in each for time_s in pause])
-        change = np.repeat(shares, [2 * len(each) for each in pauses]) * np.tile([1.0, -1.0], len(times) // 2)
+        times = np.array([time_s for rank_pauses in pauses for pause in rank_pauses for time_s in pause])
+        change = np.repeat(shares, [2 * len(rank_pauses) for rank_pauses in pauses]) * np.tile(
+            [1.0, -1.0], len(times) // 2
+        )
         order = np.argsort(times, kind="stable")
         self._changes_s = times[order]
-        held = np.clip(np.cumsum(change[order]), 0.0, 1.0)
-        self._stopped_s = np.cumsum(held[:-1] * np.diff(self._changes_s))
+        stopped_frac = np.clip(np.cumsum(change[order]), 0.0, 1.0)
+        self._stopped_s = np.cumsum(stopped_frac[:-1] * np.diff(self._changes_s))
 
     def at(self, host_s: np.ndarray) -> np.ndarray:
         """Convert host times to this clock, in seconds."""

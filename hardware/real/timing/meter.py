@@ -251,7 +251,7 @@ class Meter:
     def _add_row(self, log: Log, row: tuple[float, float, float, float]) -> int:
         """Append a row and return its place. The caller holds the lock."""
         if len(log.times) >= COLUMNS * log.thinner.due_rows:
-            num_named = self.calls_left + sum(len(each.calls) for each in self._list_logs())
+            num_named = self.calls_left + sum(len(other.calls) for other in self._list_logs())
             log.thin_rows(self.to_common_clock(self.stopwatch.peek_seconds(log.table())), num_named)
         place = log.num_dropped + len(log.times)
         log.times.extend(row)

@@ -121,14 +121,14 @@ class StreamStopwatch(Stopwatch):
         event = self._record()
         with self._noting:
             self._pending.append(event)
-            note = self._num_known + len(self._pending) - 1
+            reading = self._num_known + len(self._pending) - 1
             if len(self._pending) > MAX_PENDING:
                 self._collect()
             if time.perf_counter() >= self._due_s:
                 self._compare_aside()
             if len(self._notes) >= self._most_notes:
                 self._forget_unused()
-        return float(note)
+        return float(reading)
 
     def seconds(self, notes: np.ndarray) -> np.ndarray:
         """Return the host times at which the stream reached the events."""
@@ -149,24 +149,26 @@ class StreamStopwatch(Stopwatch):
 
     def _convert(self, notes: np.ndarray) -> np.ndarray:
         times = np.where(notes >= self._num_known, np.inf, notes)
-        events = np.isfinite(times)
-        if events.any():
-            on_device = np.interp(times[events], self._notes, self._seconds)
-            times[events] = on_device + np.interp(on_device, self._compared_s, self._offsets_s)
+        is_event = np.isfinite(times)
+        if is_event.any():
+            on_device = np.interp(times[is_event], self._notes, self._seconds)
+            times[is_event] = on_device + np.interp(on_device, self._compared_s, self._offsets_s)
         return times
 
     def _forget_unused(self) -> None:
         """Keep the latest readings, those that are still needed, and the comparisons before and after each."""
-        held = [each[:] for holder in self._holders for each in holder()]  # copies, since other threads append
-        stays = np.isin(self._notes, np.concatenate([self._notes[-MAX_PENDING:], *held]))
+        in_use = [
+            readings[:] for holder in self._holders for readings in holder()
+        ]  # copies, since other threads append
+        stays = np.isin(self._notes, np.concatenate([self._notes[-MAX_PENDING:], *in_use]))
         self._notes = array("d", np.array(self._notes)[stays].tobytes())
         self._seconds = array("d", np.array(self._seconds)[stays].tobytes())
         self._most_notes = len(self._notes) + NEW_READINGS
         after = np.searchsorted(self._compared_s, self._seconds)
         needed = np.concatenate([after - 1, after, np.arange(after[-1], len(self._compared_s))])
         needed = np.unique(needed.clip(0, len(self._compared_s) - 1))
-        self._compared_s = [self._compared_s[each] for each in needed]
-        self._offsets_s = [self._offsets_s[each] for each in needed]
+        self._compared_s = [self._compared_s[index] for index in needed]
+        self._offsets_s = [self._offsets_s[index] for index in needed]
 
     def _on_idle_device(self) -> tuple[Event, float]:
         """Synchronize the device; return an event and its host time, from the quickest of a few tries."""
@@ -177,7 +179,7 @@ class StreamStopwatch(Stopwatch):
             event = self._record()
             self._settle()
             tries.append((time.perf_counter() - before_s, before_s, event))
-        width_s, before_s, event = min(tries, key=lambda each: each[0])
+        width_s, before_s, event = min(tries, key=lambda attempt: attempt[0])
         return event, before_s + width_s / 2
 
     def _compare_aside(self) -> None:

@@ -90,10 +90,12 @@ class Thinned:
 
 def describe_thinning(thinners: Iterable[Thinner], numbers: Mapping[str, np.ndarray]) -> Thinned | None:
     """Return what is left of the logs with these thinners, or None if all are complete."""
-    used = [each for each in thinners if each.complete_until_s < inf]
-    if not used:
+    active = [thinner for thinner in thinners if thinner.complete_until_s < inf]
+    if not active:
         return None
-    return Thinned(max(each.period_s for each in used), min(each.complete_until_s for each in used), numbers)
+    return Thinned(
+        max(thinner.period_s for thinner in active), min(thinner.complete_until_s for thinner in active), numbers
+    )
 
 
 def list_windows(period_s: float, begin_s: float, end_s: float) -> np.ndarray:

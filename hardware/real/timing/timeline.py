@@ -73,21 +73,23 @@ def _timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged]) -> 
 
 def _between(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
     """Return the intervals in which nothing blocked the worker, shape (intervals, 2)."""
-    held = merged(np.concatenate([pauses, recorded.waits, recorded.in_operations]))
-    return np.column_stack([np.concatenate([[0.0], held[:, 1]]), np.concatenate([held[:, 0], [recorded.finish_s]])])
+    blocked = merged(np.concatenate([pauses, recorded.waits, recorded.in_operations]))
+    return np.column_stack(
+        [np.concatenate([[0.0], blocked[:, 1]]), np.concatenate([blocked[:, 0], [recorded.finish_s]])]
+    )
 
 
 def _known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarray) -> float:
     """Return the time up to which the worker's records for the timeline are complete."""
     details = recorded.ledger.details
     assert details is not None
-    forgotten = [recorded.waits[len(details.waits) :, 0], recorded.messages[len(details.messages) :, STARTED]]
-    forgotten += [table[len(details.collectives[name]) :, STARTED] for name, table in recorded.collectives.items()]
-    full = [steps_s] if details.kernels is None else [steps_s, computing[:, 0]]
-    forgotten += [times_s[-1:] for times_s in full if len(times_s) == details.kept]
+    lost_starts_s = [recorded.waits[len(details.waits) :, 0], recorded.messages[len(details.messages) :, STARTED]]
+    lost_starts_s += [table[len(details.collectives[name]) :, STARTED] for name, table in recorded.collectives.items()]
+    capped_s = [steps_s] if details.kernels is None else [steps_s, computing[:, 0]]
+    lost_starts_s += [times_s[-1:] for times_s in capped_s if len(times_s) == details.kept]
     if recorded.ledger.thinned is not None:
-        forgotten.append(recorded.clock.at(np.array([recorded.ledger.thinned.complete_until_s])))
-    return min((float(times_s[0]) for times_s in forgotten if len(times_s)), default=inf)
+        lost_starts_s.append(recorded.clock.at(np.array([recorded.ledger.thinned.complete_until_s])))
+    return min((float(times_s[0]) for times_s in lost_starts_s if len(times_s)), default=inf)
 
 
 def _exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
@@ -95,14 +97,14 @@ def _exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
     parts = [list(_parts(rank, recorded)) for rank, recorded in enumerate(ranks)]
     numbers: dict[Hashable, int] = {}
     last_s: dict[Hashable, float] = {}
-    for key, _, came_s, _ in (part for own in parts for part in own):
+    for key, _, came_s, _ in (part for rank_parts in parts for part in rank_parts):
         numbers.setdefault(key, len(numbers))
         last_s[key] = max(came_s, last_s.get(key, -inf))
 
     def exchanged(key: Hashable, call: Call, came_s: float, end_s: float) -> Exchanged:
         return _exchanged(call, numbers[key], came_s, last_s[key], end_s)
 
-    return [[exchanged(*part) for part in own] for own in parts]
+    return [[exchanged(*part) for part in rank_parts] for rank_parts in parts]
 
 
 def _exchanged(call: Call, number: int, came_s: float, last_s: float, end_s: float) -> Exchanged:

@@ -47,7 +47,7 @@ class Board:
         self.rank = members.index(bells.rank)
         self.size = size = len(members)
         self._members = members
-        self._others = [each for each in members if each != bells.rank]
+        self._others = [member for member in members if member != bells.rank]
         self._memory = memory
         self._bells = bells
         self._pid = os.getpid()
@@ -60,7 +60,7 @@ class Board:
         view = view[2 * size * LABEL_BYTES :]
         self._counts = view[: 8 * size].cast("q")
         self._has_left = view[8 * size : 9 * size]
-        self._own_labels = [each[self.rank * LABEL_BYTES :][:LABEL_BYTES] for each in self._labels]
+        self._own_labels = [labels[self.rank * LABEL_BYTES :][:LABEL_BYTES] for labels in self._labels]
         self._label = b""
         self._round = 0
         self.next_side = 0

@@ -78,9 +78,9 @@ class Reduction:
             result[:] = terms[0]
         elif dtype is None:
             with torch._C._DisableTorchDispatch(), torch._C.DisableTorchFunction():
-                self.fold(*[torch.frombuffer(each, dtype=self.dtype) for each in (result, *terms)])
+                self.fold(*[torch.frombuffer(view, dtype=self.dtype) for view in (result, *terms)])
         else:
-            self.fold(*[np.frombuffer(each, dtype) for each in (result, *terms)])
+            self.fold(*[np.frombuffer(view, dtype) for view in (result, *terms)])
 
     def reduce_rows(self, rows: np.ndarray, result: memoryview) -> None:
         """Combine the rows of an array of bytes from the first to the last, into other memory."""

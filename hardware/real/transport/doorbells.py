@@ -49,7 +49,7 @@ class Doorbells:
     def __init__(self, memory: mmap.mmap, rank: int, num_ranks: int) -> None:
         words = memoryview(memory).cast("i")
         self.rank = rank
-        self._words = [words[each * WORDS : (each + 1) * WORDS] for each in range(num_ranks)]
+        self._words = [words[owner * WORDS : (owner + 1) * WORDS] for owner in range(num_ranks)]
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
         self._rung: set[int] = set()  # the ranks that may not have noticed a ring
         self._ticket = 0

@@ -29,7 +29,7 @@ def conclude(
         names: the names of the ranks.
         stops: see `break_down`.
     """
-    ledgers = [each.ledger for each in finished]
+    ledgers = [message.ledger for message in finished]
     breakdown = break_down(ledgers, start_s, shares, [setup_span(start_s, finished[0].measures), *stops])
     execution.observations = breakdown.on_its_clock(execution.observations)
     execution.workers = breakdown.workers
@@ -40,7 +40,7 @@ def conclude(
         execution.metrics["comm/host_bytes_total"] = host_bytes
     if all(ledger.details is not None for ledger in ledgers):
         execution.timeline = partial(timeline.write, ledgers=ledgers, clock=breakdown.clock, names=names)
-    execution.add_measures([each.measures for each in finished])
-    execution.interleavings = [each.interleaving for each in finished]
+    execution.add_measures([message.measures for message in finished])
+    execution.interleavings = [message.interleaving for message in finished]
     if finished[0].placement:
         execution.facts["placement"] = finished[0].placement

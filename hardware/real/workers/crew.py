@@ -97,8 +97,8 @@ class Crew:
             node: the node that the algorithm requested.
             policy: the policy that took effect.
         """
-        asked = {} if node is None else {"node": node, "virtual_socket": self.virtual}
-        return {"policy": policy, **asked}
+        request = {} if node is None else {"node": node, "virtual_socket": self.virtual}
+        return {"policy": policy, **request}
 
 
 class Background:
@@ -151,8 +151,8 @@ def as_failure(who: str, error: BaseException) -> Exception:
     """Convert an error of worker `who` for `Execution.failure`: Twinclock's errors stay, others are wrapped."""
     if isinstance(error, TwinclockError):
         return error
-    if late := re.search(r"Timed out waiting (\d+)ms", str(error)):  # gloo's message
-        limit = f"hardware.timeout_s={int(late[1]) / 1000:g} s{own_place(error)}"
+    if timeout := re.search(r"Timed out waiting (\d+)ms", str(error)):  # gloo's message
+        limit = f"hardware.timeout_s={int(timeout[1]) / 1000:g} s{own_place(error)}"
         remedy = "raise it, or run with hardware=sim_cpu, which reports at once what each worker waits for"
         return WaitedInVain(f"{who} waited for the others for more than {limit}: {remedy}")
     if re.search(r"Connection (closed|reset) by|Broken pipe", str(error)):

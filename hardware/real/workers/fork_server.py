@@ -134,9 +134,11 @@ def explained() -> Iterator[None]:
 
 def _preloaded(modules: Sequence[str]) -> list[str]:
     """Return the modules to preload: the safe ones, and the safe direct imports of the rest and of the main script."""
-    others = [name for name in ("__main__", *modules) if not _is_safe(name) and name in sys.modules]
-    values = [value for name in others for value in vars(sys.modules[name]).values()]
-    origins = {each.__name__ if isinstance(each, ModuleType) else getattr(each, "__module__", None) for each in values}
+    unsafe = [name for name in ("__main__", *modules) if not _is_safe(name) and name in sys.modules]
+    values = [value for name in unsafe for value in vars(sys.modules[name]).values()]
+    origins = {
+        value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None) for value in values
+    }
     imported = sorted(name for name in origins if isinstance(name, str) and name in sys.modules)
     return [name for name in dict.fromkeys([*imported, *modules]) if _is_safe(name)]
 

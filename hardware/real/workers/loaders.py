@@ -65,7 +65,7 @@ def loading(program: Program, place: RankPlace) -> Iterator[None]:
             name = f"loader {number} of {program.name_of(place.rank, num_ranks)}"
             processes.append(_Process(name, number, problem, program, place))
         place.loaders = _Loaders(processes, pinning)
-        place.loader_pids = [each.pid for each in processes]
+        place.loader_pids = [process.pid for process in processes]
         yield
     finally:
         place.loaders = None
@@ -157,8 +157,8 @@ class _Process:
     def close(self) -> None:
         """Close the loader's files once it has ended. A loader that hangs in a file system is left to the kernel."""
         self._collect_status()
-        for each in (self._requests, self._answers, self._file):
-            each.close()
+        for file in (self._requests, self._answers, self._file):
+            file.close()
 
     def _collect_status(self) -> None:
         deadline_s = time.monotonic() + GRACE_S
@@ -271,10 +271,10 @@ def _reopen_files() -> None:
         with suppress(OSError):
             flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
             if stat.S_ISREG(os.fstat(descriptor).st_mode) and flags & os.O_ACCMODE == os.O_RDONLY:
-                own = os.open(path, os.O_RDONLY)
-                os.lseek(own, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
-                os.dup2(own, descriptor, inheritable=os.get_inheritable(descriptor))
-                os.close(own)
+                reopened = os.open(path, os.O_RDONLY)
+                os.lseek(reopened, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+                os.dup2(reopened, descriptor, inheritable=os.get_inheritable(descriptor))
+                os.close(reopened)
 
 
 def _serve_chunks(

@@ -138,7 +138,7 @@ class ProcessPlace(RankPlace):
         with self._packing:
             packed, tensors = self._packer.pack(observation)
             self._launch.snapshots.append(
-                Observed(packed, [TensorFile.of(each, self._launch.folder) for each in tensors])
+                Observed(packed, [TensorFile.of(tensor, self._launch.folder) for tensor in tensors])
             )
         if tensors:
             self.line.say(Spooled())

@@ -146,7 +146,7 @@ class RankPlace(HostPlace):
     def get_value(self, key: str) -> Any:
         self.settle()
         with self.untimed():
-            return tree_map_only(torch.Tensor, lambda each: each.to(self.device), self._read_value(key))
+            return tree_map_only(torch.Tensor, lambda tensor: tensor.to(self.device), self._read_value(key))
 
     def _write_value(self, key: str, value: Any) -> None:
         """Store a value whose tensors are on the host."""

@@ -28,11 +28,11 @@ class SnapshotLog:
     def append(self, message: Observed | Note) -> None:
         """Add a snapshot or a note."""
         content = pickle.dumps(message)
-        rest = memoryview(_LENGTH.pack(len(content)) + content)
-        while rest:
-            written = os.pwrite(self._segment.fd, rest, self._offset)
+        unwritten = memoryview(_LENGTH.pack(len(content)) + content)
+        while unwritten:
+            written = os.pwrite(self._segment.fd, unwritten, self._offset)
             self._offset = self._offset + written
-            rest = rest[written:]
+            unwritten = unwritten[written:]
 
     @property
     def has_more(self) -> bool:
@@ -42,7 +42,7 @@ class SnapshotLog:
     def take(self) -> Iterator[Observed | Note]:
         """Yield the snapshots that were completely written since the last call, and free their memory."""
         descriptor = self._segment.fd
-        first = self._offset // mmap.PAGESIZE * mmap.PAGESIZE
+        first_page = self._offset // mmap.PAGESIZE * mmap.PAGESIZE
         end = os.fstat(descriptor).st_size
         while (begin := self._offset + _LENGTH.size) <= end:
             (length,) = _LENGTH.unpack(os.pread(descriptor, _LENGTH.size, self._offset))
@@ -50,9 +50,9 @@ class SnapshotLog:
                 break
             self._offset = begin + length
             yield pickle.loads(os.pread(descriptor, length, begin))
-        if length_bytes := self._offset // mmap.PAGESIZE * mmap.PAGESIZE - first:
+        if length_bytes := self._offset // mmap.PAGESIZE * mmap.PAGESIZE - first_page:
             # only Linux can free these pages
-            with suppress(OSError, AttributeError), self._segment.map(length_bytes, first) as pages:
+            with suppress(OSError, AttributeError), self._segment.map(length_bytes, first_page) as pages:
                 pages.madvise(mmap.MADV_REMOVE)
 
     def close(self) -> None:

@@ -58,20 +58,20 @@ def own_card(world: World) -> Card:
     """Return the host, cores and device of this rank."""
     require_linux("hardware=torchrun")
     boot = BOOT_ID.read_text().strip()
-    found = cuda.devices()
+    devices = cuda.devices()
     # if the launcher shows each rank only one device, it is number 0 for every rank
-    device = world.local_rank if world.local_rank < len(found) else 0 if len(found) == 1 else None
-    chosen = _address_of(os.environ.get("GLOO_SOCKET_IFNAME"))
+    device = world.local_rank if world.local_rank < len(devices) else 0 if len(devices) == 1 else None
+    interface_address = _address_of(os.environ.get("GLOO_SOCKET_IFNAME"))
     return Card(
         host=platform.node(),
         pid=os.getpid(),
         machine=boot,
         clock=f"{boot} {os.readlink(TIME_NAMESPACE) if TIME_NAMESPACE.is_symlink() else ''}",
-        address=chosen or (LOOPBACK if world.is_one_host else address_towards(world.address)),
+        address=interface_address or (LOOPBACK if world.is_one_host else address_towards(world.address)),
         cores=put_idle_cores_first(read_topology()),
         device=device,
         device_id=None if device is None else str(torch.cuda.get_device_properties(device).uuid),
-        device_facts=None if device is None else found[device],
+        device_facts=None if device is None else devices[device],
         shared_bytes=nccl_memory.read_free_bytes(),
     )
 
@@ -83,9 +83,9 @@ def address_towards(host: str) -> str:
         UserError: if it cannot reach the other host.
     """
     try:
-        family, kind, _, _, to = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
+        family, kind, _, _, target = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
         with closing(socket.socket(family, kind)) as probe:
-            probe.connect(to)  # connecting a UDP socket sends nothing
+            probe.connect(target)  # connecting a UDP socket sends nothing
             return str(probe.getsockname()[0])
     except OSError as error:
         raise UserError(f"MASTER_ADDR={host} is no host that this one can reach ({error.strerror})") from error
@@ -111,7 +111,7 @@ def addresses(cards: Sequence[Card]) -> list[str]:
     outside = [card.address for card in cards if not ip_address(card.address).is_loopback]
     if not outside:
         return [card.address for card in cards]
-    return [address_towards(outside[0]) if ip_address(c.address).is_loopback else c.address for c in cards]
+    return [address_towards(outside[0]) if ip_address(card.address).is_loopback else card.address for card in cards]
 
 
 def seats(cards: Sequence[Card], threads: int, policy: str) -> list[tuple[int, ...]]:

@@ -45,20 +45,20 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
             store.put(f"card {world.rank}", own_card(world))
         except TwinclockError as error:
             store.put(f"card {world.rank}", error)
-        working = False
+        is_working = False
         saves = False
-        due_s = 0.0
+        next_beat_s = 0.0
         while not store.has("end") and not (deadlines_s and time.monotonic() > deadlines_s[0] and not saves):
-            if not working and store.has("job"):
+            if not is_working and store.has("job"):
                 _begin(job := store.get("job"), world, own)
-                working = True
+                is_working = True
                 saves = job.saves
             if saves and deadlines_s:  # rank 0 may be on a host that gets no signal
                 deadlines_s.clear()
                 store.add("counter stops", 1)
-            if time.monotonic() >= due_s:
+            if time.monotonic() >= next_beat_s:
                 store.add(f"alive {world.rank}", 1)
-                due_s = time.monotonic() + BEAT_S
+                next_beat_s = time.monotonic() + BEAT_S
             time.sleep(LOOK_S)
         status = int(store.get("end")) if store.has("end") else 128 + signal.SIGTERM
         store.add("left", 1)

@@ -25,7 +25,7 @@ from harness.errors import UserError
 from harness.problems.base import Problem
 
 COMPONENTS = ("algorithm", "problem", "data")
-SENT = {each.name: each.type for each in fields(Program) if each.name not in (*COMPONENTS, "savings", "timed_as")}
+SENT = {field.name: field.type for field in fields(Program) if field.name not in (*COMPONENTS, "savings", "timed_as")}
 HIDDEN = "#"  # the prefix of a hashed string; strings are hashed since they may be secrets
 ALIKE = "give all ranks the same command line, environment variables, YAML files and data"
 
@@ -84,16 +84,16 @@ class Job:
 
         A rank repeats a dry run whose result `results` cannot decode.
         """
-        found: dict[str, Any] = {"_dry_runs": {}}
+        findings: dict[str, Any] = {"_dry_runs": {}}
         for message in self.dry_runs:
             with suppress(NoData):
                 key, result = results.decode(message)
                 if isinstance(key, tuple):
-                    found["_dry_runs"][key] = result
+                    findings["_dry_runs"][key] = result
                 elif key != "loss_terms" or self._has_same_files(result.sites):
-                    found[key] = result
+                    findings[key] = result
         # the round trip through `findings` keeps every other attribute from being set
-        return problem.with_findings(problem.with_findings(found).findings())
+        return problem.with_findings(problem.with_findings(findings).findings())
 
     def program(self, rank: int, **components: Any) -> Program:
         """Return the program of a rank with its own algorithm, problem and data. This loads the data.
@@ -101,9 +101,9 @@ class Job:
         Raises:
             UserError: naming the first setting that differs from rank 0's.
         """
-        own = _settings(components)
-        for key in (key for key in own | self.settings if own.get(key) != self.settings.get(key)):
-            values = [each.get(key, "none") for each in (own, self.settings)]
+        settings = _settings(components)
+        for key in (key for key in settings | self.settings if settings.get(key) != self.settings.get(key)):
+            values = [side.get(key, "none") for side in (settings, self.settings)]
             if any(value.startswith(HIDDEN) for value in values):
                 raise UserError(f"rank {rank} has another {key} than rank 0: {ALIKE}")
             raise UserError(f"rank {rank} has {key}={values[0]}, and rank 0 has {values[1]}: {ALIKE}")
@@ -124,8 +124,8 @@ def _described(value: Any, key: str) -> dict[str, str]:
     {'problem.rate': '0.5', 'problem.token': '#2bb80d537b1da3e3'}
     """
     if is_dataclass(value):
-        own = {f"{key}._target_": f"{type(value).__module__}.{type(value).__qualname__}"}
-        return own | _described({each.name: getattr(value, each.name) for each in fields(value)}, key)
+        target = {f"{key}._target_": f"{type(value).__module__}.{type(value).__qualname__}"}
+        return target | _described({field.name: getattr(value, field.name) for field in fields(value)}, key)
     if isinstance(value, Mapping | list | tuple):
         parts = value if isinstance(value, Mapping) else dict(enumerate(value))
         return {path: text for name, part in parts.items() for path, text in _described(part, f"{key}.{name}").items()}
@@ -135,10 +135,10 @@ def _described(value: Any, key: str) -> dict[str, str]:
 
 
 def _settings(components: Mapping[str, Any]) -> dict[str, str]:
-    found = {key: text for name in COMPONENTS for key, text in _described(components[name], name).items()}
+    settings = {key: text for name in COMPONENTS for key, text in _described(components[name], name).items()}
     file = components["problem"]._weights_file
     here = Path.cwd()
-    return found | _described(file.relative_to(here) if file and file.is_relative_to(here) else file, "weights.load")
+    return settings | _described(file.relative_to(here) if file and file.is_relative_to(here) else file, "weights.load")
 
 
 def _dry_runs(problem: Problem) -> Iterator[bytes]:

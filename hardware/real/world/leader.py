@@ -82,7 +82,9 @@ class _Leader:
         self._counters = StoreCounters(store)
         flag = LeadingFlag(store)
         self._observations: list[list[Observation]] = [[] for _ in cards]  # the snapshots of each rank
-        self._line = StoreLine(store, 0, self._job, lambda seen: self._keep(0, spooled(seen, monitor.folder)), flag)
+        self._line = StoreLine(
+            store, 0, self._job, lambda snapshot: self._keep(0, spooled(snapshot, monitor.folder)), flag
+        )
         self._pauses = Pauses(flag, self._counters, monitor, program.workers(crew.num_workers), crew.timeout_s)
         self._program = program
         self._failures: list[Failed] = []
@@ -153,16 +155,18 @@ class _Leader:
 
     def _execution(self) -> Execution:
         messages = [self._line.sent, *(self._messages(rank) for rank in range(1, self._num_ranks))]
-        observations = [seen for rank in zip(self._observations, messages, strict=True) for seen in _timed(*rank)]
+        observations = [
+            snapshot for rank in zip(self._observations, messages, strict=True) for snapshot in _timed(*rank)
+        ]
         observations.sort(key=lambda observation: observation.samples)
-        failures = [*self._failures, *(each for rank in messages for each in rank if isinstance(each, Failed))]
+        failures = [*self._failures, *(message for sent in messages for message in sent if isinstance(message, Failed))]
         execution = Execution(observations=observations)
         if failures:
             execution.failure = self._explained(min(failures, key=lambda failed: failed.host_s).error)
-            measured = [[each.measures for each in rank if isinstance(each, Measured)] for rank in messages]
-            execution.add_measures(so_far([each[-1] for each in measured if each]))
+            measured = [[message.measures for message in sent if isinstance(message, Measured)] for sent in messages]
+            execution.add_measures(so_far([history[-1] for history in measured if history]))
             return execution
-        finished = [each for rank in messages for each in rank if isinstance(each, Finished)]
+        finished = [message for sent in messages for message in sent if isinstance(message, Finished)]
         assert len(finished) == self._num_ranks
         start_s = float(self._store.get("start"))
         shares = shares_of(self._program, self._num_ranks)
@@ -199,15 +203,17 @@ def dismiss(world: World, status: int) -> None:
         begin_s = time.monotonic()
         store.put("end", status)
         while store.add("left", 0) < world.size - 1:
-            late = world.hosts_store and not all(store.has(f"card {rank}") for rank in range(1, world.size))
-            if time.monotonic() > begin_s + (ARRIVAL_S if late else FAREWELL_S):
+            is_awaiting_ranks = world.hosts_store and not all(
+                store.has(f"card {rank}") for rank in range(1, world.size)
+            )
+            if time.monotonic() > begin_s + (ARRIVAL_S if is_awaiting_ranks else FAREWELL_S):
                 break
             time.sleep(0.02)
 
 
 def _timed(seen: list[Observation], messages: Sequence[Message]) -> list[Observation]:
     """Return the snapshots of one rank, with corrected host times once the rank has finished."""
-    observed_s = [time_s for each in messages if isinstance(each, Finished) for time_s in each.observed_s]
+    observed_s = [time_s for message in messages if isinstance(message, Finished) for time_s in message.observed_s]
     if len(observed_s) != len(seen):  # the rank has not finished, or the run has failed since
         return seen
-    return [replace(each, host_s=host_s) for each, host_s in zip(seen, observed_s, strict=True)]
+    return [replace(snapshot, host_s=host_s) for snapshot, host_s in zip(seen, observed_s, strict=True)]

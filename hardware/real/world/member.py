@@ -136,16 +136,16 @@ class WorldPlace(RankPlace):
         """Return a tensor in host memory that the ranks on this host's GPUs share."""
         if self.device.type == "cuda":
             return share(self._store, self.rank, name, tensor, lambda: self.meet(self.num_workers))
-        what = f"worker.memory.shared({name!r}) needs memory that all workers share"
-        raise UserError(f"{what}, which hardware=torchrun does not have: use hardware=cpu")
+        need = f"worker.memory.shared({name!r}) needs memory that all workers share"
+        raise UserError(f"{need}, which hardware=torchrun does not have: use hardware=cpu")
 
     @override
     def read_sent_bytes(self, ranks: Sequence[int]) -> int:
         total_bytes = self.shown_bytes[0] if self.rank in ranks else 0
-        others = [rank for rank in ranks if rank != self.rank]
-        if others:
+        other_ranks = [rank for rank in ranks if rank != self.rank]
+        if other_ranks:
             with self.untimed():
-                total_bytes += ask_sent_bytes(self._store, others)
+                total_bytes += ask_sent_bytes(self._store, other_ranks)
         return total_bytes
 
     @override

@@ -16,18 +16,18 @@ from harness.errors import UserError, require
 def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier: Callable[[], None]) -> torch.Tensor:
     """Return a tensor in host memory that all ranks share, with the values of rank 0's tensor."""
     key = f"shared {name}"
-    kind = (tuple(tensor.shape), tensor.dtype)
+    layout = (tuple(tensor.shape), tensor.dtype)
     size_bytes = max(tensor.nbytes, 1)
     if rank == 0:
         with closing(Segment(size_bytes)) as segment:
-            common = tensor_over(segment.map(), *kind).copy_(tensor.detach())
-            store.put(key, (os.getpid(), segment.fd, _identity(segment.fd), kind))
+            common = tensor_over(segment.map(), *layout).copy_(tensor.detach())
+            store.put(key, (os.getpid(), segment.fd, _identity(segment.fd), layout))
             barrier()
             barrier()  # wait until the other ranks have opened the memory
         return common
     barrier()
-    agrees = store.has(key) and store.get(key)[-1] == kind
-    require(agrees, f"worker.memory.shared({name!r})", "must be given one name, shape and dtype by all workers", kind)
+    agrees = store.has(key) and store.get(key)[-1] == layout
+    require(agrees, f"worker.memory.shared({name!r})", "must be given one name, shape and dtype by all workers", layout)
     pid, descriptor, identity, _ = store.get(key)
     path = f"/proc/{int(pid)}/fd/{int(descriptor)}"
     # never open a file that has a name
@@ -37,7 +37,7 @@ def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier
             "of rank 0: start all ranks on one host, in one container"
         )
     with open(path, "r+b") as file:
-        common = tensor_over(mmap.mmap(file.fileno(), size_bytes), *kind)
+        common = tensor_over(mmap.mmap(file.fileno(), size_bytes), *layout)
     barrier()
     return common
 

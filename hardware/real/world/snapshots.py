@@ -40,8 +40,8 @@ class SnapshotSender:
         """Send a snapshot. The call waits for rank 0 only if the snapshot has many chunks."""
         packed, tensors = self._packer.pack(observation)
         key = f"snapshot {self._store.add('snapshots', 1) - 1}"
-        self._store.put(key, (self._rank, packed, [(each.shape, each.dtype) for each in tensors]))
-        views = [bytes_of(each) for each in tensors]
+        self._store.put(key, (self._rank, packed, [(tensor.shape, tensor.dtype) for tensor in tensors]))
+        views = [bytes_of(tensor) for tensor in tensors]
         chunks = (view[at : at + CHUNK_BYTES] for view in views for at in range(0, len(view), CHUNK_BYTES))
         for number, chunk in enumerate(chunks):
             if number >= CHUNKS_AHEAD:
@@ -117,8 +117,8 @@ class SnapshotReceiver:
             yield chunk
 
     def _write(self, chunks: Iterator[bytes], shape: torch.Size, dtype: torch.dtype) -> TensorFile:
-        own = (next(chunks) for _ in range(0, shape.numel() * dtype.itemsize, CHUNK_BYTES))
-        return TensorFile.write(own, shape, dtype, self._folder)
+        tensor_chunks = (next(chunks) for _ in range(0, shape.numel() * dtype.itemsize, CHUNK_BYTES))
+        return TensorFile.write(tensor_chunks, shape, dtype, self._folder)
 
 
 class LeadingFlag(PauseFlag):

@@ -105,8 +105,10 @@ def joined_world(environment: Mapping[str, str], arguments: Sequence[str]) -> Wo
         arguments: the command line.
     """
     world = find_world(environment)
-    asked = any(name == "hardware" and "torchrun" in value for name, _, value in (a.partition("=") for a in arguments))
-    return world if world is not None and (world.launcher == TORCHRUN or asked) else None
+    asks_for_torchrun = any(
+        name == "hardware" and "torchrun" in value for name, _, value in (a.partition("=") for a in arguments)
+    )
+    return world if world is not None and (world.launcher == TORCHRUN or asks_for_torchrun) else None
 
 
 def explain_end(environment: Mapping[str, str], reason: str) -> None:
@@ -120,7 +122,7 @@ def explain_end(environment: Mapping[str, str], reason: str) -> None:
 def _of_torchrun(environment: Mapping[str, str]) -> World:
     rank = int(environment["RANK"])
     is_in_agent = environment.get("TORCHELASTIC_USE_AGENT_STORE") == "True"
-    here = environment.get("LOCAL_WORLD_SIZE")
+    local_size = environment.get("LOCAL_WORLD_SIZE")
     return World(
         launcher=TORCHRUN,
         rank=rank,
@@ -130,7 +132,7 @@ def _of_torchrun(environment: Mapping[str, str]) -> World:
         port=int(environment["MASTER_PORT"]),
         hosts_store=rank == 0 and not is_in_agent,
         attempt=int(environment.get("TORCHELASTIC_RESTART_COUNT", 0)),
-        is_one_host=here == environment["WORLD_SIZE"] if here else _is_local(environment),
+        is_one_host=local_size == environment["WORLD_SIZE"] if local_size else _is_local(environment),
         is_in_agent=is_in_agent,
     )
 

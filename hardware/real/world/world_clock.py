@@ -48,10 +48,10 @@ class WorldClock:
     def __init__(self, store: WorldStore, rank: int, clocks: Sequence[str]) -> None:
         self._store = store
         self._rank = rank
-        own, *foreign = together(clocks)
+        with_rank_0, *foreign = together(clocks)
         self._askers = [ranks[0] for ranks in foreign]
         self._asker = next((ranks[0] for ranks in foreign if rank in ranks), None)
-        assert 0 in own
+        assert 0 in with_rank_0
         self.readings: list[tuple[float, float, float]] = []
         self._midway: list[tuple[float, float, float]] = []  # the readings of this rank alone, during the run
         self._rest_s = REST_S * len(clocks)
@@ -134,19 +134,19 @@ class WorldClock:
 
     def _read_midway(self) -> tuple[float, float, float]:
         """Extrapolate the drift so far. An answer of rank 0, which is busy, corrects that only beyond its own error."""
-        first_s, first_offset_s, wrong_s = self.readings[0]
+        first_s, first_offset_s, error_s = self.readings[0]
         now_s = time.perf_counter()
         offset_s = first_offset_s
         if self._midway:
-            last_s, last_offset_s, wrong_s = self._midway[-1]
+            last_s, last_offset_s, error_s = self._midway[-1]
             offset_s += (last_offset_s - first_offset_s) * (now_s - first_s) / (last_s - first_s)
         if now_s >= self._due_s:
             self._due_s = now_s + self._rest_s
             key = f"clock midway {self._store.add('clocks midway', 1)}"
             self._store.put(key, True)
-            now_s, measured_s, wrong_s = self._ask(key, QUESTIONS_MIDWAY)
-            offset_s = min(max(offset_s, measured_s - wrong_s), measured_s + wrong_s)
-        return now_s, offset_s, wrong_s
+            now_s, measured_s, error_s = self._ask(key, QUESTIONS_MIDWAY)
+            offset_s = min(max(offset_s, measured_s - error_s), measured_s + error_s)
+        return now_s, offset_s, error_s
 
     def _ask(self, key: str, num_questions: int = QUESTIONS) -> tuple[float, float, float]:
         answers = []
@@ -158,8 +158,8 @@ class WorldClock:
             answer_s = self._store.take(f"{key}/{question}/answer")
             self._store.delete(f"{key}/{question}")
             answers.append(((heard_s - asked_s) / 2, (asked_s + heard_s) / 2, answer_s))
-        wrong_s, own_s, answer_s = min(answers)
-        return own_s, answer_s - own_s, wrong_s
+        error_s, own_s, answer_s = min(answers)
+        return own_s, answer_s - own_s, error_s
 
     def _answer_midway(self) -> None:
         with suppress(dist.DistError):  # without a store the run has failed already

@@ -81,10 +81,10 @@ class WorldStore:
             NoData: if the value is not one that `put` writes.
         """
         self.wait(key, timeout_s)
-        first = self._mine.get(key)
-        others = (f"{key}/{number}" for number in range(1, int.from_bytes(first[:8], "little")))
+        head = self._mine.get(key)
+        further_keys = (f"{key}/{number}" for number in range(1, int.from_bytes(head[:8], "little")))
         try:
-            return MESSAGES.decode(b"".join([first[8:], *map(self._mine.get, takewhile(self.has, others))]))
+            return MESSAGES.decode(b"".join([head[8:], *map(self._mine.get, takewhile(self.has, further_keys))]))
         except NoData as error:
             fix = "give all ranks one version of Twinclock, and a port that no other program writes to"
             raise NoData(f"{key!r} in the store of the ranks cannot be read, since {error}: {fix}") from error

@@ -26,7 +26,7 @@ class GlooThreads:
 
     def take(self, part: Part, at_s: float) -> None:
         """Execute a collective that the rank called at `at_s`, as soon as a thread is free."""
-        running = self._running = [each for each in self._running if not each.ended.happened]
+        running = self._running = [other for other in self._running if not other.ended.happened]
         if len(running) == self._number:
             self._waiting.append((part, at_s))
             if len(self._waiting) == 1:
@@ -48,14 +48,14 @@ class GlooThreads:
 
     def _await_thread(self) -> None:
         """Start the oldest queued collective as soon as a running one has ended."""
-        first = part, called_s = self._waiting[0]
+        oldest = part, called_s = self._waiting[0]
 
         def take(ended: Part) -> None:
-            if self._waiting and self._waiting[0] is first:  # no other thread has taken this collective
+            if self._waiting and self._waiting[0] is oldest:  # no other thread has taken this collective
                 self._waiting.popleft()
                 self.take(part, max(ended.ended.at_s, called_s))
                 if self._waiting:
                     self._await_thread()
 
-        for each in self._running:
-            each.ended.then(partial(take, each))
+        for running in self._running:
+            running.ended.then(partial(take, running))

@@ -66,11 +66,11 @@ class Mailbox:
     def _rule(self, part: Part, by_s: float) -> str:
         if part.exchange is not None:
             return QUEUED if part.missing(by_s) else ""
-        posts = [post for each in (*self._sends.values(), *self._receives.values()) for post in each]
-        own = next((post for post in posts if post.part is part), None)
-        if own is None:
+        posts = [post for queue in (*self._sends.values(), *self._receives.values()) for post in queue]
+        unmatched = next((post for post in posts if post.part is part), None)
+        if unmatched is None:
             return "" if self._connected.happened else UNCONNECTED
-        return MIXED if any(map(own.matches, posts)) else ""
+        return MIXED if any(map(unmatched.matches, posts)) else ""
 
     def _queues(self, post: Post) -> tuple[list[Post], list[Post]]:
         """Return the two queues of unmatched posts for this receiver: the post's own side, then the opposite side."""
@@ -95,22 +95,24 @@ class Mailbox:
 
     def _match(self, post: Post) -> None:
         route = post.part.route
-        own, others = self._queues(post)
+        own_queue, opposite_queue = self._queues(post)
         if self._fabric.engine.deaths:
-            others[:] = filter(self._is_alive, others)  # what a dead rank has posted can never be carried
-        opposite = next((other for other in others if post.matches(other) and other.part.route == route), None)
+            opposite_queue[:] = filter(
+                self._is_alive, opposite_queue
+            )  # what a dead rank has posted can never be carried
+        opposite = next((other for other in opposite_queue if post.matches(other) and other.part.route == route), None)
         if opposite is None:
-            own.append(post)
+            own_queue.append(post)
             return
-        others.remove(opposite)
+        opposite_queue.remove(opposite)
         sender, receiver = (post, opposite) if post.sends else (opposite, post)
         source = self._ranks[sender.rank]
         target = self._ranks[receiver.rank]
         if not self._fits(sender.tensor, receiver.tensor, route):
-            one, other = map(self._fabric.engine.named, (source, target))
+            sender_name, receiver_name = map(self._fabric.engine.named, (source, target))
             raise WorkerFailed(
-                f"ranks disagree on a message, tag {post.tag}: {one} sends {described(sender.tensor)}, {other} "
-                f"receives {described(receiver.tensor)} ({one}{sender.place}; {other}{receiver.place})"
+                f"ranks disagree on a message, tag {post.tag}: {sender_name} sends {described(sender.tensor)}, {receiver_name} "
+                f"receives {described(receiver.tensor)} ({sender_name}{sender.place}; {receiver_name}{receiver.place})"
             )
         if has_values := not (is_fake(sender.tensor) or is_fake(receiver.tensor)):
             with unwatched((sender.tensor, receiver.tensor)):

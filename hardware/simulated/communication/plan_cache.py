@@ -51,8 +51,8 @@ class PlanCache:
                 plan = protocol.plan(kind, hosts, payload_bytes, root, parts)
             timings = getattr(protocol, "timings", ())
             if timings and not np.ptp(sites):
-                like = kind if parts is None else "unequal"  # nccl-tests sends equal parts
-                plan = self.measured.retime_plan(timings, plan, like, payload_bytes, devices)
+                measured_kind = kind if parts is None else "unequal"  # nccl-tests sends equal parts
+                plan = self.measured.retime_plan(timings, plan, measured_kind, payload_bytes, devices)
             self._plans[key] = plan
             self._plans_bytes += plan.nbytes
         return plan

@@ -130,13 +130,13 @@ class GpuMeter(Meter):
             output = run()
         if output.grad_fn is None:
             return output
-        before = {each.grad_fn for each in inputs if each is not None}
+        input_nodes = {tensor.grad_fn for tensor in inputs if tensor is not None}
         nodes = list[Any]([output.grad_fn])
         for node in nodes:
             node.metadata[_PRICE] = 0.0
             self._has_prices = True
-            earlier = {each for each, _ in node.next_functions if each is not None and each.next_functions}
-            nodes += earlier - before - set(nodes)
+            parents = {parent for parent, _ in node.next_functions if parent is not None and parent.next_functions}
+            nodes += parents - input_nodes - set(nodes)
         nodes[0].metadata[_PRICE] = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
         return output
 
@@ -150,13 +150,15 @@ class GpuMeter(Meter):
         return True
 
     def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict, is_chosen: bool) -> Any:
-        given = tensors((*args, *kwargs.values())).values()
+        operands = tensors((*args, *kwargs.values())).values()
         name = func.overloadpacket.__name__
-        is_scalar = given and not any(each.dim() for each in given)  # such as an optimizer's count of its steps
+        is_scalar = operands and not any(
+            tensor.dim() for tensor in operands
+        )  # such as an optimizer's count of its steps
         if name in _NO_KERNEL or (is_scalar and (name == "_local_scalar_dense" or func is _ADD or "foreach" in name)):
             return super().__torch_dispatch__(func, types, args, kwargs)
-        if not (is_chosen and is_fusible(func) and _is_on_device(given, kwargs)):
-            self._fusion.end(given)
+        if not (is_chosen and is_fusible(func) and _is_on_device(operands, kwargs)):
+            self._fusion.end(operands)
             output = super().__torch_dispatch__(func, types, args, kwargs)
             if is_chosen and first_matrix(name) is not None and torch._C._current_graph_task_id() != -1:
                 seconds = self._roofline.operator_s(func, args, kwargs, output)
@@ -195,8 +197,8 @@ def end_kernel(*needed: Tensor) -> None:
 
 def _is_on_device(given: Any, options: dict) -> bool:
     """Return whether an operator's tensors have memory: those on "meta" only stand for shapes."""
-    devices = [each.fake_device if isinstance(each, FakeTensor) else each.device for each in given]
-    return all(each is None or each.type != "meta" for each in (*devices, options.get("device")))
+    devices = [tensor.fake_device if isinstance(tensor, FakeTensor) else tensor.device for tensor in given]
+    return all(device is None or device.type != "meta" for device in (*devices, options.get("device")))
 
 
 def _priced_node() -> Any:

@@ -77,7 +77,7 @@ def price_image_kernel(roofline: "Roofline", operator: Any, inputs: tuple, outpu
 
 def _price_convolution(rates: Rates, name: str, inputs: tuple, output: Any) -> float:
     """Return the seconds of all passes of a call, and of the separate kernel for the bias or its gradient."""
-    seconds = sum(_price_pass(rates, each) for each in list_passes(name, inputs, output))
+    seconds = sum(_price_pass(rates, convolution) for convolution in list_passes(name, inputs, output))
     if name == "convolution_backward":
         return seconds + inputs[-1][2] * inputs[0].nbytes / rates.bytes_per_s
     if inputs[2] is None or rates.is_compiled:
@@ -135,16 +135,16 @@ def _price_depthwise(rates: Rates, convolution: Convolution) -> float:
 
 def _price_batch_norm(rates: Rates, name: str, inputs: tuple, output: Any) -> float:
     is_backward = name.endswith("_backward")
-    x = inputs[is_backward]
-    pass_s = x.nbytes / rates.bytes_per_s
+    images = inputs[is_backward]
+    pass_s = images.nbytes / rates.bytes_per_s
     is_training = inputs[7 if is_backward else 5]
     if not is_training:
         return (3 if is_backward else 2) * pass_s
     move_s = _NORM_PASSES[is_backward] * pass_s
-    if is_channels_last(x) or prod(x.shape[2:]) == 1 or rates.is_compiled:
+    if is_channels_last(images) or prod(images.shape[2:]) == 1 or rates.is_compiled:
         return move_s
-    blocks = min(x.size(1), _NORM_BLOCKS * rates.multiprocessors)
-    return hypot(move_s, x.numel() / blocks * _NORM_ELEMENT_S[is_backward])
+    blocks = min(images.size(1), _NORM_BLOCKS * rates.multiprocessors)
+    return hypot(move_s, images.numel() / blocks * _NORM_ELEMENT_S[is_backward])
 
 
 def _price_pooling(rates: Rates, name: str, inputs: tuple, output: Any) -> float:

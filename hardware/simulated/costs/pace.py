@@ -105,9 +105,9 @@ def drawn(jitter: str) -> Callable[[np.random.Generator, int], np.ndarray] | Non
         return None
     if jitter == "exponential":
         return lambda generator, count: generator.exponential(1.0, count)
-    found = re.fullmatch(r"lognormal\(\s*([0-9.eE+-]+)\s*\)", jitter)
+    lognormal = re.fullmatch(r"lognormal\(\s*([0-9.eE+-]+)\s*\)", jitter)
     try:
-        sigma = float(found[1]) if found else None
+        sigma = float(lognormal[1]) if lognormal else None
     except ValueError:
         sigma = None
     if sigma is None:

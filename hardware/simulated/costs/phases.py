@@ -32,7 +32,7 @@ _METHODS = {
 
 def kind(label: str) -> str | None:
     """Return the kind of phase that has this label, a key of `LABELS`; None if the label is not one of them."""
-    return next((kind for kind, words in LABELS.items() if label.startswith(words)), None)
+    return next((kind for kind, prefixes in LABELS.items() if label.startswith(prefixes)), None)
 
 
 @contextmanager
@@ -43,7 +43,11 @@ def of_pipelines(applies: Callable[[], bool]) -> Iterator[None]:
             module, _, name = path.partition(".")
             owner: Any = getattr(sys.modules[f"{_PIPELINING}.{module}"], name)
             stack.enter_context(
-                replaced(owner, {each: _labelled(f"{name}.{each}", getattr(owner, each)) for each in methods}, applies)
+                replaced(
+                    owner,
+                    {method: _labelled(f"{name}.{method}", getattr(owner, method)) for method in methods},
+                    applies,
+                )
             )
         yield
 

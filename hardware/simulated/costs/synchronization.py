@@ -41,12 +41,17 @@ def _rule(operator: Any) -> Rule | None:
 def _picks_by_mask(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether an index is a mask, which is turned into positions, or has to be copied from the host."""
     device = inputs[0].device
-    return any(it is not None and (it.dtype in (torch.bool, torch.uint8) or it.device != device) for it in inputs[1])
+    return any(
+        index is not None and (index.dtype in (torch.bool, torch.uint8) or index.device != device)
+        for index in inputs[1]
+    )
 
 
 def _puts(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether writing by index waits; one number under one mask is written by `masked_fill_`, which does not."""
     _, indices, values, *accumulates = inputs
-    given = [index for index in indices if index is not None]
-    fills = len(given) == 1 and given[0].device == inputs[0].device and values.numel() == 1 and values.is_cpu
+    used_indices = [index for index in indices if index is not None]
+    fills = (
+        len(used_indices) == 1 and used_indices[0].device == inputs[0].device and values.numel() == 1 and values.is_cpu
+    )
     return not (fills and not any(accumulates[:1])) and _picks_by_mask(inputs, options)

@@ -61,14 +61,14 @@ class Child:
     @staticmethod
     def forked(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
         """Keep a process for the start method `fork`, which passes the state of random generators on."""
-        kept = copy.copy(process)
-        of_torch = torch.get_rng_state()
-        of_numpy = np.random.get_state()
+        process_copy = copy.copy(process)
+        torch_rng_state = torch.get_rng_state()
+        numpy_rng_state = np.random.get_state()
 
         def load() -> BaseProcess:
-            torch.set_rng_state(of_torch)
-            np.random.set_state(of_numpy)
-            return kept
+            torch.set_rng_state(torch_rng_state)
+            np.random.set_state(numpy_rng_state)
+            return process_copy
 
         return Child(load, variables, is_forked=True)
 
@@ -124,14 +124,14 @@ def send_any_tensor() -> None:
 
 
 def _reduced(tensor: torch.Tensor) -> Any:
-    described = type(tensor), tensor.device, tensor.requires_grad
+    attributes = type(tensor), tensor.device, tensor.requires_grad
     if values.state(tensor) != values.TRUE:
-        return _without_values, (tensor.shape, tensor.dtype, *described)
+        return _without_values, (tensor.shape, tensor.dtype, *attributes)
     if not tensor.is_cuda:
         return reduce_tensor(tensor)
     note("a tensor on a GPU was copied to another process, where CUDA would share it: neither sees the other's writes")
     with _disable_current_modes():
-        return _moved, (pickle.dumps(tensor.detach().cpu()), *described)
+        return _moved, (pickle.dumps(tensor.detach().cpu()), *attributes)
 
 
 def _without_values(shape: torch.Size, dtype: torch.dtype, kind: type, device: torch.device, learns: bool) -> Any:

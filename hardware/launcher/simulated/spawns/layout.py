@@ -52,10 +52,14 @@ def laid_out(
             f"a parent started {max(counts)} ranks, and a host of {options.hardware} has {network.devices_per_host} "
             "devices: the ranks were timed on several hosts"
         )
-    added = environments(nodes, options.agent, restarts)
+    rank_environments = environments(nodes, options.agent, restarts)
     children = []
-    for environment, child in zip(added, (each for request in requests for each in request.children), strict=True):
-        size = environment["LOCAL_WORLD_SIZE"]
-        children.append(replace(child, variables={"LOCAL_WORLD_SIZE": size, **child.variables}))
-        environment["LOCAL_WORLD_SIZE"] = str(max(int(size), num_gpus))  # the rank counts its GPUs before it begins
-    return Layout(hardware, added, children, notes)
+    for environment, child in zip(
+        rank_environments, (child for request in requests for child in request.children), strict=True
+    ):
+        local_size = environment["LOCAL_WORLD_SIZE"]
+        children.append(replace(child, variables={"LOCAL_WORLD_SIZE": local_size, **child.variables}))
+        environment["LOCAL_WORLD_SIZE"] = str(
+            max(int(local_size), num_gpus)
+        )  # the rank counts its GPUs before it begins
+    return Layout(hardware, rank_environments, children, notes)

@@ -74,7 +74,7 @@ class Parent:
         self._server = server
         self._options = options
         self._began_s = began_s
-        self._nodes = [int(each["GROUP_RANK"]) for each in environments]
+        self._nodes = [int(environment["GROUP_RANK"]) for environment in environments]
         self._parents: list[int] = []  # the ranks whose spawns are simulated together, once that is known
         self._dies_s = engine.current.dies_s
         self._running: dict[Spawn, float] = {}  # the spawns that have begun and not ended, and when they began
@@ -136,8 +136,8 @@ class Parent:
         if not is_spawn:
             return of_torch(fn, args, nprocs, join, daemon, start_method)
         self._begin()
-        make = multiprocessing.get_context(start_method).Process
-        processes = [make(target=fn, args=(index, *args), daemon=daemon) for index in range(nprocs)]
+        make_process = multiprocessing.get_context(start_method).Process
+        processes = [make_process(target=fn, args=(index, *args), daemon=daemon) for index in range(nprocs)]
         for process in processes:
             self._add(spawn, process)
         spawn.begin()
@@ -217,7 +217,9 @@ class Parent:
     def _is_for_all_nodes(self, function: Callable[..., Any], arguments: Sequence[Any]) -> bool:
         """Return whether the command line sets the number of ranks, or the script asks for its node."""
         options = self._options
-        if options.num_workers is not None or any("hardware.num_workers=" in each for each in options.overrides):
+        if options.num_workers is not None or any(
+            "hardware.num_workers=" in override for override in options.overrides
+        ):
             return True
         return self.role.waiting.knows_node or spawning.may_read_node(function, arguments)
 
@@ -257,6 +259,6 @@ def _stop(*_: object) -> NoReturn:
 def guard_other_processes() -> None:
     """Let tensors pass to the processes that this one starts, and refuse process groups in those that are no ranks."""
     send_any_tensor()
-    data = multiprocessing.spawn.get_preparation_data
-    added = {"twinclock": spawning.OnArrival(_REFUSES)}
-    patch(multiprocessing.spawn, "get_preparation_data", lambda name: {**data(name), **added})
+    get_data = multiprocessing.spawn.get_preparation_data
+    guard = {"twinclock": spawning.OnArrival(_REFUSES)}
+    patch(multiprocessing.spawn, "get_preparation_data", lambda name: {**get_data(name), **guard})

@@ -144,7 +144,7 @@ class Server:
                 request: Request = connection.recv()
                 waiting[request.number].append((request, connection, files[1:]))
                 if len(waiting[request.number]) == request.num_nodes:
-                    self._fork(sorted(waiting.pop(request.number), key=lambda each: each[0].node))
+                    self._fork(sorted(waiting.pop(request.number), key=lambda part: part[0].node))
                 _running()
         for pid in _running():
             os.kill(pid, signal.SIGTERM)
@@ -212,9 +212,9 @@ def _running() -> set[int]:
 
 def _read(records: io.BufferedReader) -> list[Attempt]:
     """Return the attempts in a file, in the order in which their spawns began."""
-    found: dict[int, Attempt] = {}
+    attempts: dict[int, Attempt] = {}
     with suppress(EOFError, pickle.UnpicklingError):  # at its end, where a launcher may have been killed
         while True:
             number, attempt = pickle.load(records)
-            found[number] = attempt
-    return [found[number] for number in sorted(found)]
+            attempts[number] = attempt
+    return [attempts[number] for number in sorted(attempts)]

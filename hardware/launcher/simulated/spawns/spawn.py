@@ -168,7 +168,7 @@ class Context(ProcessContext):
         elif isinstance(failure, Exited):
             error = ProcessExitedException(f"process {index} terminated with exit code {code}", index, pid, code)
         else:
-            words = f"\n\n-- Process {index} terminated with the following error:\n"
-            error = ProcessRaisedException(words + (getattr(failure, "details", "") or str(failure)), index, pid)
+            header = f"\n\n-- Process {index} terminated with the following error:\n"
+            error = ProcessRaisedException(header + (getattr(failure, "details", "") or str(failure)), index, pid)
         vars(error)["failure"] = failure
         raise error

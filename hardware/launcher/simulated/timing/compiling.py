@@ -47,8 +47,10 @@ class Regions:
             self.edges.append(torch.autograd._get_sequence_nr())
             try:
                 results = function(*arguments, **options)
-                local = (getattr(it, "_local_tensor", it) for it in tree_leaves(results) if torch.is_tensor(it))
-                self._meter.end_kernel(*(it for it in local if type(it) is torch.Tensor))
+                local_tensors = (
+                    getattr(leaf, "_local_tensor", leaf) for leaf in tree_leaves(results) if torch.is_tensor(leaf)
+                )
+                self._meter.end_kernel(*(tensor for tensor in local_tensors if type(tensor) is torch.Tensor))
                 return results
             finally:
                 self._is_inside = False

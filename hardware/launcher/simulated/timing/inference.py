@@ -54,5 +54,5 @@ def install() -> None:
 def _is_composite(operator: Any) -> bool:
     if getattr(operator, "namespace", "") != "aten":
         return False
-    has = torch._C._dispatch_has_kernel_for_dispatch_key
-    return has(operator.name(), _COMPOSITE) and not any(has(operator.name(), key) for key in _OWN_KERNELS)
+    has_kernel = torch._C._dispatch_has_kernel_for_dispatch_key
+    return has_kernel(operator.name(), _COMPOSITE) and not any(has_kernel(operator.name(), key) for key in _OWN_KERNELS)

@@ -121,7 +121,7 @@ class Loading:
     def _timed(self, fetcher: Any) -> Any:
         """Return a fetcher of batches that measures them."""
         global worker_clock
-        fetch, number, is_worker = fetcher.fetch, -1, os.getpid() != self._pid
+        fetch, batch_number, is_worker = fetcher.fetch, -1, os.getpid() != self._pid
         if is_worker and not self._is_starting:
             return fetcher
         if is_worker:
@@ -132,12 +132,12 @@ class Loading:
             return self._engine.now_s() + worker_clock.slept_s if worker_clock else 0.0
 
         def timed(indices: Any) -> Any:
-            nonlocal number
-            number, began_s = number + 1, virtual_s()
-            with _Stopwatch() if number in _SAMPLED else nullcontext() as stopwatch:
+            nonlocal batch_number
+            batch_number, began_s = batch_number + 1, virtual_s()
+            with _Stopwatch() if batch_number in _SAMPLED else nullcontext() as stopwatch:
                 batch = fetch(indices)
-            found = Timed(batch, virtual_s() - began_s, stopwatch and stopwatch.seconds())
-            return found if is_worker else self._counted(found, 1)
+            timed_batch = Timed(batch, virtual_s() - began_s, stopwatch and stopwatch.seconds())
+            return timed_batch if is_worker else self._counted(timed_batch, 1)
 
         fetcher.fetch = timed
         return fetcher
@@ -165,10 +165,10 @@ class Loading:
         reset(loop, *arguments, **options)
 
     def _on_try_put_index(self, put: Callable, loop: Any) -> None:
-        number = loop._send_idx
+        task = loop._send_idx
         put(loop)
-        if loop._send_idx > number:
-            self._workers[loop][loop._task_info[number][0]].asked_s.append(self._engine.now_s())
+        if loop._send_idx > task:
+            self._workers[loop][loop._task_info[task][0]].asked_s.append(self._engine.now_s())
 
     def _on_process_data(self, process: Callable, loop: Any, data: Any, number: int) -> Any:
         worker = self._workers[loop][number]

@@ -94,7 +94,7 @@ class Profiler:
             if self._labels:  # else it began before the profiler
                 self._labels.pop().end_s = begin_s
         elif engine.now_s() > begin_s and hasattr(func, "overloadpacket"):
-            shapes = [list(each.shape) if isinstance(each, torch.Tensor) else [] for each in args]
+            shapes = [list(arg.shape) if isinstance(arg, torch.Tensor) else [] for arg in args]
             name = f"{func.namespace}::{func.overloadpacket.__name__}"
             self._spans.append(_Span(name, begin_s, engine.now_s(), self._device.issued_s - issued_s, shapes))
         return output

@@ -60,12 +60,12 @@ def list_passes(name: str, inputs: tuple, output: Any) -> list[Convolution]:
     if is_transposed:
         x, y = y, x
         results = ["input gradient", "output", "weight gradient"]
-    wanted = [False, *inputs[-1][:2]] if is_backward else [True, False, False]
+    output_mask = [False, *inputs[-1][:2]] if is_backward else [True, False, False]
     channels = weight.size(1), weight.size(0) // groups
     pixels = _count_pixels(x), _count_pixels(y)
     return [
         Convolution(result, groups, *channels, *pixels, tuple(weight.shape[2:]), prod(stride) > 1, is_last, x.itemsize)
-        for result, is_wanted in zip(results, wanted, strict=True)
+        for result, is_wanted in zip(results, output_mask, strict=True)
         if is_wanted
     ]
 

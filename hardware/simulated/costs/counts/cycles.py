@@ -58,7 +58,7 @@ def _list_names(operator: Any) -> list[str]:
 
 def _count_elements(cycles: float, call: Arguments) -> float:
     """Count the same cycles for each element of the largest tensor."""
-    return cycles * max(each.numel() for each in call.values() if isinstance(each, Tensor))
+    return cycles * max(argument.numel() for argument in call.values() if isinstance(argument, Tensor))
 
 
 def _count_gelu(call: Arguments) -> float:
@@ -85,7 +85,7 @@ def _count_sort(call: Arguments) -> float:
 
 def _count_fft(call: Arguments) -> float:
     values = max(call["self"], call["result"], key=Tensor.numel)
-    return values.numel() * log2(max(1, prod(values.size(each) for each in call["dim"]))) / 2
+    return values.numel() * log2(max(1, prod(values.size(dim) for dim in call["dim"]))) / 2
 
 
 def _count_batch_norm(call: Arguments) -> float:
@@ -122,11 +122,11 @@ def _count_convolution(call: Arguments) -> float:
     operator = call["operator"]
     inputs = tuple(call[name] for name in _list_names(operator))
     cycles = 0.0
-    for each in list_passes(operator.overloadpacket.__name__, inputs, call["result"]):
-        if not each.is_channels_last:
-            cycles += each.flops / call["flops_per_cycle"] + 2 * each.moved_bytes / each.itemsize
-        if each.groups > 1 and each.in_channels == 1 and each.result == "weight gradient" and max(each.window) > 3:
-            cycles += _TAP * each.flops / 2
+    for conv in list_passes(operator.overloadpacket.__name__, inputs, call["result"]):
+        if not conv.is_channels_last:
+            cycles += conv.flops / call["flops_per_cycle"] + 2 * conv.moved_bytes / conv.itemsize
+        if conv.groups > 1 and conv.in_channels == 1 and conv.result == "weight gradient" and max(conv.window) > 3:
+            cycles += _TAP * conv.flops / 2
     return cycles
 
 

@@ -41,7 +41,7 @@ def product_flops(product: Any, operator: Any, inputs: tuple, options: Mapping[s
     if is_attention(product.__name__):
         return attention_of(operator, inputs, options).flops
     if product.__name__ in ("convolution", "convolution_backward"):  # torch's formula for the latter ignores groups
-        return sum(each.flops for each in list_passes(product.__name__, inputs, output))
+        return sum(convolution.flops for convolution in list_passes(product.__name__, inputs, output))
     return _by_shapes(product, shapes(inputs), tuple(options), *shapes((*options.values(), output)))
 
 
@@ -50,7 +50,7 @@ def count_other_flops(name: str, inputs: tuple, operands: Iterable[torch.Tensor]
     if name in LAYERS:
         return LAYERS[name](inputs)
     if name in LINEAR_ALGEBRA:
-        return LINEAR_ALGEBRA[name](*[each.shape for each in inputs if isinstance(each, torch.Tensor)])
+        return LINEAR_ALGEBRA[name](*[argument.shape for argument in inputs if isinstance(argument, torch.Tensor)])
     return max([tensor.numel() for tensor in operands])
 
 

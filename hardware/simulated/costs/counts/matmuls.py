@@ -89,19 +89,19 @@ def list_trilinear_sizes(inputs: tuple) -> list[int]:
 def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> Attention:
     """Return the sizes of fused attention. Packed sequences are taken to be equally long."""
     name = operator.overloadpacket.__name__
-    given = dict(zip(_names(operator), inputs, strict=False), **options)
-    query = given["query"]
-    key = given["key"]
-    value = given["value"]
-    positions = -3 if name.startswith(_POSITIONS_FIRST) else -2
-    starts = given.get("cum_seq_q", given.get("cu_seqlens_q")) if positions == -3 else None
-    packed = 1 if starts is None else max(1, len(starts) - 1)
-    queries = query.shape[positions] / packed
-    keys = key.shape[positions] / packed
-    heads = packed * prod(query.shape[:-1]) // max(1, query.shape[positions])
-    visible = keys / 2 if given.get("is_causal") or given.get("custom_mask_type") else keys
-    if (window := given.get("window_size_left") or given.get("window_size") or 0) > 0:
-        visible = min(visible, window + max(0, given.get("window_size_right") or 0))
+    arguments = dict(zip(_names(operator), inputs, strict=False), **options)
+    query = arguments["query"]
+    key = arguments["key"]
+    value = arguments["value"]
+    position_dim = -3 if name.startswith(_POSITIONS_FIRST) else -2
+    starts = arguments.get("cum_seq_q", arguments.get("cu_seqlens_q")) if position_dim == -3 else None
+    num_packed = 1 if starts is None else max(1, len(starts) - 1)
+    queries = query.shape[position_dim] / num_packed
+    keys = key.shape[position_dim] / num_packed
+    heads = num_packed * prod(query.shape[:-1]) // max(1, query.shape[position_dim])
+    visible = keys / 2 if arguments.get("is_causal") or arguments.get("custom_mask_type") else keys
+    if (window := arguments.get("window_size_left") or arguments.get("window_size") or 0) > 0:
+        visible = min(visible, window + max(0, arguments.get("window_size_right") or 0))
     return Attention(heads, queries, keys, visible, query.shape[-1], value.shape[-1], name.endswith("backward"))
 
 

@@ -49,14 +49,14 @@ def shapes(arguments: Iterable) -> tuple:
 
 def tensors(tree: Iterable) -> dict[int, torch.Tensor]:
     """Return the tensors among arguments and in their lists, each once, by identity; of sparse ones the parts."""
-    found: dict[int, torch.Tensor] = {}
+    by_id: dict[int, torch.Tensor] = {}
     for leaf in tree:
         if isinstance(leaf, torch.Tensor):
             for part in (leaf,) if leaf.layout is torch.strided else _parts(leaf):
-                found[id(part)] = part
+                by_id[id(part)] = part
         elif isinstance(leaf, list | tuple):
-            found |= tensors(leaf)
-    return found
+            by_id |= tensors(leaf)
+    return by_id
 
 
 def _parts(sparse: torch.Tensor) -> tuple[torch.Tensor, ...]:

@@ -28,13 +28,13 @@ def kind(operator: Any) -> str:
 
 def count(operator: Any, inputs: tuple, output: Any) -> int:
     """Return the rows of a call; 0 if it has no dense tensors."""
-    dense = [each for each in inputs if _is_dense(each)]
+    dense = [argument for argument in inputs if _is_dense(argument)]
     if kind(operator) != ELEMENTWISE:
         return prod(dense[0].shape[:-1]) if dense else 0
     if not _is_dense(output):
         return 0
     if operator.overloadpacket.__name__ not in _JOIN:
-        return _of(*[(each.shape, each.stride()) for each in (output, *dense)])
+        return _of(*[(tensor.shape, tensor.stride()) for tensor in (output, *dense)])
     parts = [part for part in inputs[0] if part.numel()]
     strides = list(output.stride())
     if operator.overloadpacket.__name__ == "stack":
@@ -50,10 +50,10 @@ def _is_dense(value: Any) -> bool:
 def _of(output: Layout, *inputs: Layout) -> int:
     """Return the rows of an elementwise operator, which goes through its output in the order of memory."""
     shape, strides = output
-    dimensions = sorted((each for each in range(-len(shape), 0) if shape[each] > 1), key=lambda each: strides[each])
+    dimensions = sorted((dim for dim in range(-len(shape), 0) if shape[dim] > 1), key=lambda dim: strides[dim])
     length = 1
     for dimension in dimensions:
-        if any(_stride(each, dimension) != length * _stride(each, dimensions[0]) for each in (output, *inputs)):
+        if any(_stride(layout, dimension) != length * _stride(layout, dimensions[0]) for layout in (output, *inputs)):
             break
         length *= shape[dimension]
     return prod(shape) // length

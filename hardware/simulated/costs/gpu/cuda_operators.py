@@ -130,10 +130,10 @@ def _attention(
         return fused(query, key, value, mask, True, p, is_causal, scale=scale)[0]
     if p == 0 and query.size(-1) == value.size(-1) and query.stride(-1) == key.stride(-1) == value.stride(-1) == 1:
         return None  # the CPU has one operator for it too
-    given = (query, key, value)
+    inputs = (query, key, value)
     y = _outline((*query.shape[:-1], value.size(-1)), query.dtype)
-    backward = _aten._scaled_dot_product_flash_attention_for_cpu_backward.default, (y, *given, y, mask, p, is_causal)
-    return meter.charged_as(on_cpu, given, (fused, (*given, mask, True, p, is_causal), y), (*backward, given))
+    backward = _aten._scaled_dot_product_flash_attention_for_cpu_backward.default, (y, *inputs, y, mask, p, is_causal)
+    return meter.charged_as(on_cpu, inputs, (fused, (*inputs, mask, True, p, is_causal), y), (*backward, inputs))
 
 
 def _outline(shape: Sequence[int], dtype: torch.dtype) -> Tensor:

@@ -101,13 +101,13 @@ class Fusion:
         if not name.startswith("_foreach_"):
             written = tensors_written(operator, inputs, options, output).values()
             self._add(tensors_read(operator, name, inputs, options), written, tensors((*inputs, *options.values())))
-            if torch.Tag.reduction in operator.tags and all(each.numel() == 1 for each in written):
+            if torch.Tag.reduction in operator.tags and all(tensor.numel() == 1 for tensor in written):
                 self.end(written)  # a kernel cannot use a sum over all of its own threads
             return
         for index, first in enumerate(inputs[0]):
-            given = [each[index] if isinstance(each, list | tuple) else each for each in inputs]
+            arguments = [argument[index] if isinstance(argument, list | tuple) else argument for argument in inputs]
             written = tensors([first if name.endswith("_") else output[index]]).values()
-            self._add(tensors(given[name in OVERWRITE :]), written, tensors(given))
+            self._add(tensors(arguments[name in OVERWRITE :]), written, tensors(arguments))
 
     def end(self, needed: Iterable[torch.Tensor] = ()) -> None:
         """Charge the open kernel, which also writes those of the needed tensors that are not in memory."""
@@ -118,7 +118,11 @@ class Fusion:
         self._end(self._keys(needed) | self._postponed, postpones=False)
 
     def _keys(self, needed: Iterable[torch.Tensor]) -> set[int]:
-        return {each.untyped_storage()._cdata for each in needed} & self._unwritten.keys() if self._unwritten else set()
+        return (
+            {tensor.untyped_storage()._cdata for tensor in needed} & self._unwritten.keys()
+            if self._unwritten
+            else set()
+        )
 
     def _end(self, keys: set[int], postpones: bool) -> None:
         if not (keys or self._open or self._updates):
@@ -152,8 +156,8 @@ class Fusion:
                 self._postponed.add(result.key)
         for update in updates:
             read |= update.sources
-        for own in written.values():
-            read.pop(next(iter(own)), None)  # it is still in registers
+        for own_source in written.values():
+            read.pop(next(iter(own_source)), None)  # it is still in registers
         if moved:
             self._run(_nbytes(read) + sum(moved.values()))
 
@@ -166,7 +170,7 @@ class Fusion:
                 operands.append(result)
             else:
                 sources[_place(tensor)] = Source(storage, distinct_bytes(tensor))
-        is_recorded = torch.is_grad_enabled() and any(each.requires_grad for each in read.values())
+        is_recorded = torch.is_grad_enabled() and any(tensor.requires_grad for tensor in read.values())
         for tensor in written:
             result = Result(tensor.untyped_storage(), self._gone, is_recorded)
             result.operands = operands
@@ -192,6 +196,6 @@ def _place(tensor: torch.Tensor) -> Place:
 def _nbytes(sources: Mapping[Place, Source]) -> int:
     """Return the bytes of tensors, of which several may be views of the same elements."""
     by_storage: dict[int, int] = {}
-    for (key, _, _), each in sources.items():
-        by_storage[key] = min(by_storage.get(key, 0) + each.nbytes, max(each.nbytes, each.storage.nbytes()))
+    for (key, _, _), source in sources.items():
+        by_storage[key] = min(by_storage.get(key, 0) + source.nbytes, max(source.nbytes, source.storage.nbytes()))
     return sum(by_storage.values())

@@ -58,9 +58,12 @@ class Kernels(Component):
     def __post_init__(self) -> None:
         super().__post_init__()
         constants = self.attention_backward, self.attention_tile_keys, self.attention_softmax_size
-        known = [*(name for name in self.attention_forward if all(name in each for each in constants)), UNFUSED]
-        rule = f"must be a kernel that is known for this GPU: {', '.join(known)}"
-        require(self.attention in known, "hardware.compute.kernels.attention", rule, self.attention)
+        known_kernels = [
+            *(name for name in self.attention_forward if all(name in table for table in constants)),
+            UNFUSED,
+        ]
+        rule = f"must be a kernel that is known for this GPU: {', '.join(known_kernels)}"
+        require(self.attention in known_kernels, "hardware.compute.kernels.attention", rule, self.attention)
 
     def matmul_s(self, matmul: Matmul, flops_per_s: float, multiprocessors: int) -> float:
         """Return the seconds of a matmul whose operands arrive in time."""
@@ -99,9 +102,9 @@ class Kernels(Component):
         """Return the least seconds of an eager kernel that handles one element at a time; 0 for other kernels."""
         passes = _NORM_PASSES.get(name, 0)
         if is_elementwise:
-            layouts = {(each.dtype, each.shape, _strides(each)) for each in operands if each.dim()}
+            layouts = {(tensor.dtype, tensor.shape, _strides(tensor)) for tensor in operands if tensor.dim()}
             passes = len(layouts) > 1
-        return passes * max(each.numel() for each in operands) / self.strided_elements_per_s if passes else 0.0
+        return passes * max(tensor.numel() for tensor in operands) / self.strided_elements_per_s if passes else 0.0
 
 
 def _tiles(length: float) -> float:

@@ -48,7 +48,7 @@ class NamedKernels:
                 return True
         if not _is_called_by_name(sys._getframe(2)):
             return False
-        if is_recorded and any(each.requires_grad for each in tensors(inputs).values()):
+        if is_recorded and any(tensor.requires_grad for tensor in tensors(inputs).values()):
             self._nodes.append(torch.autograd._get_sequence_nr() - 1)  # the node is made before its operator runs
             if len(self._nodes) > 2 * _KEPT:
                 del self._nodes[:_KEPT]
