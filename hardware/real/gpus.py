@@ -76,7 +76,7 @@ class Gpus(Hardware):
         count = self._count_devices()
         workers = self._ranks_on_gpus
         num_servers -= self.workers_offered - workers
-        notices = [] if workers <= count else [_sharing(workers, num_servers, count)]
+        notices = [] if workers <= count else [_describe_sharing(workers, num_servers, count)]
         if self.backend == "gloo":
             return notices
         if not cuda.has_nccl():
@@ -171,6 +171,6 @@ class _GpusWithServers(Gpus):
         return replace(super()._crew, on_cpus=tuple(self.servers))
 
 
-def _sharing(ranks: int, num_servers: int, count: int) -> str:
+def _describe_sharing(ranks: int, num_servers: int, count: int) -> str:
     devices = f"{count} CUDA device{'s' if count > 1 else ''}"
     return f"{crowd(ranks, num_servers)} share {devices}, so their speed is not that of separate devices"

@@ -87,7 +87,7 @@ class LinkedHosts(Hardware):
     @override
     def check(self, num_servers: int = 0) -> list[str]:
         check_stragglers(self.stragglers, self.workers_offered)
-        sharing = self._oversubscription(num_servers)
+        sharing = self._describe_oversubscription(num_servers)
         return ([sharing] if sharing else []) + ([UNPINNED] if self.pinning and not may_pin() else [])
 
     @override
@@ -109,7 +109,7 @@ class LinkedHosts(Hardware):
         except (UserError, KeyboardInterrupt) as failure:
             return Execution(failure=failure)
         execution.facts = {**self._facts(), "workers": "processes", **execution.facts}
-        if self._oversubscription():
+        if self._describe_oversubscription():
             execution.tags.append("oversubscribed")
         return execution
 
@@ -134,7 +134,7 @@ class LinkedHosts(Hardware):
             addresses=[address(host) for host in self.hosts],
         )
 
-    def _oversubscription(self, num_servers: int = 0) -> str:
+    def _describe_oversubscription(self, num_servers: int = 0) -> str:
         workers = self.workers_offered
         cores = self._topology.num_cores
         if workers <= cores:

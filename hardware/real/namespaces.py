@@ -86,12 +86,12 @@ def connected(num_hosts: int, links: Links) -> Iterator[list[str]]:
         UserError: if this process may not create namespaces, or the kernel lacks a necessary feature.
     """
     with ExitStack() as stack:
-        router, *hosts = (stack.enter_context(_namespace()) for _ in range(num_hosts + 1))
+        router, *hosts = (stack.enter_context(_make_namespace()) for _ in range(num_hosts + 1))
         for host, namespace in enumerate(hosts):
             _connect(router, host, namespace, links)
-        _set(router, "ip_forward", "1")
+        _set_ipv4_option(router, "ip_forward", "1")
         if links.latency_s:
-            stack.enter_context(_delayed(router, links.latency_s))
+            stack.enter_context(_delay_packets(router, links.latency_s))
         yield hosts
 
 
@@ -112,16 +112,16 @@ def _connect(router: str, host: int, namespace: str, links: Links) -> None:
     )
     _configure(namespace, "ip", [f"route add default via {gateway}"])
     # CUBIC mistakes the jitter of a busy machine for a full queue, and then uses a fraction of the link for seconds
-    _set(namespace, "tcp_congestion_control", "reno")
-    _set(namespace, "tcp_slow_start_after_idle", "0")
+    _set_ipv4_option(namespace, "tcp_congestion_control", "reno")
+    _set_ipv4_option(namespace, "tcp_slow_start_after_idle", "0")
     # otherwise one connection fills the link's queue, and all other connections wait behind it
-    _set(namespace, "tcp_limit_output_bytes", str(links.burst_bytes))
+    _set_ipv4_option(namespace, "tcp_limit_output_bytes", str(links.burst_bytes))
     _configure(router, "tc", [links.limit(port)])
     _configure(namespace, "tc", [links.limit("eth0")])
 
 
 @contextmanager
-def _delayed(router: str, latency_s: float) -> Iterator[None]:
+def _delay_packets(router: str, latency_s: float) -> Iterator[None]:
     """Delay all packets between hosts, until the context ends."""
     try:
         device = _inside(router, delay_line.open_device)
@@ -144,7 +144,7 @@ def _delayed(router: str, latency_s: float) -> Iterator[None]:
             "all",
             name,
         ):  # otherwise the kernel drops packets that do not arrive from their sender's port
-            _set(router, f"conf/{interface}/rp_filter", "0")
+            _set_ipv4_option(router, f"conf/{interface}/rp_filter", "0")
         yield
     finally:
         with process:  # leaving the block waits for the process to end
@@ -152,7 +152,7 @@ def _delayed(router: str, latency_s: float) -> Iterator[None]:
 
 
 @contextmanager
-def _namespace() -> Iterator[str]:
+def _make_namespace() -> Iterator[str]:
     """Make a network namespace; yield the path by which other processes enter it."""
 
     def make() -> int:
@@ -160,7 +160,7 @@ def _namespace() -> Iterator[str]:
         return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 
     try:
-        opened = _in_thread(make)
+        opened = _call_in_thread(make)
     except OSError as error:
         reason = f"the system does not let this process make network namespaces ({error.strerror})"
         raise UserError(f"{reason}: run it as root, in a container with --privileged") from error
@@ -183,7 +183,7 @@ def _configure(namespace: str, program: str, commands: Sequence[str]) -> None:
         raise UserError(f"{program} cannot connect hosts on this machine ({reason}), at: {'; '.join(commands)}")
 
 
-def _set(namespace: str, setting: str, value: str) -> None:
+def _set_ipv4_option(namespace: str, setting: str, value: str) -> None:
     """Change a setting of IPv4 in a namespace."""
     _inside(namespace, lambda: Path("/proc/sys/net/ipv4", setting).write_text(value, encoding="ascii"))
 
@@ -191,14 +191,14 @@ def _set(namespace: str, setting: str, value: str) -> None:
 def _inside(namespace: str, work: Callable[[], _Result]) -> _Result:
     """Call `work` inside a namespace, and return its result."""
 
-    def entered() -> _Result:
+    def enter_and_work() -> _Result:
         enter(namespace)
         return work()
 
-    return _in_thread(entered)
+    return _call_in_thread(enter_and_work)
 
 
-def _in_thread(work: Callable[[], _Result]) -> _Result:
+def _call_in_thread(work: Callable[[], _Result]) -> _Result:
     """Call `work` in a new thread, which may leave this process's namespace, and return its result."""
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(work).result()

@@ -62,7 +62,7 @@ class ThreadPlace(HostPlace):
         self._num_shared = 0
         self._is_in_job = False
         self._kernel: Kernel | None = None  # the last kernel that ran
-        self._background = Background(run.crew.timeout_s, self._tell)
+        self._background = Background(run.crew.timeout_s, self._report_failure)
 
     @property
     @override
@@ -106,7 +106,7 @@ class ThreadPlace(HostPlace):
         self._leave_if_stopping()
         begin_s = time.perf_counter()
         super().gather(source, target, rows, begin, end)
-        self._computed_since(begin_s)
+        self._record_computing_since(begin_s)
 
     @override
     def run(
@@ -140,7 +140,7 @@ class ThreadPlace(HostPlace):
         self._run.may_lose.add(self.num_workers > 1 and self._run.holds(model))
         begin_s = time.perf_counter()
         super().merge(model, known, common, share)
-        self._computed_since(begin_s)
+        self._record_computing_since(begin_s)
 
     def background(self, activity: Callable[[], None]) -> None:
         """Start a background activity as another thread on the same CPUs."""
@@ -163,7 +163,7 @@ class ThreadPlace(HostPlace):
         with self.waits.recorded(IDLE) if idle else nullcontext():
             spend(seconds, self._leave_if_stopping)
         if not idle:
-            self._computed_since(begin_s)
+            self._record_computing_since(begin_s)
 
     def lock(self, name: str) -> AbstractContextManager[None]:
         """Return a lock that only one thread may hold at a time."""
@@ -222,7 +222,7 @@ class ThreadPlace(HostPlace):
         if len(self.kernels) < 2 * self._events_kept:
             self.kernels.extend((begin_s, end_s))
 
-    def _computed_since(self, begin_s: float) -> None:
+    def _record_computing_since(self, begin_s: float) -> None:
         self.record_computing(begin_s, time.perf_counter())
 
     def _note_kernel(self, kernel: Kernel, model: Model, access: Access) -> None:
@@ -237,7 +237,7 @@ class ThreadPlace(HostPlace):
         super()._forget_work()
         self.kernel_s = 0.0
 
-    def _tell(self, error: BaseException) -> None:
+    def _report_failure(self, error: BaseException) -> None:
         self._run.fail(f"a background activity of worker {self.rank}", error)
 
     def _leave_if_stopping(self) -> None:

@@ -207,7 +207,7 @@ class _Run:
             execution.timeline = partial(timeline.write, ledgers=ledgers, clock=breakdown.clock, names=names)
         if self.may_lose == {False}:
             execution.metrics["async/lost_frac"] = 0.0
-        if tensors := [*self.shared, *self._private()]:
+        if tensors := [*self.shared, *self._list_private_tensors()]:
             execution.facts["placement"] = {
                 placed.name: {**placed.placed, "pages_by_node": prove(placed.tensor)} for placed in tensors
             }
@@ -216,7 +216,7 @@ class _Run:
     def _measured(self) -> list[Measures]:
         return [self._measures[rank] for rank in sorted(self._measures)]
 
-    def _private(self) -> Iterator[PlacedTensor]:
+    def _list_private_tensors(self) -> Iterator[PlacedTensor]:
         for rank, name in sorted(self.replicas):
             yield PlacedTensor(f"{name} of worker {rank}", self.replicas[rank, name], {"policy": "first_touch"})
         for name, rows in self.loaded_rows.items():

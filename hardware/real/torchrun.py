@@ -105,7 +105,7 @@ class Torchrun(Hardware):
 
     def sequential(self) -> Hardware:
         """Return hardware with one worker process on rank 0's host."""
-        return self._apart(1, 1)
+        return self._make_local_hardware(1, 1)
 
     def check_there(self) -> None:
         """Refuse to run without a launcher."""
@@ -118,8 +118,8 @@ class Torchrun(Hardware):
         if needed != world.size:
             verb = "would start" if world.planned_hosts else "has started"
             raise UserError(
-                f"hardware=torchrun: {world.launcher} {verb} {_ranks(world.size)}, and this run has "
-                f"{needed}, servers included: start it by {_command(world.launcher, needed)}"
+                f"hardware=torchrun: {world.launcher} {verb} {_format_ranks(world.size)}, and this run has "
+                f"{needed}, servers included: start it by {_suggest_command(world.launcher, needed)}"
             )
 
     def in_its_words(self, refusal: str) -> str:
@@ -131,8 +131,8 @@ class Torchrun(Hardware):
         if number is None:
             return refusal
         world = self._world
-        start = f"start {_ranks(int(number[1]))} by {_command(world.launcher, int(number[1]))}"
-        return f"{world.launcher} has started {_ranks(world.size)}: {refusal.replace(number[0], start)}"
+        start = f"start {_format_ranks(int(number[1]))} by {_suggest_command(world.launcher, int(number[1]))}"
+        return f"{world.launcher} has started {_format_ranks(world.size)}: {refusal.replace(number[0], start)}"
 
     def check(self, num_servers: int = 0) -> list[str]:
         """Refuse devices that do not exist; return notices about shared cores and a small /dev/shm.
@@ -152,7 +152,7 @@ class Torchrun(Hardware):
         unpinned = UNPINNED if self.pinning and not may_pin() else ""
         has_switch = self.backend == "gloo" and (self.tf32 is not None or self.cudnn_benchmark)
         unused = "hardware.tf32 and hardware.cudnn_benchmark have no effect on CPUs: set hardware.backend=nccl"
-        notices = [notice for notice in (self._oversubscription(), unpinned, unused * has_switch) if notice]
+        notices = [notice for notice in (self._describe_oversubscription(), unpinned, unused * has_switch) if notice]
         return notices + self._note_shared_memory()
 
     @override
@@ -163,16 +163,16 @@ class Torchrun(Hardware):
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
         """Run on all ranks, or in processes on rank 0's host if fewer ranks are needed; see `Hardware.execute`."""
         if self.workers_offered < self._world.size:
-            return self._apart(self.workers_offered, self.intra_op_threads).execute(program, progress)
+            return self._make_local_hardware(self.workers_offered, self.intra_op_threads).execute(program, progress)
         from hardware.real.world.leader import lead  # noqa: PLC0415 - imports torch.distributed lazily
 
         execution = lead(self._world, self._crew, self._cards, program, progress)
         execution.facts = {**self._facts(), "workers": "ranks", **execution.facts}
-        if self._oversubscription():
+        if self._describe_oversubscription():
             execution.tags.append("oversubscribed")
         return execution
 
-    def _apart(self, num_workers: int, intra_op_threads: int) -> Hardware:
+    def _make_local_hardware(self, num_workers: int, intra_op_threads: int) -> Hardware:
         if self.backend == "nccl":
             gpus = Gpus(num_workers, "nccl", intra_op_threads, self.timeout_s)
             return replace(gpus, tf32=self.tf32, cudnn_benchmark=self.cudnn_benchmark)
@@ -195,7 +195,7 @@ class Torchrun(Hardware):
         world = find_world(os.environ)
         if world is None:
             num_tasks = count_slurm_tasks(os.environ)
-            fix = f"start it by {_command(TORCHRUN, 2)}"
+            fix = f"start it by {_suggest_command(TORCHRUN, 2)}"
             if num_tasks:
                 fix = f"put `srun -n {num_tasks}` before the command"
             raise UserError(f"hardware=torchrun joins the ranks that a launcher has started, and none has: {fix}")
@@ -268,7 +268,7 @@ class Torchrun(Hardware):
                 return notices
         return []
 
-    def _oversubscription(self) -> str:
+    def _describe_oversubscription(self) -> str:
         if self.backend == "nccl":
             return ""
         for ranks in together(card.machine for card in self._cards):
@@ -276,7 +276,7 @@ class Torchrun(Hardware):
             if len(ranks) * self.intra_op_threads > len(cores):
                 host = self._cards[ranks[0]].host
                 shared = "1 core" if len(cores) == 1 else f"{len(cores)} cores"
-                return f"hardware=torchrun: {_ranks(len(ranks))} share {shared} on host {host}"
+                return f"hardware=torchrun: {_format_ranks(len(ranks))} share {shared} on host {host}"
         return ""
 
     def _facts(self) -> dict[str, Any]:
@@ -317,13 +317,13 @@ class _WorldWithServers(Torchrun):
             notices.append(
                 f"algorithm.servers_on: {self._world.launcher} has put servers on {len(shared_hosts)} of the "
                 f"workers' hosts, and a simulated run puts them on {num_expected}: start the last "
-                f"{_ranks(len(self.servers))} where the servers belong"
+                f"{_format_ranks(len(self.servers))} where the servers belong"
             )
         return notices
 
     @override
-    def _apart(self, num_workers: int, intra_op_threads: int) -> Hardware:
-        apart = super()._apart(num_workers, intra_op_threads)
+    def _make_local_hardware(self, num_workers: int, intra_op_threads: int) -> Hardware:
+        apart = super()._make_local_hardware(num_workers, intra_op_threads)
         return apart.move_servers(self.servers, self.have_own_hosts) if num_workers == self.workers_offered else apart
 
     @property
@@ -343,11 +343,11 @@ def _is_planned() -> bool:
     return world is not None and world.planned_hosts > 0
 
 
-def _ranks(number: int) -> str:
+def _format_ranks(number: int) -> str:
     return f"{number} rank" + ("s" if number != 1 else "")
 
 
-def _command(launcher: str, ranks: int) -> str:
+def _suggest_command(launcher: str, ranks: int) -> str:
     if launcher == SUBMITIT:
         return f"a sweep in which hydra.launcher.nodes times hydra.launcher.tasks_per_node is {ranks}"
     start = f"srun -n {ranks}" if launcher == SRUN else f"torchrun --nproc-per-node {ranks} --no-python"

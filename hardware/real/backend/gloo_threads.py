@@ -45,12 +45,12 @@ def keep_quiet(everywhere: set[int], shared: bool = False, num_peers: int = 0) -
     cpus = os.sched_getaffinity(0)
     _released.clear()
     if shared:
-        _arrange(os.SCHED_BATCH, cpus, gives_way=False)
+        _apply_policy(os.SCHED_BATCH, cpus, gives_way=False)
         return
     arguments = cpus, everywhere, threading.current_thread(), num_peers
     # the worker stays pinned until a longer check confirms that its core is crowded
-    _suit(_is_crowded_now(), cpus, everywhere)
-    threading.Thread(target=_adapt, args=arguments, name="twinclock_gloo", daemon=True).start()
+    _choose_policy(_is_crowded_now(), cpus, everywhere)
+    threading.Thread(target=_keep_adapting, args=arguments, name="twinclock_gloo", daemon=True).start()
 
 
 def give_way() -> None:
@@ -120,7 +120,7 @@ def _is_crowded_now() -> bool:
     return are_others_busy(passed_s, passed_s, time.process_time() - before_s)
 
 
-def _adapt(cpus: set[int], everywhere: set[int], worker: threading.Thread, num_peers: int) -> None:
+def _keep_adapting(cpus: set[int], everywhere: set[int], worker: threading.Thread, num_peers: int) -> None:
     before = time.perf_counter(), busy_s(cpus), time.process_time()
     while not _released.wait(LOOK_EVERY_S) and worker.is_alive():
         now = time.perf_counter(), busy_s(cpus), time.process_time()
@@ -130,21 +130,21 @@ def _adapt(cpus: set[int], everywhere: set[int], worker: threading.Thread, num_p
             _has_paused.clear()
             continue
         is_crowded = are_others_busy(passed_s * len(cpus), all_s, own_s * (1 + num_peers))
-        _suit(is_crowded, cpus, everywhere)
+        _choose_policy(is_crowded, cpus, everywhere)
         with suppress(OSError):  # the worker has ended
             os.sched_setaffinity(worker.native_id or 0, everywhere if is_crowded else cpus)
             scheduling.hurry(worker.native_id or 0, is_crowded)
 
 
-def _suit(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
+def _choose_policy(is_crowded: bool, cpus: set[int], everywhere: set[int]) -> None:
     """Set the policy and the CPUs of gloo's threads, depending on whether other programs crowd the worker's core."""
     if is_crowded:
         scheduling.claim_own_share()
     policy, allowed = (os.SCHED_OTHER, everywhere) if is_crowded else (os.SCHED_BATCH, cpus)
-    _arrange(policy, allowed, gives_way=not is_crowded)
+    _apply_policy(policy, allowed, gives_way=not is_crowded)
 
 
-def _arrange(policy: int, cpus: set[int], gives_way: bool) -> None:
+def _apply_policy(policy: int, cpus: set[int], gives_way: bool) -> None:
     global _arranged, _gives_way
     _arranged = (policy, cpus)
     _gives_way = gives_way

@@ -132,17 +132,17 @@ class Nccl(Library):
             peers: the ranks that this one exchanges messages with, in increasing order.
         """
 
-        def element() -> torch.Tensor:
+        def make_element() -> torch.Tensor:
             return torch.zeros(1, device=self._device)
 
         def finish(work: dist.Work) -> None:
             work.wait()
             torch.cuda.synchronize(self._device)  # kernels of different communicators must not wait for each other
 
-        finish(self.backend.allreduce([element()], dist.AllreduceOptions()))
+        finish(self.backend.allreduce([make_element()], dist.AllreduceOptions()))
         if peers:
-            finish(self.batch([(receives, element(), peer) for peer in peers for receives in (False, True)]))
+            finish(self.batch([(receives, make_element(), peer) for peer in peers for receives in (False, True)]))
         for peer in peers:
             if abs(peer - self._rank) in (1, self._size - 1):
                 for receives in (peer < self._rank, peer > self._rank):
-                    finish(self.message(receives, element(), peer))
+                    finish(self.message(receives, make_element(), peer))

@@ -63,12 +63,12 @@ class MeteredWork(dist.Work):
 
     def source_rank(self) -> int:
         """Return the rank that sent the message."""
-        return self._heard_from(self._work.source_rank())
+        return self._record_source(self._work.source_rank())
 
     def _source_rank(self) -> int:
-        return self._heard_from(self._work._source_rank())
+        return self._record_source(self._work._source_rank())
 
-    def _heard_from(self, source: int) -> int:
+    def _record_source(self, source: int) -> int:
         if self._log is self._meter.messages:
             self._meter.hear(self._place, source)
         return source

@@ -25,9 +25,9 @@ class Staging:
 
     def __init__(self, arguments: tuple[Any, ...]) -> None:
         self._pairs: list[tuple[torch.Tensor, torch.Tensor]] = []
-        self.written: tuple[Any, ...] = tuple(self._copied(argument) for argument in arguments[:1])
+        self.written: tuple[Any, ...] = tuple(self._copy_to_host(argument) for argument in arguments[:1])
         self._outputs = len(self._pairs)
-        self.arguments = (*self.written, *(self._copied(argument) for argument in arguments[1:]))
+        self.arguments = (*self.written, *(self._copy_to_host(argument) for argument in arguments[1:]))
 
     def give_back(self) -> list[torch.Tensor]:
         """Copy the results back into the original tensors, and return the original tensors."""
@@ -35,9 +35,9 @@ class Staging:
             tensor.copy_(copy)
         return [tensor for tensor, _ in self._pairs[: self._outputs]]
 
-    def _copied(self, value: Any) -> Any:
+    def _copy_to_host(self, value: Any) -> Any:
         if isinstance(value, list):
-            return [self._copied(part) for part in value]
+            return [self._copy_to_host(part) for part in value]
         if not isinstance(value, torch.Tensor):
             return value
         copy = torch.empty_like(value, device="cpu") if expects_whole(value) else value.detach().to("cpu", copy=True)

@@ -32,7 +32,7 @@ def deaf() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    with _handled(signal.SIG_IGN):
+    with _handle_stop_signals(signal.SIG_IGN):
         yield
 
 
@@ -47,13 +47,13 @@ def deferred() -> Iterator[list[int]]:
     if threading.current_thread() is not threading.main_thread():
         yield received
         return
-    with _handled(lambda number, _: received.append(number)):
+    with _handle_stop_signals(lambda number, _: received.append(number)):
         yield received
 
 
 @contextmanager
-def _handled(by: Any) -> Iterator[None]:
-    before = {number: signal.signal(number, by) for number in (signal.SIGINT, signal.SIGTERM)}
+def _handle_stop_signals(new_handler: Any) -> Iterator[None]:
+    before = {number: signal.signal(number, new_handler) for number in (signal.SIGINT, signal.SIGTERM)}
     try:
         yield
     finally:
@@ -65,11 +65,11 @@ def _handled(by: Any) -> Iterator[None]:
 def suspending(processes: Sequence[BaseProcess]) -> Iterator[None]:
     """In this block, pass Ctrl-Z and the resume on to some processes, which may have left this terminal."""
 
-    def tell(number: int) -> None:
+    def send_signal(number: int) -> None:
         for process in processes:
             if process.pid and not wait([process.sentinel], 0):
                 with suppress(ProcessLookupError):
                     os.kill(process.pid, number)
 
-    with pass_on_suspension(tell):
+    with pass_on_suspension(send_signal):
         yield

@@ -31,17 +31,17 @@ class Straggler:
         self._clock = clock
         self._spend = spend
         self._thread = threading.get_ident()
-        self._paid_s = self._computed_s()
+        self._paid_s = self._read_computed_s()
 
     def lag(self) -> None:
         """Sleep in proportion to the CPU time since the last call. Background activities are not slowed."""
         if threading.get_ident() == self._thread and not self._clock.is_paused:
-            self._spend((self._factor - 1) * (self._computed_s() - self._paid_s))
-            self._paid_s = self._computed_s()
+            self._spend((self._factor - 1) * (self._read_computed_s() - self._paid_s))
+            self._paid_s = self._read_computed_s()
 
     def forget_work(self) -> None:
         """Do not sleep for the CPU time so far."""
-        self._paid_s = self._computed_s()
+        self._paid_s = self._read_computed_s()
 
-    def _computed_s(self) -> float:
+    def _read_computed_s(self) -> float:
         return read_cpu_time() - self._clock.paused_cpu_s

@@ -38,9 +38,9 @@ def why_no_device() -> str:
     if driver is None:
         return "there is no NVIDIA driver: use a machine with one"
     if built_for is None:
-        return f"it was built without CUDA: {_remedy(driver)}"
+        return f"it was built without CUDA: {_suggest_build(driver)}"
     if int(built_for.partition(".")[0]) > driver.cuda[0]:
-        return f"it was built for CUDA {built_for}, which does not run on {driver}: {_remedy(driver)}"
+        return f"it was built for CUDA {built_for}, which does not run on {driver}: {_suggest_build(driver)}"
     if not driver.gpus and (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
         return f"the driver shows no GPU with CUDA_VISIBLE_DEVICES={visible!r}: name a GPU that nvidia-smi lists"
     if not driver.gpus:
@@ -56,12 +56,12 @@ def why_no_kernels(used: Sequence[CudaDevice]) -> str:
         lowest = {"sm": gpu.capability // 10 * 10, "compute": 0}  # the driver compiles PTX for any later GPU
         if not any(lowest[kind] <= int(number) <= gpu.capability for kind, number in compiled):
             driver = install_torch.find_driver()
-            remedy = _remedy(install_torch.Driver(driver.cuda, (gpu,))) if driver else "install another build"
+            remedy = _suggest_build(install_torch.Driver(driver.cuda, (gpu,))) if driver else "install another build"
             return f"this build has no kernels for {gpu}: {remedy}"
     return ""
 
 
-def _remedy(driver: install_torch.Driver) -> str:
+def _suggest_build(driver: install_torch.Driver) -> str:
     """Return how to get a build of torch that fits a driver and its GPUs."""
     build = install_torch.fitting_build(driver, platform.machine())
     if build is None:
@@ -79,13 +79,13 @@ def has_nccl() -> bool:
 
 def versions() -> dict[str, Any]:
     """Return the versions of the driver and of torch's CUDA and NCCL; unknown versions are left out."""
-    by_name: dict[str, Any] = {"cuda": torch.version.cuda, "driver": _driver()}
+    by_name: dict[str, Any] = {"cuda": torch.version.cuda, "driver": _read_driver_version()}
     if has_nccl() and torch.cuda.is_available():
         by_name["nccl"] = ".".join(map(str, torch.cuda.nccl.version()))
     return {name: version for name, version in by_name.items() if version}
 
 
-def _driver() -> str | None:
+def _read_driver_version() -> str | None:
     try:
         command = ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"]
         lines = subprocess.run(command, capture_output=True, text=True, check=True, timeout=30).stdout.split()

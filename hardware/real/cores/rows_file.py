@@ -55,11 +55,11 @@ class _Packer(pickle.Pickler):
         if not isinstance(value, torch.Tensor) or value.layout != torch.strided or value.is_nested or not value.numel():
             return None
         tensor = value.detach().as_subclass(torch.Tensor).resolve_conj().resolve_neg()
-        if _span(tensor) > 4 * tensor.numel():  # a sparse view, such as a few columns of a large table
+        if _measure_span(tensor) > 4 * tensor.numel():  # a sparse view, such as a few columns of a large table
             tensor = tensor.contiguous()
-        span = _span(tensor)
+        span = _measure_span(tensor)
         offset = self.offset
-        _write(self._descriptor, _bytes_of(tensor.as_strided((span,), (1,))).data, offset)
+        _write(self._descriptor, _view_bytes(tensor.as_strided((span,), (1,))).data, offset)
         self.offset += span * tensor.itemsize
         return offset, span, tensor.dtype, tuple(tensor.shape), tensor.stride()
 
@@ -73,7 +73,7 @@ class _Unpacker(pickle.Unpickler):
     def persistent_load(self, described: Any) -> torch.Tensor:
         offset, span, dtype, shape, strides = described
         flat = torch.empty(span, dtype=dtype, device="cpu", pin_memory=self._pinned)
-        unfilled = _bytes_of(flat)
+        unfilled = _view_bytes(flat)
         while len(unfilled):  # a call moves at most 2 GiB
             num_read = os.preadv(self._descriptor, [unfilled.data], offset)
             unfilled = unfilled[num_read:]
@@ -81,12 +81,12 @@ class _Unpacker(pickle.Unpickler):
         return flat.as_strided(shape, strides)
 
 
-def _span(tensor: torch.Tensor) -> int:
+def _measure_span(tensor: torch.Tensor) -> int:
     """Return the number of storage elements between a tensor's first and last element, inclusive."""
     return 1 + sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
 
 
-def _bytes_of(flat: torch.Tensor) -> np.ndarray:
+def _view_bytes(flat: torch.Tensor) -> np.ndarray:
     return flat.view(torch.uint8).numpy()
 
 

@@ -30,16 +30,18 @@ class Level:
     environment: dict[str, str]
 
 
-def _level(flags: str, aten: str, onednn: str, **mkl: str) -> Level:
+def _make_level(flags: str, aten: str, onednn: str, **mkl: str) -> Level:
     return Level(frozenset(flags.split()), {"ATEN_CPU_CAPABILITY": aten, "ONEDNN_MAX_CPU_ISA": onednn, **mkl})
 
 
 LEVELS: dict[str, Level] = {
     # ATen calls the 128-bit instructions of every x86-64 "default". MKL_ENABLE_INSTRUCTIONS has an effect only on
     # Intel's processors.
-    "default": _level("", "default", "SSE41", MKL_CBWR="COMPATIBLE"),
-    "avx2": _level("avx2 fma", "avx2", "AVX2", MKL_ENABLE_INSTRUCTIONS="AVX2"),  # 256 bits
-    "avx512": _level("avx512f avx512bw avx512dq avx512vl", "avx512", "AVX512_CORE", MKL_ENABLE_INSTRUCTIONS="AVX512"),
+    "default": _make_level("", "default", "SSE41", MKL_CBWR="COMPATIBLE"),
+    "avx2": _make_level("avx2 fma", "avx2", "AVX2", MKL_ENABLE_INSTRUCTIONS="AVX2"),  # 256 bits
+    "avx512": _make_level(
+        "avx512f avx512bw avx512dq avx512vl", "avx512", "AVX512_CORE", MKL_ENABLE_INSTRUCTIONS="AVX512"
+    ),
 }
 
 

@@ -162,7 +162,7 @@ class Topology:
         for socket in sorted({core.socket for core in self.cores}):
             cores = [core.cpus for core in self.cores if core.socket == socket]
             taken: Counter[tuple[int, int]] = Counter()
-            for depth, cpus in islice(_turns(cores, cpus_per_worker, policy == "siblings"), num_workers):
+            for depth, cpus in islice(_deal_threads(cores, cpus_per_worker, policy == "siblings"), num_workers):
                 order = (taken[depth], socket) if policy == "spread" else (socket, taken[depth])
                 taken[depth] += 1
                 ranked.append((depth, order, Seat(cpus, socket)))
@@ -185,11 +185,11 @@ def read_topology(root: Path = SYSFS, allowed: Set[int] | None = None) -> Topolo
         allowed: the hardware threads to use; None for those this process may run on.
     """
     allowed = allowed_cpus() if allowed is None else allowed
-    node_by_cpu = {cpu: node for node, cpus in _nodes(root) for cpu in cpus}
-    siblings = {_siblings(root, cpu) for cpu in allowed}
+    node_by_cpu = {cpu: node for node, cpus in _read_nodes(root) for cpu in cpus}
+    siblings = {_read_siblings(root, cpu) for cpu in allowed}
     socket_by_node = {node: socket for socket, node in enumerate(sorted({node_by_cpu.get(cpu, 0) for cpu in allowed}))}
     # One package for each node: a virtual machine may show every core of a node as a package of its own.
-    package_by_node = {node_by_cpu.get(cpu, 0): _package(root, cpu) for cpu in sorted(allowed)}
+    package_by_node = {node_by_cpu.get(cpu, 0): _read_package(root, cpu) for cpu in sorted(allowed)}
     cores = []
     for threads in siblings:
         cpus = tuple(cpu for cpu in threads if cpu in allowed)
@@ -200,23 +200,23 @@ def read_topology(root: Path = SYSFS, allowed: Set[int] | None = None) -> Topolo
     return Topology(tuple(sorted(cores, key=lambda core: (core.socket, core.cpus))), spare_cpus=slow)
 
 
-def _nodes(root: Path) -> Iterator[tuple[int, list[int]]]:
+def _read_nodes(root: Path) -> Iterator[tuple[int, list[int]]]:
     for folder in sorted((root / "node").glob("node[0-9]*")):
         yield int(folder.name.removeprefix("node")), parse_cpu_list((folder / "cpulist").read_text())
 
 
-def _package(root: Path, cpu: int) -> int | None:
+def _read_package(root: Path, cpu: int) -> int | None:
     path = root / "cpu" / f"cpu{cpu}" / "topology" / "physical_package_id"
     return int(path.read_text()) if path.exists() else None
 
 
-def _siblings(root: Path, cpu: int) -> tuple[int, ...]:
+def _read_siblings(root: Path, cpu: int) -> tuple[int, ...]:
     path = root / "cpu" / f"cpu{cpu}" / "topology" / "thread_siblings_list"
     siblings = parse_cpu_list(path.read_text()) if path.exists() else [cpu]
     return tuple(siblings) if cpu in siblings else (cpu,)
 
 
-def _turns(
+def _deal_threads(
     cores: list[tuple[int, ...]], cpus_per_worker: int, siblings: bool
 ) -> Iterator[tuple[tuple[int, int], tuple[int, ...]]]:
     """Yield the hardware threads of a socket for its workers, one worker after the other, without end.

@@ -66,7 +66,7 @@ class CoreWatch:
         try:
             host = (PROC / "sys/kernel/random/boot_id").read_text()
             delay_s = 1e-9 * int((PROC / "thread-self/schedstat").read_text().split()[1])
-            unused_s = _unused_s(self._cpus)
+            unused_s = _read_unused_s(self._cpus)
             now_s = time.perf_counter()
             return host, (now_s, delay_s, len(self._cpus) * now_s - unused_s, *self._cpu_times())
         except (OSError, LookupError):
@@ -78,11 +78,11 @@ class CoreWatch:
             assert main is not None
             return time.thread_time(), time.clock_gettime(time.pthread_getcpuclockid(main))
         parent = multiprocessing.parent_process()
-        own_s = time.process_time() + sum(map(_cpu_s, self._loaders))
-        return own_s, _cpu_s(parent.pid) if parent and parent.pid else 0.0
+        own_s = time.process_time() + sum(map(_read_cpu_s, self._loaders))
+        return own_s, _read_cpu_s(parent.pid) if parent and parent.pid else 0.0
 
 
-def _cpu_s(pid: int) -> float:
+def _read_cpu_s(pid: int) -> float:
     # Python lacks clock_getcpuclockid(3); this is how Linux numbers the CPU clock of a process.
     return time.clock_gettime(~pid << 3 | 2)
 
@@ -90,16 +90,16 @@ def _cpu_s(pid: int) -> float:
 def disturbance(usages: Sequence[CoreUsage | None]) -> dict[str, float]:
     """Return `perf/disturbed_frac`, the largest fraction of time that a worker lost to other programs, if known."""
     measured = [usage for usage in usages if usage is not None]
-    return {"perf/disturbed_frac": max(_lost_frac(usage, measured) for usage in measured)} if measured else {}
+    return {"perf/disturbed_frac": max(_compute_lost_frac(usage, measured) for usage in measured)} if measured else {}
 
 
-def _lost_frac(usage: CoreUsage, everyone: Sequence[CoreUsage]) -> float:
-    own_s = sum(other.own_s for other in everyone if other.host == usage.host and other.cpus & usage.cpus)
+def _compute_lost_frac(usage: CoreUsage, usages: Sequence[CoreUsage]) -> float:
+    own_s = sum(other.own_s for other in usages if other.host == usage.host and other.cpus & usage.cpus)
     foreign_s = usage.busy_s - own_s - usage.runner_s - TICK_S * len(usage.cpus)
     return max(0.0, min(usage.delay_s, foreign_s, usage.wall_s)) / usage.wall_s
 
 
-def _unused_s(cpus: Collection[int]) -> float:
+def _read_unused_s(cpus: Collection[int]) -> float:
     """Return the time in which CPUs ran no program. Linux measures idle time, but only samples busy time."""
     rows = dict(line.split(maxsplit=1) for line in (PROC / "stat").read_text().splitlines() if line.startswith("cpu"))
     # the columns from `idle` to `steal`

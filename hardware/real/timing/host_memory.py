@@ -19,16 +19,16 @@ class MeteredHostMemory(HostMemory):
 
     @override
     def read(self, local: torch.Tensor, shared: torch.Tensor) -> None:
-        with self._timed("read_shared", shared):
+        with self._time_access("read_shared", shared):
             super().read(local, shared)
 
     @override
     def add(self, shared: torch.Tensor, update: torch.Tensor, alpha: float) -> None:
-        with self._timed("update_shared", shared):
+        with self._time_access("update_shared", shared):
             super().add(shared, update, alpha)
 
     @contextmanager
-    def _timed(self, name: str, shared: torch.Tensor) -> Iterator[None]:
+    def _time_access(self, name: str, shared: torch.Tensor) -> Iterator[None]:
         log = self._meter.collectives.setdefault(self._name, Log())
         place = self._meter.start(log, 0, (name, shared.nbytes))
         yield

@@ -110,7 +110,7 @@ class StreamStopwatch(Stopwatch):
         self._holders: list[Callable[[], Iterable[array]]] = []
         self._pending: deque[Event] = deque()  # the events of later readings, whose times are not known yet
         self._noting = Lock()
-        self._base, self._base_s = self._on_idle_device()
+        self._base, self._base_s = self._record_on_idle_device()
         # at each comparison: the device's time, and the offset of the host's clock
         self._compared_s = [self._base_s]
         self._offsets_s = [0.0]
@@ -123,7 +123,7 @@ class StreamStopwatch(Stopwatch):
             self._pending.append(event)
             reading = self._num_known + len(self._pending) - 1
             if len(self._pending) > MAX_PENDING:
-                self._collect()
+                self._collect_completed()
             if time.perf_counter() >= self._due_s:
                 self._compare_aside()
             if len(self._notes) >= self._most_notes:
@@ -132,9 +132,9 @@ class StreamStopwatch(Stopwatch):
 
     def seconds(self, notes: np.ndarray) -> np.ndarray:
         """Return the host times at which the stream reached the events."""
-        last = self._on_idle_device()
+        last = self._record_on_idle_device()
         with self._noting:
-            self._collect()
+            self._collect_completed()
             self._compare(*last)
             return self._convert(notes)
 
@@ -147,8 +147,8 @@ class StreamStopwatch(Stopwatch):
     def keep_readings(self, list_readings: Callable[[], Iterable[array]]) -> None:
         self._holders.append(list_readings)
 
-    def _convert(self, notes: np.ndarray) -> np.ndarray:
-        times = np.where(notes >= self._num_known, np.inf, notes)
+    def _convert(self, readings: np.ndarray) -> np.ndarray:
+        times = np.where(readings >= self._num_known, np.inf, readings)
         is_event = np.isfinite(times)
         if is_event.any():
             on_device = np.interp(times[is_event], self._notes, self._seconds)
@@ -170,7 +170,7 @@ class StreamStopwatch(Stopwatch):
         self._compared_s = [self._compared_s[index] for index in needed]
         self._offsets_s = [self._offsets_s[index] for index in needed]
 
-    def _on_idle_device(self) -> tuple[Event, float]:
+    def _record_on_idle_device(self) -> tuple[Event, float]:
         """Synchronize the device; return an event and its host time, from the quickest of a few tries."""
         self._settle()
         tries = []
@@ -189,7 +189,7 @@ class StreamStopwatch(Stopwatch):
         width_s = time.perf_counter() - before_s
         self._due_s = before_s + ALIGN_S
         if event is not None and has_happened and width_s <= WIDEST_S:
-            self._collect()  # so that later times are measured from a recent event
+            self._collect_completed()  # so that later times are measured from a recent event
             self._compare(event, before_s + width_s / 2)
 
     def _compare(self, event: Event, host_s: float) -> None:
@@ -201,7 +201,7 @@ class StreamStopwatch(Stopwatch):
             self._compared_s.append(device_s)
             self._offsets_s.append(host_s - device_s)
 
-    def _collect(self) -> None:
+    def _collect_completed(self) -> None:
         """Compute the times of completed events; later events are measured from the last completed one.
 
         CUDA returns milliseconds as float32, which are less precise for longer intervals.

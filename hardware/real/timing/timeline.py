@@ -44,17 +44,17 @@ def write(path: Path, ledgers: Sequence[Ledger], clock: RunClock, names: Sequenc
         names: the names of the ranks.
     """
     ranks = [Recorded(ledger, clock) for ledger in ledgers]
-    workers = zip(names, ranks, _exchanges(ranks), strict=True)
-    return write_workers(path, "wall", {rank: _timeline(*worker) for rank, worker in enumerate(workers)})
+    workers = zip(names, ranks, _match_exchanges(ranks), strict=True)
+    return write_workers(path, "wall", {rank: _build_timeline(*worker) for rank, worker in enumerate(workers)})
 
 
-def _timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged]) -> WorkerTimeline:
+def _build_timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged]) -> WorkerTimeline:
     details = recorded.ledger.details
     clock = recorded.clock
     assert details is not None
     pauses = clock.at(np.array(recorded.ledger.pauses).reshape(-1, 2))
     steps_s = clock.at(details.steps)
-    computing = _between(recorded, pauses) if details.kernels is None else clock.at(details.kernels)
+    computing = _find_unblocked(recorded, pauses) if details.kernels is None else clock.at(details.kernels)
     waits = [
         Waited(PAUSE, begin_s, end_s, host_s=host_end_s - host_begin_s)
         for (begin_s, end_s), (host_begin_s, host_end_s) in zip(pauses.tolist(), recorded.ledger.pauses, strict=True)
@@ -67,11 +67,11 @@ def _timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged]) -> 
         exchanges=exchanges,
         waits=waits,
         finish_s=recorded.finish_s,
-        known_until_s=_known_until_s(recorded, steps_s, computing),
+        known_until_s=_find_known_until_s(recorded, steps_s, computing),
     )
 
 
-def _between(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
+def _find_unblocked(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
     """Return the intervals in which nothing blocked the worker, shape (intervals, 2)."""
     blocked = merged(np.concatenate([pauses, recorded.waits, recorded.in_operations]))
     return np.column_stack(
@@ -79,7 +79,7 @@ def _between(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
     )
 
 
-def _known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarray) -> float:
+def _find_known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarray) -> float:
     """Return the time up to which the worker's records for the timeline are complete."""
     details = recorded.ledger.details
     assert details is not None
@@ -92,22 +92,22 @@ def _known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarra
     return min((float(times_s[0]) for times_s in lost_starts_s if len(times_s)), default=inf)
 
 
-def _exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
+def _match_exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
     """Return each rank's collectives and messages, for the timeline."""
-    parts = [list(_parts(rank, recorded)) for rank, recorded in enumerate(ranks)]
+    parts = [list(_list_parts(rank, recorded)) for rank, recorded in enumerate(ranks)]
     numbers: dict[Hashable, int] = {}
     last_s: dict[Hashable, float] = {}
     for key, _, came_s, _ in (part for rank_parts in parts for part in rank_parts):
         numbers.setdefault(key, len(numbers))
         last_s[key] = max(came_s, last_s.get(key, -inf))
 
-    def exchanged(key: Hashable, call: Call, came_s: float, end_s: float) -> Exchanged:
-        return _exchanged(call, numbers[key], came_s, last_s[key], end_s)
+    def describe_part(key: Hashable, call: Call, came_s: float, end_s: float) -> Exchanged:
+        return _describe_exchange(call, numbers[key], came_s, last_s[key], end_s)
 
-    return [[exchanged(*part) for part in rank_parts] for rank_parts in parts]
+    return [[describe_part(*part) for part in rank_parts] for rank_parts in parts]
 
 
-def _exchanged(call: Call, number: int, came_s: float, last_s: float, end_s: float) -> Exchanged:
+def _describe_exchange(call: Call, number: int, came_s: float, last_s: float, end_s: float) -> Exchanged:
     """Return a rank's part in a collective or message, given the time of the last participant's call.
 
     A rank may be done before that call: the root of a broadcast has waited, the sender of a message has not.
@@ -117,23 +117,23 @@ def _exchanged(call: Call, number: int, came_s: float, last_s: float, end_s: flo
     return Exchanged(NAMES.get(name, str(name)), number, size_bytes, came_s, begin_s, end_s)
 
 
-def _parts(rank: int, recorded: Recorded) -> Iterator[tuple[Hashable, Call, float, float]]:
+def _list_parts(rank: int, recorded: Recorded) -> Iterator[tuple[Hashable, Call, float, float]]:
     """Yield a rank's collectives and messages: a key common to all participants, the call, its begin and its end."""
     details = recorded.ledger.details
     assert details is not None
     for group, table in recorded.collectives.items():
         calls = details.collectives[group]
         for number, (call, times_s) in enumerate(zip(calls, table[: len(calls)].tolist(), strict=True)):
-            yield (group, number), call, times_s[STARTED], _end_s(times_s)
+            yield (group, number), call, times_s[STARTED], _find_end_s(times_s)
     passed: Counter[Hashable] = Counter()  # the number of messages on each route so far
     for call, times_s in zip(details.messages, recorded.messages[: len(details.messages)].tolist(), strict=True):
         _, _, group, tag, source, target = call
         route = group, tag, source, target, rank if source == ANYONE else None
-        yield (*route, passed[route]), call, times_s[STARTED], _end_s(times_s)
+        yield (*route, passed[route]), call, times_s[STARTED], _find_end_s(times_s)
         passed[route] += 1
 
 
-def _end_s(times_s: Sequence[float]) -> float:
+def _find_end_s(times_s: Sequence[float]) -> float:
     """Return when an operation completed, or when it released a worker that was waiting for it."""
     started_s, blocked_s, released_s, completed_s = times_s
     if isnan(completed_s):

@@ -133,14 +133,14 @@ class Progress:
     def run_locked(self, collective: Collective) -> None:
         """Run a collective to its end, and raise its error if it has one. The caller holds the lock."""
         self._enqueue(collective)
-        self._attend(collective, float("inf"))
+        self._wait_locked(collective, float("inf"))
         if collective.error is not None:
             raise collective.error
 
     def wait(self, operation: Operation, longest_s: float) -> None:
         """Advance all operations until this one has ended, or the time has passed."""
         with self.lock:
-            self._attend(operation, time.perf_counter() + longest_s)
+            self._wait_locked(operation, time.perf_counter() + longest_s)
 
     def may_spin(self) -> bool:
         """Return whether the calling thread spins before it sleeps."""
@@ -175,7 +175,7 @@ class Progress:
         self._queues.setdefault(collective.group, deque()).append(collective)
         self._advance_group(collective.group)
 
-    def _attend(self, operation: Operation, until_s: float) -> None:
+    def _wait_locked(self, operation: Operation, until_s: float) -> None:
         """Wait for an operation. The caller holds the lock, which is released while nothing is to be done."""
         self._num_waiters += 1
         operation.num_waiters += 1

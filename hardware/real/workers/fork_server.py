@@ -77,7 +77,7 @@ def start_fork_server(modules: Sequence[str]) -> Any:
         ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *preloaded]
     )
     folder = util.get_temp_dir()
-    with _environment(
+    with _set_variables(
         {
             **get_seed_environment(),
             FOLDER_VARIABLE: folder,
@@ -148,7 +148,7 @@ def _is_safe(module: str) -> bool:
 
 
 @contextmanager
-def _environment(extra: dict[str, str]) -> Iterator[None]:
+def _set_variables(extra: dict[str, str]) -> Iterator[None]:
     before = {name: os.environ.get(name) for name in extra}
     os.environ.update(extra)
     try:

@@ -67,7 +67,7 @@ class RankPlace(HostPlace):
         self.flag = flag
         self._counters = counters
         self._locks = locks
-        self._background = Background(crew.timeout_s, self._tell)
+        self._background = Background(crew.timeout_s, self._report_failure)
         self._has_background = False
         self._turn = turn_of(rank)
         self._own_locks = LocalLocks(crew.timeout_s, self._background.check)
@@ -233,7 +233,7 @@ class RankPlace(HostPlace):
         if self.flag.is_raised:
             self.settle()
             with self.clock.stopped():
-                self.flag.wait(self._counters, self._during_pause)
+                self.flag.wait(self._counters, self._check_during_pause)
 
     @override
     def dealt(self, num_samples: int) -> None:
@@ -249,7 +249,7 @@ class RankPlace(HostPlace):
     def waiting_for_data(self) -> AbstractContextManager[None]:
         return nullcontext() if self.clock.is_paused else self.waits.for_data(self.stopwatch)
 
-    def _during_pause(self) -> None:
+    def _check_during_pause(self) -> None:
         gloo_threads.note_pause()
         self._background.check()
 
@@ -289,16 +289,16 @@ class RankPlace(HostPlace):
         """Wait for the background activities."""
         self._background.finish()
 
-    def _refuse_on_device(self, what: str) -> None:
+    def _refuse_on_device(self, need: str) -> None:
         if self.device.type != "cpu":
-            raise UserError(f"{what}, which a CUDA device does not have: use hardware=cpu")
+            raise UserError(f"{need}, which a CUDA device does not have: use hardware=cpu")
 
     @override
     def _forget_work(self) -> None:
         super()._forget_work()
         self.spent_s = self.waits.data_cpu_s = 0.0
 
-    def _tell(self, error: BaseException) -> None:
+    def _report_failure(self, error: BaseException) -> None:
         say_failed(self.line, as_failure(f"a background activity of {self._name}", error))
 
 

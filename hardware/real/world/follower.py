@@ -50,7 +50,7 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
         next_beat_s = 0.0
         while not store.has("end") and not (deadlines_s and time.monotonic() > deadlines_s[0] and not saves):
             if not is_working and store.has("job"):
-                _begin(job := store.get("job"), world, own)
+                _start_work(job := store.get("job"), world, own)
                 is_working = True
                 saves = job.saves
             if saves and deadlines_s:  # rank 0 may be on a host that gets no signal
@@ -65,22 +65,22 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
         if status:
             explain_end(os.environ, "as rank 0 did, whose output gives the reason")
     except dist.DistError:
-        return _failed(
+        return _report_failure(
             f"rank {world.rank} has lost its connection to rank 0, which was killed or cut off: see its output"
         )
     except TwinclockError as error:
-        return _failed(str(error))
+        return _report_failure(str(error))
     return status
 
 
-def _failed(sentence: str) -> int:
+def _report_failure(sentence: str) -> int:
     print(f"error: {sentence}", file=sys.stderr)
     explain_end(os.environ, f"error: {sentence}")
     return 1
 
 
-def _begin(job: Job, world: World, own: Callable[[Job], Program]) -> None:
+def _start_work(job: Job, world: World, build_program: Callable[[Job], Program]) -> None:
     store = store_of(world)
     line = StoreLine(store, world.rank, job, SnapshotSender(store, world.rank).send, following_flag(store))
-    arguments = job, world.rank, line, store, own
+    arguments = job, world.rank, line, store, build_program
     threading.Thread(target=work, args=arguments, name=f"rank {world.rank}", daemon=True).start()

@@ -39,7 +39,7 @@ class Job:
     Args:
         crew: the ranks of the run.
         names: the names of the ranks, for errors.
-        settings: the settings of rank 0's components, see `_described`.
+        settings: the settings of rank 0's components, see `_flatten_value`.
         num_samples: the size of rank 0's training set.
         rest: the other fields of the program, encoded.
         dry_runs: each of `Problem.findings` with its key, encoded.
@@ -117,28 +117,32 @@ class Job:
         return exist and {os.path.abspath(folder) for folder in sys.path} <= set(self.path)
 
 
-def _described(value: Any, key: str) -> dict[str, str]:
+def _flatten_value(value: Any, key: str) -> dict[str, str]:
     """Flatten the settings in `value` to dotted keys, with strings that are equal for equal values.
 
-    >>> _described({"rate": 0.5, "token": "secret"}, "problem")
+    >>> _flatten_value({"rate": 0.5, "token": "secret"}, "problem")
     {'problem.rate': '0.5', 'problem.token': '#2bb80d537b1da3e3'}
     """
     if is_dataclass(value):
         target = {f"{key}._target_": f"{type(value).__module__}.{type(value).__qualname__}"}
-        return target | _described({field.name: getattr(value, field.name) for field in fields(value)}, key)
+        return target | _flatten_value({field.name: getattr(value, field.name) for field in fields(value)}, key)
     if isinstance(value, Mapping | list | tuple):
         parts = value if isinstance(value, Mapping) else dict(enumerate(value))
-        return {path: text for name, part in parts.items() for path, text in _described(part, f"{key}.{name}").items()}
+        return {
+            path: text for name, part in parts.items() for path, text in _flatten_value(part, f"{key}.{name}").items()
+        }
     if isinstance(value, str | Path):
         return {key: HIDDEN + hashlib.sha256(os.fsencode(value)).hexdigest()[:16]}
     return {key: repr(value) if isinstance(value, int | float | Enum | None) else type(value).__qualname__}
 
 
 def _settings(components: Mapping[str, Any]) -> dict[str, str]:
-    settings = {key: text for name in COMPONENTS for key, text in _described(components[name], name).items()}
+    settings = {key: text for name in COMPONENTS for key, text in _flatten_value(components[name], name).items()}
     file = components["problem"]._weights_file
     here = Path.cwd()
-    return settings | _described(file.relative_to(here) if file and file.is_relative_to(here) else file, "weights.load")
+    return settings | _flatten_value(
+        file.relative_to(here) if file and file.is_relative_to(here) else file, "weights.load"
+    )
 
 
 def _dry_runs(problem: Problem) -> Iterator[bytes]:

@@ -97,18 +97,20 @@ class _Leader:
         threads = torch.get_num_threads()
         wait_s = LOOK_S
         keep_note = self._monitor.add_note
-        receiver = SnapshotReceiver(self._store, self._monitor.folder, self._keep, self._lose_snapshots, keep_note)
+        receiver = SnapshotReceiver(
+            self._store, self._monitor.folder, self._keep, self._report_receiver_error, keep_note
+        )
         arguments = self._job, 0, self._line, self._store, lambda job: self._program
         thread = threading.Thread(target=work, args=arguments, name="rank 0", daemon=True)
         try:
             self._store.put("job", self._job)
             thread.start()
-            while thread.is_alive() and not self._failed():
+            while thread.is_alive() and not self._has_failed():
                 thread.join(wait_s)
                 self._monitor(processed(self._counters))
                 wait_s = self._pauses.look()
                 self._watch()
-            self._settle()
+            self._wait_for_reports()
         except KeyboardInterrupt as interrupt:
             # torchrun also sends an interrupt after a rank's death; the death then takes precedence
             self._failures.append(Failed(interrupt, time.perf_counter()))
@@ -119,16 +121,16 @@ class _Leader:
         receiver.close(SETTLE_S if self._failures or thread.is_alive() else self._timeout_s)
         self._line.flag.close()
         torch.set_num_threads(threads)
-        return self._execution()
+        return self._build_execution()
 
     def _keep(self, rank: int, observation: Observation) -> None:
         self._observations[rank].append(self._monitor.keep(observation))
 
-    def _lose_snapshots(self, error: Exception) -> None:
+    def _report_receiver_error(self, error: Exception) -> None:
         with suppress(dist.DistError):  # without a store the run has failed already
             say_failed(self._line, as_failure("the receiver of snapshots", error))
 
-    def _failed(self) -> bool:
+    def _has_failed(self) -> bool:
         return self._store.add("failures", 0) > 0
 
     def _watch(self) -> None:
@@ -147,22 +149,22 @@ class _Leader:
                 limit = f"hardware.timeout_s={self._timeout_s:g}"
                 raise WorkerFailed(f"{who} has not reported for {limit}: see what it printed there")
 
-    def _settle(self) -> None:
+    def _wait_for_reports(self) -> None:
         """After a failure, wait for the reports of other ranks."""
         settled_s = time.monotonic() + SETTLE_S
-        while self._failed() and time.monotonic() < settled_s:
+        while self._has_failed() and time.monotonic() < settled_s:
             time.sleep(0.02)
 
-    def _execution(self) -> Execution:
+    def _build_execution(self) -> Execution:
         messages = [self._line.sent, *(self._messages(rank) for rank in range(1, self._num_ranks))]
         observations = [
-            snapshot for rank in zip(self._observations, messages, strict=True) for snapshot in _timed(*rank)
+            snapshot for rank in zip(self._observations, messages, strict=True) for snapshot in _correct_times(*rank)
         ]
         observations.sort(key=lambda observation: observation.samples)
         failures = [*self._failures, *(message for sent in messages for message in sent if isinstance(message, Failed))]
         execution = Execution(observations=observations)
         if failures:
-            execution.failure = self._explained(min(failures, key=lambda failed: failed.host_s).error)
+            execution.failure = self._name_lost_rank(min(failures, key=lambda failed: failed.host_s).error)
             measured = [[message.measures for message in sent if isinstance(message, Measured)] for sent in messages]
             execution.add_measures(so_far([history[-1] for history in measured if history]))
             return execution
@@ -184,7 +186,7 @@ class _Leader:
         except NoData as error:
             return [Failed(error, float("-inf"))]
 
-    def _explained(self, error: BaseException) -> BaseException:
+    def _name_lost_rank(self, error: BaseException) -> BaseException:
         """Add the rank that has ended to a lost-connection error, if this host can identify the rank."""
         if not isinstance(error, LostConnection):
             return error
@@ -211,9 +213,9 @@ def dismiss(world: World, status: int) -> None:
             time.sleep(0.02)
 
 
-def _timed(seen: list[Observation], messages: Sequence[Message]) -> list[Observation]:
+def _correct_times(snapshots: list[Observation], messages: Sequence[Message]) -> list[Observation]:
     """Return the snapshots of one rank, with corrected host times once the rank has finished."""
     observed_s = [time_s for message in messages if isinstance(message, Finished) for time_s in message.observed_s]
-    if len(observed_s) != len(seen):  # the rank has not finished, or the run has failed since
-        return seen
-    return [replace(snapshot, host_s=host_s) for snapshot, host_s in zip(seen, observed_s, strict=True)]
+    if len(observed_s) != len(snapshots):  # the rank has not finished, or the run has failed since
+        return snapshots
+    return [replace(snapshot, host_s=host_s) for snapshot, host_s in zip(snapshots, observed_s, strict=True)]

@@ -21,7 +21,7 @@ def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier
     if rank == 0:
         with closing(Segment(size_bytes)) as segment:
             common = tensor_over(segment.map(), *layout).copy_(tensor.detach())
-            store.put(key, (os.getpid(), segment.fd, _identity(segment.fd), layout))
+            store.put(key, (os.getpid(), segment.fd, _identify_file(segment.fd), layout))
             barrier()
             barrier()  # wait until the other ranks have opened the memory
         return common
@@ -31,7 +31,7 @@ def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier
     pid, descriptor, identity, _ = store.get(key)
     path = f"/proc/{int(pid)}/fd/{int(descriptor)}"
     # never open a file that has a name
-    if not os.path.exists(path) or _identity(path) != identity or os.stat(path).st_nlink:
+    if not os.path.exists(path) or _identify_file(path) != identity or os.stat(path).st_nlink:
         raise UserError(
             f"worker.memory.shared({name!r}) needs memory that all workers share, and rank {rank} cannot reach that "
             "of rank 0: start all ranks on one host, in one container"
@@ -42,6 +42,6 @@ def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier
     return common
 
 
-def _identity(file: int | str) -> tuple[int, int]:
+def _identify_file(file: int | str) -> tuple[int, int]:
     status = os.stat(file)
     return status.st_dev, status.st_ino

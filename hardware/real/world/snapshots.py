@@ -103,20 +103,20 @@ class SnapshotReceiver:
                     self._keep_note(message)
                 else:
                     rank, packed, layouts = message
-                    chunks = self._chunks(key)
-                    files = [self._write(chunks, *layout) for layout in layouts]
+                    chunks = self._take_chunks(key)
+                    files = [self._write_tensor(chunks, *layout) for layout in layouts]
                     self._keep(rank, unpackers[rank].unpack(packed, files))
                 self._store.put(f"{key} done", None)
         except Exception as error:
             self._fail(error)
 
-    def _chunks(self, key: str) -> Iterator[bytes]:
+    def _take_chunks(self, key: str) -> Iterator[bytes]:
         for number in count():
             chunk = self._store.take(f"{key} chunk {number}")
             self._store.put(f"{key} taken {number}", None)
             yield chunk
 
-    def _write(self, chunks: Iterator[bytes], shape: torch.Size, dtype: torch.dtype) -> TensorFile:
+    def _write_tensor(self, chunks: Iterator[bytes], shape: torch.Size, dtype: torch.dtype) -> TensorFile:
         tensor_chunks = (next(chunks) for _ in range(0, shape.numel() * dtype.itemsize, CHUNK_BYTES))
         return TensorFile.write(tensor_chunks, shape, dtype, self._folder)
 

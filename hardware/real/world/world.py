@@ -81,12 +81,12 @@ def find_world(environment: Mapping[str, str]) -> World | None:
     if VARIABLE in environment:
         return World(**json.loads(environment[VARIABLE]))
     if all(name in environment for name in ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")):
-        return _of_torchrun(environment)
+        return _read_torchrun_world(environment)
     if "SLURM_PROCID" not in environment:
         return None
     # A batch script has the variables of task 0, but only srun starts the other tasks.
     is_script = "SLURM_JOB_NODELIST" in environment and "SLURM_STEP_NUM_TASKS" not in environment
-    return None if is_script and count_slurm_tasks(environment) > 1 else _of_srun(environment)
+    return None if is_script and count_slurm_tasks(environment) > 1 else _read_srun_world(environment)
 
 
 def count_slurm_tasks(environment: Mapping[str, str]) -> int:
@@ -119,7 +119,7 @@ def explain_end(environment: Mapping[str, str], reason: str) -> None:
             Path(path).write_text(json.dumps(report), encoding="utf-8")
 
 
-def _of_torchrun(environment: Mapping[str, str]) -> World:
+def _read_torchrun_world(environment: Mapping[str, str]) -> World:
     rank = int(environment["RANK"])
     is_in_agent = environment.get("TORCHELASTIC_USE_AGENT_STORE") == "True"
     local_size = environment.get("LOCAL_WORLD_SIZE")
@@ -137,14 +137,14 @@ def _of_torchrun(environment: Mapping[str, str]) -> World:
     )
 
 
-def _of_srun(environment: Mapping[str, str]) -> World:
-    def of_step(name: str, default: str = "") -> str:
+def _read_srun_world(environment: Mapping[str, str]) -> World:
+    def read_variable(name: str, default: str = "") -> str:
         """Return a variable of the Slurm step, or else of the job; a step may be smaller than its job."""
         return environment.get(f"SLURM_STEP_{name}") or environment.get(f"SLURM_{name}") or default
 
     rank = int(environment["SLURM_PROCID"])
     job = int(environment.get("SLURM_JOB_ID", 0))
-    nodes = of_step("NODELIST", "localhost")
+    nodes = read_variable("NODELIST", "localhost")
     number = 100 * job + int(environment.get("SLURM_STEP_ID", 0))
     return World(
         launcher=SRUN,

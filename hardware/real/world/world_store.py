@@ -147,7 +147,7 @@ def store_of(world: World) -> WorldStore:
     address = LOOPBACK if is_private else world.address
     try:
         if not world.hosts_store:
-            _wait_for(address, world.port)
+            _wait_for_store(address, world.port)
         listener = (
             socket.create_server((address, world.port), backlog=4096) if is_private and world.hosts_store else None
         )
@@ -172,7 +172,7 @@ def store_of(world: World) -> WorldStore:
     return WorldStore(dist.PrefixStore(f"twinclock {start}", store))
 
 
-def _wait_for(address: str, port: int) -> None:
+def _wait_for_store(address: str, port: int) -> None:
     """Wait until the store listens. Torch's own wait would end with pages of C++ frames."""
     deadline_s = time.monotonic() + JOIN_S
     wait_s = KNOCK_S

@@ -36,7 +36,7 @@ class Mailbox:
         self._receives = defaultdict[int | None, list[Post]](list)
         self._joined = set[int]()
         self._connected = Signal()
-        self._carry = lru_cache(4096)(self._new_carry)  # programs send equal messages again and again
+        self._carry = lru_cache(4096)(self._make_carry)  # programs send equal messages again and again
 
     def join(self, rank: int) -> None:
         """Record that a rank has used the group's communicator. NCCL creates it once all ranks have used it."""
@@ -60,10 +60,10 @@ class Mailbox:
     def why(self, part: Part, by_s: float) -> str:
         """Return why a message has not ended by `by_s`, with the NCCL rule that blocks it, if there is one."""
         why = self._fabric.why(part, by_s)
-        rule = self._rule(part, by_s) if part.route in OVER_NCCL and not self._fabric.engine.deaths else ""
+        rule = self._find_broken_rule(part, by_s) if part.route in OVER_NCCL and not self._fabric.engine.deaths else ""
         return f"{why} ({rule})" if rule else why
 
-    def _rule(self, part: Part, by_s: float) -> str:
+    def _find_broken_rule(self, part: Part, by_s: float) -> str:
         if part.exchange is not None:
             return QUEUED if part.missing(by_s) else ""
         posts = [post for queue in (*self._sends.values(), *self._receives.values()) for post in queue]
@@ -72,7 +72,7 @@ class Mailbox:
             return "" if self._connected.happened else UNCONNECTED
         return MIXED if any(map(unmatched.matches, posts)) else ""
 
-    def _queues(self, post: Post) -> tuple[list[Post], list[Post]]:
+    def _get_queues(self, post: Post) -> tuple[list[Post], list[Post]]:
         """Return the two queues of unmatched posts for this receiver: the post's own side, then the opposite side."""
         if post.sends:
             return self._sends[post.peer], self._receives[post.peer]
@@ -85,7 +85,7 @@ class Mailbox:
         shorter = sent.dtype == buffer.dtype and sent.numel() < buffer.numel() and buffer.is_contiguous()
         return shorter and (route == "host" or self._fabric.protocol.library == "gloo")
 
-    def _new_carry(self, source: int, target: int, size_bytes: int, from_anyone: bool, through_host: bool) -> Carry:
+    def _make_carry(self, source: int, target: int, size_bytes: int, from_anyone: bool, through_host: bool) -> Carry:
         begins = partial(self._fabric.message_begins_s, from_anyone=from_anyone)
         return self._fabric.carry("message", size_bytes, 0, None, np.array([source, target]), begins, through_host)
 
@@ -95,7 +95,7 @@ class Mailbox:
 
     def _match(self, post: Post) -> None:
         route = post.part.route
-        own_queue, opposite_queue = self._queues(post)
+        own_queue, opposite_queue = self._get_queues(post)
         if self._fabric.engine.deaths:
             opposite_queue[:] = filter(
                 self._is_alive, opposite_queue

@@ -41,10 +41,10 @@ class SlowStart:
             round_trip_s = 2 * (np.where(route >= 0, self._wires.latency_s[route], 0.0).sum(1) + plan.overhead_s)
             rate = np.where(route >= 0, self._wires.bandwidth_bytes_per_s[route], np.inf).min(1) * plan.efficiency
             rows = zip(*map(np.ndarray.tolist, (sources, destinations, under_way, round_trip_s, rate)), strict=True)
-            total_s += max((self._waits_s(source, target, *row) for source, target, *row in rows), default=0.0)
+            total_s += max((self._grow_window(source, target, *row) for source, target, *row in rows), default=0.0)
         return total_s
 
-    def _waits_s(self, source: int, target: int, size_bytes: float, round_trip_s: float, rate: float) -> float:
+    def _grow_window(self, source: int, target: int, size_bytes: float, round_trip_s: float, rate: float) -> float:
         """Return how long a sender waits for acknowledgements while its window grows, and keep the larger window."""
         window = self._windows[source, target]
         left_bytes = size_bytes

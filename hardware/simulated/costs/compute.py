@@ -297,11 +297,11 @@ class Roofline(Compute):
         if self.kernels is not None and self.gpu is not None and name in IMAGE_KERNELS:
             return extra_s + price_image_kernel(self, operator, inputs, output)
         if product is not None:
-            return extra_s + max(move_s, self._product_s(operator, inputs, options, output, dtype))
+            return extra_s + max(move_s, self._time_product(operator, inputs, options, output, dtype))
         flops = count_other_flops(name, inputs, (loaded | stored).values())
         return extra_s + max(move_s, flops / (self.reached(dtype, None) * self.operator_efficiency.get(name, 1.0)))
 
-    def _product_s(self, operator: Any, inputs: tuple, options: Mapping, output: Any, dtype: torch.dtype) -> float:
+    def _time_product(self, operator: Any, inputs: tuple, options: Mapping, output: Any, dtype: torch.dtype) -> float:
         """Return the seconds in which a matmul, a convolution or attention with a result of this dtype computes."""
         product = operator.overloadpacket
         name = operator.overloadpacket.__name__
@@ -377,12 +377,12 @@ class Measured(Compute):
 
         last_s = time.thread_time()
 
-        def since() -> float:
+        def read_lap_s() -> float:
             nonlocal last_s
             before_s, last_s = last_s, time.thread_time()
             return self.ratio * (last_s - before_s)
 
-        return since
+        return read_lap_s
 
     @override
     def batch_s(self, num_samples: int) -> float:

@@ -66,7 +66,7 @@ class GpuMeter(Meter):
         super().__exit__(kind, error, traceback)
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if self._has_prices and self._charges_node():
+        if self._has_prices and self._charge_priced_node():
             with self.hidden():
                 return super().__torch_dispatch__(func, types, args, kwargs)
         if not self.is_fusing or func.namespace == "prim":
@@ -85,7 +85,7 @@ class GpuMeter(Meter):
     @property
     @override
     def skips(self) -> Callable[[], bool]:
-        return lambda: (self._has_prices and self._charges_node()) or self._free()
+        return lambda: (self._has_prices and self._charge_priced_node()) or self._free()
 
     def end_kernel(self, *needed: Tensor) -> None:
         """Charge the fused operators so far, and let them write these tensors to memory."""
@@ -140,9 +140,9 @@ class GpuMeter(Meter):
         nodes[0].metadata[_PRICE] = self._roofline.operator_s(backward[0], backward[1], {}, backward[2])
         return output
 
-    def _charges_node(self) -> bool:
+    def _charge_priced_node(self) -> bool:
         """Return whether the autograd node that runs has a price in place of its operators, and charge that once."""
-        if self._is_hidden or (node := _priced_node()) is None:
+        if self._is_hidden or (node := _find_priced_node()) is None:
             return False
         if seconds := node.metadata[_PRICE]:
             self._charge_kernel(seconds)
@@ -165,12 +165,12 @@ class GpuMeter(Meter):
                 self._matmuls.append((output.untyped_storage()._cdata, seconds))
             return output
         output = func(*args, **kwargs)
-        if not (func is _ADD and self._accumulates(*args[:2])):
+        if not (func is _ADD and self._fuse_accumulation(*args[:2])):
             self._matmuls.clear()
             self._fusion.add(func, args, kwargs, output)
         return output
 
-    def _accumulates(self, gradient: Tensor, term: Any) -> bool:
+    def _fuse_accumulation(self, gradient: Tensor, term: Any) -> bool:
         """Return whether a matmul of the backward pass adds its result to a gradient itself, and charge it for that.
 
         It then reads and writes the gradient while it computes (Megatron-LM's gradient accumulation fusion).
@@ -195,13 +195,13 @@ def end_kernel(*needed: Tensor) -> None:
         meter.end_kernel(*needed)
 
 
-def _is_on_device(given: Any, options: dict) -> bool:
+def _is_on_device(operands: Any, options: dict) -> bool:
     """Return whether an operator's tensors have memory: those on "meta" only stand for shapes."""
-    devices = [tensor.fake_device if isinstance(tensor, FakeTensor) else tensor.device for tensor in given]
+    devices = [tensor.fake_device if isinstance(tensor, FakeTensor) else tensor.device for tensor in operands]
     return all(device is None or device.type != "meta" for device in (*devices, options.get("device")))
 
 
-def _priced_node() -> Any:
+def _find_priced_node() -> Any:
     """Return the autograd node that runs now, if it has a price, and activation checkpointing is not recomputing."""
     node: Any = torch._C._current_autograd_node()
     if node is None or _PRICE not in node.metadata or torch._C._autograd._top_saved_tensors_default_hooks(True):

@@ -45,14 +45,14 @@ def of_pipelines(applies: Callable[[], bool]) -> Iterator[None]:
             stack.enter_context(
                 replaced(
                     owner,
-                    {method: _labelled(f"{name}.{method}", getattr(owner, method)) for method in methods},
+                    {method: _add_label(f"{name}.{method}", getattr(owner, method)) for method in methods},
                     applies,
                 )
             )
         yield
 
 
-def _labelled(label: str, run: Callable[..., Any]) -> Callable[..., Any]:
+def _add_label(label: str, run: Callable[..., Any]) -> Callable[..., Any]:
     def call(*arguments: Any, **options: Any) -> Any:
         with record_function(label):
             return run(*arguments, **options)

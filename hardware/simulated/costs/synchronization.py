@@ -17,17 +17,17 @@ _ALWAYS = {
 
 def waits(operator: Any, inputs: tuple, options: Mapping[str, Any] | None) -> bool:
     """Return whether the host waits for the current stream in a call."""
-    rule = _rule(operator)
+    rule = _find_rule(operator)
     return rule is not None and rule(inputs, options or {})
 
 
 def may_wait(operator: Any) -> bool:
     """Return whether the host waits in any calls of an operator."""
-    return _rule(operator) is not None
+    return _find_rule(operator) is not None
 
 
 @cache
-def _rule(operator: Any) -> Rule | None:
+def _find_rule(operator: Any) -> Rule | None:
     name = operator.overloadpacket.__name__
     if name in _ALWAYS:
         return lambda inputs, options: True
@@ -35,10 +35,15 @@ def _rule(operator: Any) -> Rule | None:
         return lambda inputs, options: options.get("output_size") is None
     if name == "histc":  # without a range it looks for the smallest and the largest value
         return lambda inputs, options: len({*inputs[2:4], *(0,) * (len(inputs) < 4)}) == 1
-    return {"index": _picks_by_mask, "index_put": _puts, "index_put_": _puts, "_index_put_impl_": _puts}.get(name)
+    return {
+        "index": _does_index_wait,
+        "index_put": _does_put_wait,
+        "index_put_": _does_put_wait,
+        "_index_put_impl_": _does_put_wait,
+    }.get(name)
 
 
-def _picks_by_mask(inputs: tuple, options: Mapping[str, Any]) -> bool:
+def _does_index_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether an index is a mask, which is turned into positions, or has to be copied from the host."""
     device = inputs[0].device
     return any(
@@ -47,11 +52,11 @@ def _picks_by_mask(inputs: tuple, options: Mapping[str, Any]) -> bool:
     )
 
 
-def _puts(inputs: tuple, options: Mapping[str, Any]) -> bool:
+def _does_put_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether writing by index waits; one number under one mask is written by `masked_fill_`, which does not."""
     _, indices, values, *accumulates = inputs
     used_indices = [index for index in indices if index is not None]
     fills = (
         len(used_indices) == 1 and used_indices[0].device == inputs[0].device and values.numel() == 1 and values.is_cpu
     )
-    return not (fills and not any(accumulates[:1])) and _picks_by_mask(inputs, options)
+    return not (fills and not any(accumulates[:1])) and _does_index_wait(inputs, options)

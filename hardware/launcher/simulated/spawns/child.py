@@ -56,7 +56,7 @@ class Child:
             reduction.dump(process, data)
         finally:
             context.set_spawning_popen(None)
-        return Child(partial(_unpickled, data.getvalue()), variables, is_forked=False)
+        return Child(partial(_unpickle_process, data.getvalue()), variables, is_forked=False)
 
     @staticmethod
     def forked(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
@@ -86,20 +86,20 @@ class Child:
         raised = list[BaseException]()
         run = process.run
 
-        def caught() -> None:
+        def run_and_keep_error() -> None:
             try:
                 before()
                 run()
             except BaseException as error:
                 raised.append(error)
 
-        process.run = caught
+        process.run = run_and_keep_error
         process._bootstrap()
         if raised:
             raise raised[0]
 
 
-def _unpickled(data: bytes) -> BaseProcess:
+def _unpickle_process(data: bytes) -> BaseProcess:
     sys.modules["__main__"], file = ModuleType("__main__"), io.BytesIO(data)
     current = spawn.process.current_process()
     current._inheriting = True  # Python then refuses a script that starts processes while it is imported
@@ -120,30 +120,36 @@ def allow_gpus() -> None:
 def send_any_tensor() -> None:
     """Let tensors of a simulated GPU, and those without values, pass to other processes, which get copies."""
     for kind in (torch.Tensor, torch.nn.Parameter):
-        reduction.register(kind, _reduced)
+        reduction.register(kind, _reduce_any_tensor)
 
 
-def _reduced(tensor: torch.Tensor) -> Any:
+def _reduce_any_tensor(tensor: torch.Tensor) -> Any:
     attributes = type(tensor), tensor.device, tensor.requires_grad
     if values.state(tensor) != values.TRUE:
-        return _without_values, (tensor.shape, tensor.dtype, *attributes)
+        return _rebuild_without_values, (tensor.shape, tensor.dtype, *attributes)
     if not tensor.is_cuda:
         return reduce_tensor(tensor)
     note("a tensor on a GPU was copied to another process, where CUDA would share it: neither sees the other's writes")
     with _disable_current_modes():
-        return _moved, (pickle.dumps(tensor.detach().cpu()), *attributes)
+        return _rebuild_on_device, (pickle.dumps(tensor.detach().cpu()), *attributes)
 
 
-def _without_values(shape: torch.Size, dtype: torch.dtype, kind: type, device: torch.device, learns: bool) -> Any:
+def _rebuild_without_values(
+    shape: torch.Size, dtype: torch.dtype, kind: type, device: torch.device, requires_grad: bool
+) -> Any:
     tensor = torch.empty(shape, dtype=dtype, device=device)
     with _disable_current_modes():
         values.skipped(tensor)
-    return _as(kind, tensor, learns)
+    return _restore_kind(kind, tensor, requires_grad)
 
 
-def _moved(data: bytes, kind: type, device: torch.device, learns: bool) -> torch.Tensor:
-    return _as(kind, pickle.loads(data).to(device), learns)
+def _rebuild_on_device(data: bytes, kind: type, device: torch.device, requires_grad: bool) -> torch.Tensor:
+    return _restore_kind(kind, pickle.loads(data).to(device), requires_grad)
 
 
-def _as(kind: type, tensor: torch.Tensor, learns: bool) -> torch.Tensor:
-    return torch.nn.Parameter(tensor, learns) if kind is torch.nn.Parameter else tensor.requires_grad_(learns)
+def _restore_kind(kind: type, tensor: torch.Tensor, requires_grad: bool) -> torch.Tensor:
+    return (
+        torch.nn.Parameter(tensor, requires_grad)
+        if kind is torch.nn.Parameter
+        else tensor.requires_grad_(requires_grad)
+    )

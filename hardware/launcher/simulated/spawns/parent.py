@@ -118,7 +118,7 @@ class Parent:
 
     def _start_processes(
         self,
-        of_torch: Callable[..., Any],
+        torch_start: Callable[..., Any],
         fn: Callable[..., Any],
         args: Sequence[Any] = (),
         nprocs: int = 1,
@@ -132,14 +132,14 @@ class Parent:
             fills_node = nprocs == self._nodes.count(0) and self._is_for_all_nodes(fn, args)
             is_spawn = nprocs > 0 and self._takes_as_spawn(may_group, fills_node)
             if is_spawn:
-                spawn = self._announce(Spawn(self._submit, self._ended, may_group, join))
+                spawn = self._announce(Spawn(self._submit, self._charge_spawn, may_group, join))
         if not is_spawn:
-            return of_torch(fn, args, nprocs, join, daemon, start_method)
+            return torch_start(fn, args, nprocs, join, daemon, start_method)
         self._begin()
         make_process = multiprocessing.get_context(start_method).Process
         processes = [make_process(target=fn, args=(index, *args), daemon=daemon) for index in range(nprocs)]
         for process in processes:
-            self._add(spawn, process)
+            self._add_process(spawn, process)
         spawn.begin()
         context = Context(processes, spawn)
         if not join:
@@ -153,14 +153,14 @@ class Parent:
             is_spawn = self._takes_as_spawn(may_group=True, fills_node=False)
             self._is_starting = is_spawn
             if is_spawn and (self._gathering is None or self._gathering.has_begun):
-                self._gathering = self._announce(Spawn(self._submit, self._ended_unasked))
+                self._gathering = self._announce(Spawn(self._submit, self._charge_and_print_failure))
                 threading.Thread(target=self._begin_late, args=(self._gathering,), daemon=True).start()
         if is_spawn and self._gathering is not None:
-            self._add(self._gathering, process)
+            self._add_process(self._gathering, process)
         else:
             start(process)
 
-    def _add(self, spawn: Spawn, process: BaseProcess) -> None:
+    def _add_process(self, spawn: Spawn, process: BaseProcess) -> None:
         def popen(process: BaseProcess) -> Handle:
             del process._Popen
             method = process._start_method or multiprocessing.get_start_method()
@@ -240,13 +240,13 @@ class Parent:
         store.set(str(node), str(len(spawn.children)))
         return sum(map(int, store.multi_get(list(map(str, range(num_nodes))))[:node]))
 
-    def _ended(self, spawn: Spawn, ending: Ending) -> None:
+    def _charge_spawn(self, spawn: Spawn, ending: Ending) -> None:
         self._spawned_s += ending.end_s
         self._engine.sleep(max(0.0, self._running.pop(spawn) + ending.end_s - self._engine.now_s()))
 
-    def _ended_unasked(self, spawn: Spawn, ending: Ending) -> None:
+    def _charge_and_print_failure(self, spawn: Spawn, ending: Ending) -> None:
         """Print the failure of a `Process`, as it would itself, since nothing raises it in the parent."""
-        self._ended(spawn, ending)
+        self._charge_spawn(spawn, ending)
         if ending.failure is not None:
             _, message, details, _ = ending.failure
             print(details or message, file=sys.stderr)

@@ -130,7 +130,7 @@ class Server:
             with closing(self._asks), open(self._records, "rb") as records:
                 self._asks.shutdown(socket.SHUT_WR)
                 os.waitpid(pid, 0)
-                attempts += _read(records)
+                attempts += _read_attempts(records)
 
     def _serve(self) -> None:
         """Fork a launcher whenever all parents have sent a request. Interrupt them all when no more can come."""
@@ -144,17 +144,17 @@ class Server:
                 request: Request = connection.recv()
                 waiting[request.number].append((request, connection, files[1:]))
                 if len(waiting[request.number]) == request.num_nodes:
-                    self._fork(sorted(waiting.pop(request.number), key=lambda part: part[0].node))
-                _running()
-        for pid in _running():
+                    self._fork_launcher(sorted(waiting.pop(request.number), key=lambda part: part[0].node))
+                _poll_children()
+        for pid in _poll_children():
             os.kill(pid, signal.SIGTERM)
         give_up_s = time.monotonic() + _PATIENCE_S
-        while _running() and time.monotonic() < give_up_s:
+        while _poll_children() and time.monotonic() < give_up_s:
             time.sleep(0.002)
-        for pid in _running():
+        for pid in _poll_children():
             kill(pid)
 
-    def _fork(self, parts: Sequence[tuple[Request, Connection, list[int]]]) -> None:
+    def _fork_launcher(self, parts: Sequence[tuple[Request, Connection, list[int]]]) -> None:
         requests, connections, outputs = zip(*parts, strict=True)
         if not fork():
             for number, file in enumerate(outputs[0], 1):
@@ -205,12 +205,12 @@ class Server:
         return attempt, Ending(exit_codes, failed or 0, note, attempt.end_s, has_group, bool(attempt.steps_s))
 
 
-def _running() -> set[int]:
+def _poll_children() -> set[int]:
     """Return the children of this process that have not ended, and collect the others."""
     return {pid for pid in children(os.getpid()) if not os.waitpid(pid, os.WNOHANG)[0]}
 
 
-def _read(records: io.BufferedReader) -> list[Attempt]:
+def _read_attempts(records: io.BufferedReader) -> list[Attempt]:
     """Return the attempts in a file, in the order in which their spawns began."""
     attempts: dict[int, Attempt] = {}
     with suppress(EOFError, pickle.UnpicklingError):  # at its end, where a launcher may have been killed

@@ -130,10 +130,10 @@ class Handle:
         """Close the sentinel."""
         self._file.close()
 
-    def _send(self, number: int) -> None:
+    def _send(self, signal_number: int) -> None:
         if self.poll() is None and self.pid is not None:
             with suppress(ProcessLookupError):
-                os.kill(self.pid, number)
+                os.kill(self.pid, signal_number)
 
 
 class Context(ProcessContext):

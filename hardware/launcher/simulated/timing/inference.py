@@ -36,18 +36,18 @@ def install() -> None:
     enter = torch.inference_mode.__enter__
     leave = torch.inference_mode.__exit__
 
-    def entered(block: Any) -> None:
+    def enter_and_decompose(block: Any) -> None:
         require("inference mode in a simulated script")
         enter(block)
         block._decomposes = Decomposes().__enter__() if block.mode and in_main_thread() else None
 
-    def left(block: Any, *error: Any) -> None:
+    def leave_both_modes(block: Any, *error: Any) -> None:
         if block._decomposes is not None:
             block._decomposes.__exit__(*error)
         leave(block, *error)
 
-    patch(torch.inference_mode, "__enter__", entered)
-    patch(torch.inference_mode, "__exit__", left)
+    patch(torch.inference_mode, "__enter__", enter_and_decompose)
+    patch(torch.inference_mode, "__exit__", leave_both_modes)
 
 
 @cache

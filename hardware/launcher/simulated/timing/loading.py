@@ -101,11 +101,11 @@ class Loading:
             return
         loop = torch_private._MultiProcessingDataLoaderIter
         kinds = torch_private._DatasetKind
-        _around(torch_private._BaseDataLoaderIter, "__init__", self._begin)
+        _wrap_method(torch_private._BaseDataLoaderIter, "__init__", self._begin)
         for name in ("__init__", "_reset", "_try_put_index", "_process_data"):
-            _around(loop, name, getattr(self, f"_on_{name.strip('_')}"))
+            _wrap_method(loop, name, getattr(self, f"_on_{name.strip('_')}"))
         create = kinds.create_fetcher
-        patch(kinds, "create_fetcher", staticmethod(lambda *arguments: self._timed(create(*arguments))))
+        patch(kinds, "create_fetcher", staticmethod(lambda *arguments: self._time_fetcher(create(*arguments))))
 
     def note_untimed(self) -> None:
         """Note work outside torch's operators if it would matter. One rank does, since the figures of ranks differ."""
@@ -118,7 +118,7 @@ class Loading:
                 f"on this machine it allows only one batch in {1e3 * batch_s:.2g} ms"
             )
 
-    def _timed(self, fetcher: Any) -> Any:
+    def _time_fetcher(self, fetcher: Any) -> Any:
         """Return a fetcher of batches that measures them."""
         global worker_clock
         fetch, batch_number, is_worker = fetcher.fetch, -1, os.getpid() != self._pid
@@ -131,18 +131,18 @@ class Loading:
         def virtual_s() -> float:
             return self._engine.now_s() + worker_clock.slept_s if worker_clock else 0.0
 
-        def timed(indices: Any) -> Any:
+        def fetch_and_time(indices: Any) -> Any:
             nonlocal batch_number
             batch_number, began_s = batch_number + 1, virtual_s()
             with _Stopwatch() if batch_number in _SAMPLED else nullcontext() as stopwatch:
                 batch = fetch(indices)
             timed_batch = Timed(batch, virtual_s() - began_s, stopwatch and stopwatch.seconds())
-            return timed_batch if is_worker else self._counted(timed_batch, 1)
+            return timed_batch if is_worker else self._count_batch(timed_batch, 1)
 
-        fetcher.fetch = timed
+        fetcher.fetch = fetch_and_time
         return fetcher
 
-    def _counted(self, timed: Timed, num_workers: int) -> Any:
+    def _count_batch(self, timed: Timed, num_workers: int) -> Any:
         self._num_batches += 1
         if timed.untimed_s is not None:
             self._untimed_s.append(timed.untimed_s / num_workers)
@@ -170,8 +170,8 @@ class Loading:
         if loop._send_idx > task:
             self._workers[loop][loop._task_info[task][0]].asked_s.append(self._engine.now_s())
 
-    def _on_process_data(self, process: Callable, loop: Any, data: Any, number: int) -> Any:
-        worker = self._workers[loop][number]
+    def _on_process_data(self, process: Callable, loop: Any, data: Any, worker_id: int) -> Any:
+        worker = self._workers[loop][worker_id]
         asked_s = worker.asked_s.popleft()
         if isinstance(data, Timed) and in_main_thread():
             worker.free_s = max(worker.free_s, asked_s) + data.virtual_s
@@ -179,10 +179,10 @@ class Loading:
                 self._engine.sleep(left_s)
         elif not isinstance(data, torch_private.ExceptionWrapper):
             note("loading was not timed: the workers of a DataLoader were not forked, or another thread waits for them")
-        return process(loop, self._counted(data, loop._num_workers) if isinstance(data, Timed) else data, number)
+        return process(loop, self._count_batch(data, loop._num_workers) if isinstance(data, Timed) else data, worker_id)
 
 
-def _around(cls: type, name: str, outer: Callable) -> None:
+def _wrap_method(cls: type, name: str, outer: Callable) -> None:
     """Wrap a method, so that `outer` is called with the original method and its arguments."""
     method = getattr(cls, name)
     patch(cls, name, lambda *arguments, **options: outer(method, *arguments, **options))

@@ -58,8 +58,8 @@ class Profiler:
         patch_private(torchs, "_enable_profiler", self._start)
         patch_private(torchs, "_disable_profiler", self._stop)
         patch_private(torchs, "_toggle_collection_dynamic", lambda records, activities: self._listen(records))
-        patch_private(torchs.profile, "_parse_kineto_results", _events)
-        patch(torchs.profile, "export_chrome_trace", _export)
+        patch_private(torchs.profile, "_parse_kineto_results", _make_events)
+        patch(torchs.profile, "export_chrome_trace", _export_chrome_trace)
 
     def _start(self, *arguments: Any, **options: Any) -> None:
         torch_private.require("torch.profiler in a simulated script")
@@ -100,7 +100,7 @@ class Profiler:
         return output
 
 
-def _events(profile: torchs.profile, spans: list[_Span], **options: Any) -> list[FunctionEvent]:
+def _make_events(profile: torchs.profile, spans: list[_Span], **options: Any) -> list[FunctionEvent]:
     """Return torch's events of the host, and one for each kernel."""
     events = list[FunctionEvent]()
     for span in spans:
@@ -119,7 +119,7 @@ def _events(profile: torchs.profile, spans: list[_Span], **options: Any) -> list
     return events
 
 
-def _export(profile: torchs.profile, path: str, *arguments: Any, **options: Any) -> None:
+def _export_chrome_trace(profile: torchs.profile, path: str, *arguments: Any, **options: Any) -> None:
     """Write the host's events as a Chrome trace, with the time of each operator's kernel as an argument."""
     events = [
         {"name": span.name, "ph": "X", "pid": "host, in virtual time", "tid": 1, "ts": 1e6 * span.begin_s}

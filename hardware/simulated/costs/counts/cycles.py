@@ -165,7 +165,7 @@ def _count_trilinear(call: Arguments) -> float:
     return 2 * prod(size for dimension, size in enumerate(sizes) if dimension not in summed)
 
 
-def _give(count: Count, names: str) -> dict[str, Count]:
+def _map_names(count: Count, names: str) -> dict[str, Count]:
     return dict.fromkeys(names.split(), count)
 
 
@@ -181,21 +181,21 @@ _NEIGHBOURS = {"nearest1d": 1, "nearest2d": 1, "nearest3d": 1, "linear1d": 2, "b
 _NEIGHBOURS |= {"bicubic2d": 16}
 
 _COUNTS: dict[str, Count] = {  # by torch's name, without the underscore of an operator that works in place
-    **_give(partial(_count_elements, _TAP), "cumprod cumsum"),
-    **_give(partial(_count_elements, _SCALAR), _SCALAR_LOOPS),
-    **_give(partial(_count_elements, 2 * _SCALAR), _LONG_LOOPS),
-    **_give(partial(_count_elements, 2 * _BRANCH), "kthvalue median topk"),
-    **_give(partial(_count_elements, _TRANSCENDENTAL), f"{_RANDOM} xlogy"),
-    **_give(partial(_count_elements, 2 * _TRANSCENDENTAL), "bernoulli exponential multinomial native_dropout"),
-    **_give(partial(_count_elements, 3 * _TRANSCENDENTAL), "binary_cross_entropy"),
-    **_give(_count_gelu, "gelu gelu_backward"),
-    **_give(_count_extremum, "max min"),
-    **_give(_count_fft, "_fft_c2c _fft_c2r _fft_r2c"),
-    **_give(_count_convolution, "convolution convolution_backward"),
-    **_give(_count_bags, "_embedding_bag _embedding_bag_forward_only"),
-    **_give(_count_distances, "_cdist_backward _cdist_forward"),
-    **_give(partial(_count_interpolation, 4), "grid_sampler_2d grid_sampler_2d_backward"),
-    **_give(partial(_count_interpolation, 8), "grid_sampler_3d grid_sampler_3d_backward"),
+    **_map_names(partial(_count_elements, _TAP), "cumprod cumsum"),
+    **_map_names(partial(_count_elements, _SCALAR), _SCALAR_LOOPS),
+    **_map_names(partial(_count_elements, 2 * _SCALAR), _LONG_LOOPS),
+    **_map_names(partial(_count_elements, 2 * _BRANCH), "kthvalue median topk"),
+    **_map_names(partial(_count_elements, _TRANSCENDENTAL), f"{_RANDOM} xlogy"),
+    **_map_names(partial(_count_elements, 2 * _TRANSCENDENTAL), "bernoulli exponential multinomial native_dropout"),
+    **_map_names(partial(_count_elements, 3 * _TRANSCENDENTAL), "binary_cross_entropy"),
+    **_map_names(_count_gelu, "gelu gelu_backward"),
+    **_map_names(_count_extremum, "max min"),
+    **_map_names(_count_fft, "_fft_c2c _fft_c2r _fft_r2c"),
+    **_map_names(_count_convolution, "convolution convolution_backward"),
+    **_map_names(_count_bags, "_embedding_bag _embedding_bag_forward_only"),
+    **_map_names(_count_distances, "_cdist_backward _cdist_forward"),
+    **_map_names(partial(_count_interpolation, 4), "grid_sampler_2d grid_sampler_2d_backward"),
+    **_map_names(partial(_count_interpolation, 8), "grid_sampler_3d grid_sampler_3d_backward"),
     "_ctc_loss": partial(_count_alignments, 4),
     "_ctc_loss_backward": partial(_count_alignments, 7),
     "_embedding_bag_backward": _count_bag_gradients,
@@ -207,8 +207,12 @@ _COUNTS: dict[str, Count] = {  # by torch's name, without the underscore of an o
     "sort": _count_sort,
 }
 for _kind, _taps in _NEIGHBOURS.items():
-    _COUNTS |= _give(partial(_count_interpolation, _taps), f"upsample_{_kind} upsample_{_kind}_backward")
+    _COUNTS |= _map_names(partial(_count_interpolation, _taps), f"upsample_{_kind} upsample_{_kind}_backward")
 for _n in (2, 3):
     _COUNTS[f"max_pool{_n}d_with_indices"] = partial(_count_pooling, _BRANCH, _n)
-    _COUNTS |= _give(partial(_count_pooling, _TAP, _n), f"adaptive_max_pool{_n}d avg_pool{_n}d avg_pool{_n}d_backward")
-    _COUNTS |= _give(partial(_count_pooling, _TAP, _n), f"_adaptive_avg_pool{_n}d _adaptive_avg_pool{_n}d_backward")
+    _COUNTS |= _map_names(
+        partial(_count_pooling, _TAP, _n), f"adaptive_max_pool{_n}d avg_pool{_n}d avg_pool{_n}d_backward"
+    )
+    _COUNTS |= _map_names(
+        partial(_count_pooling, _TAP, _n), f"_adaptive_avg_pool{_n}d _adaptive_avg_pool{_n}d_backward"
+    )

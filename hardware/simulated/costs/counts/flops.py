@@ -42,7 +42,7 @@ def product_flops(product: Any, operator: Any, inputs: tuple, options: Mapping[s
         return attention_of(operator, inputs, options).flops
     if product.__name__ in ("convolution", "convolution_backward"):  # torch's formula for the latter ignores groups
         return sum(convolution.flops for convolution in list_passes(product.__name__, inputs, output))
-    return _by_shapes(product, shapes(inputs), tuple(options), *shapes((*options.values(), output)))
+    return _count_by_shapes(product, shapes(inputs), tuple(options), *shapes((*options.values(), output)))
 
 
 def count_other_flops(name: str, inputs: tuple, operands: Iterable[torch.Tensor]) -> float:
@@ -55,7 +55,7 @@ def count_other_flops(name: str, inputs: tuple, operands: Iterable[torch.Tensor]
 
 
 @lru_cache(4096)
-def _by_shapes(product: Any, inputs: tuple, options: tuple[str, ...], *values: Any) -> float:
+def _count_by_shapes(product: Any, inputs: tuple, options: tuple[str, ...], *values: Any) -> float:
     """Apply torch's formula to the shapes of a call's inputs, options and, last, output."""
     return flop_registry[product](*inputs, **dict(zip(options, values, strict=False)), out_val=values[-1])
 
@@ -66,31 +66,31 @@ def allows_tf32(product: Any) -> bool:
     return switches.fp32_precision == "tf32"
 
 
-def _batched(flops: Callable[[int, int], float]) -> Callable[..., float]:
+def _count_per_matrix(flops: Callable[[int, int], float]) -> Callable[..., float]:
     def count(matrix: Sequence[int], *others: Sequence[int]) -> float:
         return prod(matrix[:-2]) * flops(*matrix[-2:])
 
     return count
 
 
-def _solve(matrix: Sequence[int], right: Sequence[int]) -> float:
+def _count_solve(matrix: Sequence[int], right: Sequence[int]) -> float:
     n = matrix[-1]
     columns = right[-1] if len(right) >= len(matrix) else 1
     return prod(matrix[:-2]) * (2 * n**3 / 3 + 2 * n**2 * columns)
 
 
-def _solve_triangular(matrix: Sequence[int], right: Sequence[int]) -> float:
+def _count_triangular_solve(matrix: Sequence[int], right: Sequence[int]) -> float:
     return prod(right[:-2]) * matrix[-1] ** 2 * right[-1]
 
 
-def _qr(m: int, n: int) -> float:
+def _count_qr(m: int, n: int) -> float:
     """Return the flops of R by Householder, and as many again for a thin Q."""
     rows = max(m, n)
     columns = min(m, n)
     return 4 * (rows * columns**2 - columns**3 / 3)
 
 
-def _svd(m: int, n: int) -> float:
+def _count_svd(m: int, n: int) -> float:
     """Return the flops of singular values and thin vectors, by Golub-Reinsch."""
     rows = max(m, n)
     columns = min(m, n)
@@ -110,13 +110,13 @@ LAYERS: dict[str, Callable[[tuple], float]] = {  # operators that have matmuls i
     "mkldnn_rnn_layer_backward": lambda inputs: 2 * _count_lstm(inputs),
 }
 LINEAR_ALGEBRA: dict[str, Callable[..., float]] = {
-    "_linalg_eigh": _batched(lambda m, n: 9 * n**3),
-    "_linalg_solve_ex": _solve,
-    "_linalg_svd": _batched(_svd),
-    "cholesky": _batched(lambda m, n: n**3 / 3),
-    "linalg_cholesky_ex": _batched(lambda m, n: n**3 / 3),
-    "linalg_inv_ex": _batched(lambda m, n: 2 * n**3),
-    "linalg_lu_factor_ex": _batched(lambda m, n: 2 * n**3 / 3),
-    "linalg_qr": _batched(_qr),
-    "linalg_solve_triangular": _solve_triangular,
+    "_linalg_eigh": _count_per_matrix(lambda m, n: 9 * n**3),
+    "_linalg_solve_ex": _count_solve,
+    "_linalg_svd": _count_per_matrix(_count_svd),
+    "cholesky": _count_per_matrix(lambda m, n: n**3 / 3),
+    "linalg_cholesky_ex": _count_per_matrix(lambda m, n: n**3 / 3),
+    "linalg_inv_ex": _count_per_matrix(lambda m, n: 2 * n**3),
+    "linalg_lu_factor_ex": _count_per_matrix(lambda m, n: 2 * n**3 / 3),
+    "linalg_qr": _count_per_matrix(_count_qr),
+    "linalg_solve_triangular": _count_triangular_solve,
 }

@@ -52,14 +52,14 @@ def tensors(tree: Iterable) -> dict[int, torch.Tensor]:
     by_id: dict[int, torch.Tensor] = {}
     for leaf in tree:
         if isinstance(leaf, torch.Tensor):
-            for part in (leaf,) if leaf.layout is torch.strided else _parts(leaf):
+            for part in (leaf,) if leaf.layout is torch.strided else _list_sparse_parts(leaf):
                 by_id[id(part)] = part
         elif isinstance(leaf, list | tuple):
             by_id |= tensors(leaf)
     return by_id
 
 
-def _parts(sparse: torch.Tensor) -> tuple[torch.Tensor, ...]:
+def _list_sparse_parts(sparse: torch.Tensor) -> tuple[torch.Tensor, ...]:
     if sparse.layout is torch.sparse_coo:
         return sparse._values(), sparse._indices()
     if sparse.layout in (torch.sparse_csr, torch.sparse_bsr):

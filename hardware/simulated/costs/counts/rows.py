@@ -34,12 +34,12 @@ def count(operator: Any, inputs: tuple, output: Any) -> int:
     if not _is_dense(output):
         return 0
     if operator.overloadpacket.__name__ not in _JOIN:
-        return _of(*[(tensor.shape, tensor.stride()) for tensor in (output, *dense)])
+        return _count_elementwise_rows(*[(tensor.shape, tensor.stride()) for tensor in (output, *dense)])
     parts = [part for part in inputs[0] if part.numel()]
     strides = list(output.stride())
     if operator.overloadpacket.__name__ == "stack":
         del strides[inputs[1] if len(inputs) > 1 else 0]
-    return sum(_of((part.shape, tuple(strides)), (part.shape, part.stride())) for part in parts)
+    return sum(_count_elementwise_rows((part.shape, tuple(strides)), (part.shape, part.stride())) for part in parts)
 
 
 def _is_dense(value: Any) -> bool:
@@ -47,19 +47,22 @@ def _is_dense(value: Any) -> bool:
 
 
 @lru_cache(4096)
-def _of(output: Layout, *inputs: Layout) -> int:
+def _count_elementwise_rows(output: Layout, *inputs: Layout) -> int:
     """Return the rows of an elementwise operator, which goes through its output in the order of memory."""
     shape, strides = output
     dimensions = sorted((dim for dim in range(-len(shape), 0) if shape[dim] > 1), key=lambda dim: strides[dim])
     length = 1
     for dimension in dimensions:
-        if any(_stride(layout, dimension) != length * _stride(layout, dimensions[0]) for layout in (output, *inputs)):
+        if any(
+            _get_stride(layout, dimension) != length * _get_stride(layout, dimensions[0])
+            for layout in (output, *inputs)
+        ):
             break
         length *= shape[dimension]
     return prod(shape) // length
 
 
-def _stride(layout: Layout, dimension: int) -> int:
+def _get_stride(layout: Layout, dimension: int) -> int:
     """Return the stride of a dimension that is counted from the end; 0 if the tensor is broadcast along it."""
     shape, strides = layout
     return strides[dimension] if -dimension <= len(shape) and shape[dimension] > 1 else 0

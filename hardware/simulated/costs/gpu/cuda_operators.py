@@ -52,7 +52,7 @@ class _Replacements:
             self._users += 1
             if self._library is None:
                 self._library = torch.library.Library("aten", "IMPL")
-                replaced: dict[Any, Callable] = {_NORM: _norm, _DROPOUT: _dropout, _ATTENTION: _attention}
+                replaced: dict[Any, Callable] = {_NORM: _run_rms_norm, _DROPOUT: _run_dropout, _ATTENTION: _attention}
                 for operator, on_gpu in replaced.items():
                     self._library.impl(operator, partial(self._call, operator, on_gpu), "AutogradCPU")
         try:
@@ -67,7 +67,7 @@ class _Replacements:
 
     def _call(self, operator: Any, on_gpu: Callable[..., Tensor | None], *args: Any, **kwargs: Any) -> Tensor:
         meter = getattr(self.thread, "meter", None)
-        on_cpu = partial(_decomposed, operator, args, kwargs)
+        on_cpu = partial(_run_decomposed, operator, args, kwargs)
         is_plain = meter is not None and type(args[0]) in (Tensor, nn.Parameter, FakeTensor) and args[0].numel() > 0
         output = on_gpu(meter, on_cpu, *args, **kwargs) if is_plain else None
         return on_cpu() if output is None else output
@@ -76,11 +76,11 @@ class _Replacements:
 REPLACEMENTS = _Replacements()
 
 
-def _decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Tensor:
+def _run_decomposed(operator: Any, args: tuple, kwargs: dict[str, Any]) -> Tensor:
     return operator._op_dk(torch.DispatchKey.CompositeImplicitAutograd, *args, **kwargs)
 
 
-def _norm(
+def _run_rms_norm(
     meter: Charging, on_cpu: Callable, x: Tensor, shape: list[int], weight: Tensor | None = None, eps: Any = None
 ) -> Tensor | None:
     """Charge RMSNorm as LayerNorm, whose CUDA kernel it shares."""
@@ -90,17 +90,17 @@ def _norm(
         return torch.native_layer_norm(x, shape, weight, None, eps or 0.0)[0]
     if meter.is_fusing:
         return None
-    y = _outline(x.shape, x.dtype)
+    y = _make_meta_tensor(x.shape, x.dtype)
     backward = _aten.native_layer_norm_backward.default, (y, x, weight), (x, weight)
     return meter.charged_as(on_cpu, (x, weight), (_aten.native_layer_norm.default, (x, weight), y), backward)
 
 
-def _dropout(meter: Charging, on_cpu: Callable, x: Tensor, p: float, train: bool) -> Tensor | None:
+def _run_dropout(meter: Charging, on_cpu: Callable, x: Tensor, p: float, train: bool) -> Tensor | None:
     if not (train and 0 < p < 1):
         return None
     if isinstance(x, FakeTensor):
         return torch.native_dropout(x, p, train)[0]
-    outputs = _outline(x.shape, x.dtype), _outline(x.shape, torch.bool)
+    outputs = _make_meta_tensor(x.shape, x.dtype), _make_meta_tensor(x.shape, torch.bool)
     backward = _aten.native_dropout_backward.default, outputs, x
     return meter.charged_as(on_cpu, (x,), (_aten.native_dropout.default, (x,), outputs), backward)
 
@@ -122,7 +122,7 @@ def _attention(
     if not is_usual or (mask is not None and (mask.requires_grad or is_causal)):
         return None
     if not meter.fuses_attention:
-        return _unfused(query, key, value, mask, p, is_causal, scale)
+        return _compute_unfused_attention(query, key, value, mask, p, is_causal, scale)
     fused = _aten._scaled_dot_product_cudnn_attention.default
     if isinstance(query, FakeTensor):
         if mask is not None and mask.dtype == torch.bool:
@@ -131,18 +131,18 @@ def _attention(
     if p == 0 and query.size(-1) == value.size(-1) and query.stride(-1) == key.stride(-1) == value.stride(-1) == 1:
         return None  # the CPU has one operator for it too
     inputs = (query, key, value)
-    y = _outline((*query.shape[:-1], value.size(-1)), query.dtype)
+    y = _make_meta_tensor((*query.shape[:-1], value.size(-1)), query.dtype)
     backward = _aten._scaled_dot_product_flash_attention_for_cpu_backward.default, (y, *inputs, y, mask, p, is_causal)
     return meter.charged_as(on_cpu, inputs, (fused, (*inputs, mask, True, p, is_causal), y), (*backward, inputs))
 
 
-def _outline(shape: Sequence[int], dtype: torch.dtype) -> Tensor:
+def _make_meta_tensor(shape: Sequence[int], dtype: torch.dtype) -> Tensor:
     """Return a tensor without memory that stands for a result in its price."""
     with _disable_current_modes():
         return torch.empty(shape, dtype=dtype, device="meta")
 
 
-def _unfused(
+def _compute_unfused_attention(
     query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None, p: float, is_causal: bool, scale: float | None
 ) -> Tensor:
     """Return attention by its formula in the dtype of its inputs, as Megatron-LM does without flash attention."""

@@ -111,13 +111,13 @@ class Fusion:
 
     def end(self, needed: Iterable[torch.Tensor] = ()) -> None:
         """Charge the open kernel, which also writes those of the needed tensors that are not in memory."""
-        self._end(self._keys(needed), self.postpones)
+        self._end(self._find_unwritten(needed), self.postpones)
 
     def finish(self, needed: Iterable[torch.Tensor] = ()) -> None:
         """Charge the open kernel as `end` does, and let it write all results that were postponed."""
-        self._end(self._keys(needed) | self._postponed, postpones=False)
+        self._end(self._find_unwritten(needed) | self._postponed, postpones=False)
 
-    def _keys(self, needed: Iterable[torch.Tensor]) -> set[int]:
+    def _find_unwritten(self, needed: Iterable[torch.Tensor]) -> set[int]:
         return (
             {tensor.untyped_storage()._cdata for tensor in needed} & self._unwritten.keys()
             if self._unwritten
@@ -144,13 +144,15 @@ class Fusion:
             result.operands = []
             result.sources = recomputed_from
             storage = result.storage() if self._unwritten.get(result.key) is result else None
-            is_cheap = (result.is_activation or postpones) and _nbytes(recomputed_from) <= _SLACK * result.nbytes
+            is_cheap = (result.is_activation or postpones) and _count_source_bytes(
+                recomputed_from
+            ) <= _SLACK * result.nbytes
             if storage is not None and (result.key in keys or not is_cheap):
                 place = result.key, 0, result.nbytes
                 read |= recomputed_from
                 written[result] = {place: Source(storage, result.nbytes)}
                 moved[place] = result.nbytes
-                self._gone(result.key)
+                self._forget_storage(result.key)
                 self._stored(storage)
             elif storage is not None and not result.is_activation:
                 self._postponed.add(result.key)
@@ -159,9 +161,11 @@ class Fusion:
         for own_source in written.values():
             read.pop(next(iter(own_source)), None)  # it is still in registers
         if moved:
-            self._run(_nbytes(read) + sum(moved.values()))
+            self._run(_count_source_bytes(read) + sum(moved.values()))
 
-    def _add(self, read: Mapping[int, torch.Tensor], written: Iterable[torch.Tensor], given: Mapping[int, Any]) -> None:
+    def _add(
+        self, read: Mapping[int, torch.Tensor], written: Iterable[torch.Tensor], arguments: Mapping[int, Any]
+    ) -> None:
         operands = []
         sources = {}
         for tensor in read.values():
@@ -169,31 +173,31 @@ class Fusion:
             if (result := self._unwritten.get(storage._cdata)) is not None:
                 operands.append(result)
             else:
-                sources[_place(tensor)] = Source(storage, distinct_bytes(tensor))
+                sources[_locate_tensor(tensor)] = Source(storage, distinct_bytes(tensor))
         is_recorded = torch.is_grad_enabled() and any(tensor.requires_grad for tensor in read.values())
         for tensor in written:
-            result = Result(tensor.untyped_storage(), self._gone, is_recorded)
+            result = Result(tensor.untyped_storage(), self._forget_storage, is_recorded)
             result.operands = operands
             result.sources = sources
-            if id(tensor) in given and result.key not in self._unwritten:
+            if id(tensor) in arguments and result.key not in self._unwritten:
                 self._updates.append(result)
-                self._updated[_place(tensor)] = tensor.nbytes
+                self._updated[_locate_tensor(tensor)] = tensor.nbytes
                 continue
             if tensor.nbytes < result.nbytes and result.key in self._unwritten:  # the rest of it stays as it was
                 result.operands = [*operands, self._unwritten[result.key]]
             self._unwritten[result.key] = result
             self._open.append(result)
 
-    def _gone(self, key: int) -> None:
+    def _forget_storage(self, key: int) -> None:
         self._unwritten.pop(key, None)
         self._postponed.discard(key)
 
 
-def _place(tensor: torch.Tensor) -> Place:
+def _locate_tensor(tensor: torch.Tensor) -> Place:
     return tensor.untyped_storage()._cdata, int(tensor.storage_offset()) * tensor.itemsize, distinct_bytes(tensor)
 
 
-def _nbytes(sources: Mapping[Place, Source]) -> int:
+def _count_source_bytes(sources: Mapping[Place, Source]) -> int:
     """Return the bytes of tensors, of which several may be views of the same elements."""
     by_storage: dict[int, int] = {}
     for (key, _, _), source in sources.items():

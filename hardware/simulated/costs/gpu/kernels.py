@@ -67,7 +67,7 @@ class Kernels(Component):
 
     def matmul_s(self, matmul: Matmul, flops_per_s: float, multiprocessors: int) -> float:
         """Return the seconds of a matmul whose operands arrive in time."""
-        waves = matmul.batch * _tiles(matmul.m) * _tiles(matmul.n) / multiprocessors
+        waves = matmul.batch * _count_tiles(matmul.m) * _count_tiles(matmul.n) / multiprocessors
         wave_s = self.tile_s + 2 * TILE * TILE * matmul.k * multiprocessors / flops_per_s
         return (waves + min(waves, _IDLE_WAVES)) * wave_s
 
@@ -90,7 +90,7 @@ class Kernels(Component):
         )
         width = 3 * key_size + 2 * value_size if attention.is_backward else key_size + value_size
         key_s = 2 * TILE * width * multiprocessors / reached  # of one key in one tile
-        tiles = _tiles(attention.queries)
+        tiles = _count_tiles(attention.queries)
         tile_keys = attention.visible + self.attention_tile_keys[kernel]
         waves = attention.heads * tiles / multiprocessors
         if attention.visible == attention.keys and waves > 1 and tiles >= 1:  # equal tiles end in whole waves
@@ -102,15 +102,17 @@ class Kernels(Component):
         """Return the least seconds of an eager kernel that handles one element at a time; 0 for other kernels."""
         passes = _NORM_PASSES.get(name, 0)
         if is_elementwise:
-            layouts = {(tensor.dtype, tensor.shape, _strides(tensor)) for tensor in operands if tensor.dim()}
+            layouts = {
+                (tensor.dtype, tensor.shape, _get_irregular_strides(tensor)) for tensor in operands if tensor.dim()
+            }
             passes = len(layouts) > 1
         return passes * max(tensor.numel() for tensor in operands) / self.strided_elements_per_s if passes else 0.0
 
 
-def _tiles(length: float) -> float:
+def _count_tiles(length: float) -> float:
     """Return the tiles along a dimension. One that is shorter than a tile gets narrower tiles, of 16 at least."""
     return ceil(length / TILE) if length > TILE else ceil(length / 16) * 16 / TILE
 
 
-def _strides(tensor: torch.Tensor) -> tuple[int, ...]:
+def _get_irregular_strides(tensor: torch.Tensor) -> tuple[int, ...]:
     return () if tensor.is_contiguous() else tensor.stride()

@@ -59,7 +59,7 @@ def _is_called_by_name(frame: FrameType | None) -> bool:
     for _ in range(_DEPTH):
         if frame is None:
             break
-        if _names_kernel(frame.f_code):
+        if _has_kernel_name(frame.f_code):
             return True
         if frame.f_code.co_name in ("forward", "backward"):
             break
@@ -68,6 +68,6 @@ def _is_called_by_name(frame: FrameType | None) -> bool:
 
 
 @cache
-def _names_kernel(code: CodeType) -> bool:
+def _has_kernel_name(code: CodeType) -> bool:
     name = code.co_qualname.rpartition("<locals>.")[2]
     return code.co_filename.startswith(_OPTIMIZERS) or name.startswith(_CASTS) or _NAMES.search(name) is not None
