@@ -83,6 +83,6 @@ def confirm(level: str | None) -> None:
     capability = torch.backends.cpu.get_cpu_capability().lower()
     if level is not None and capability != level:
         raise WorkerFailed(
-            f"hardware.simd={level}: torch computes with {capability}, because a module that workers import has computed "
-            "something as it was imported: move that into a function, or use hardware.simd=null"
+            f"hardware.simd={level}: torch computes with {capability}, because a module that workers import has "
+            "computed something as it was imported: move that into a function, or use hardware.simd=null"
         )

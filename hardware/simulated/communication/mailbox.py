@@ -111,8 +111,9 @@ class Mailbox:
         if not self._fits(sender.tensor, receiver.tensor, route):
             sender_name, receiver_name = map(self._fabric.engine.named, (source, target))
             raise WorkerFailed(
-                f"ranks disagree on a message, tag {post.tag}: {sender_name} sends {described(sender.tensor)}, {receiver_name} "
-                f"receives {described(receiver.tensor)} ({sender_name}{sender.place}; {receiver_name}{receiver.place})"
+                f"ranks disagree on a message, tag {post.tag}: {sender_name} sends {described(sender.tensor)}, "
+                f"{receiver_name} receives {described(receiver.tensor)} "
+                f"({sender_name}{sender.place}; {receiver_name}{receiver.place})"
             )
         if has_values := not (is_fake(sender.tensor) or is_fake(receiver.tensor)):
             with unwatched((sender.tensor, receiver.tensor)):
