@@ -32,7 +32,7 @@ def count_shard_bytes(program: Program) -> int:
     if program.timed_as is None:
         model_bytes = program.problem.model_facts.trained_bytes
     else:
-        model_bytes = sum(each.nbytes for each in trainable(shapes_of(program.timed_as.problem)).values())
+        model_bytes = sum(tensor.nbytes for tensor in trainable(shapes_of(program.timed_as.problem)).values())
     return -(-model_bytes // program.preflight.replica_size)
 
 

@@ -34,9 +34,9 @@ def check_memory_policy(
     matched = re.fullmatch(MEMORY_POLICIES, policy)
     require(matched is not None, field_name, f"must be first_touch, interleave or bind:<{place.split()[-1]}>", policy)
     assert matched is not None
-    present = nodes is None or matched[1] is None or int(matched[1]) in nodes
+    is_node_in_use = nodes is None or matched[1] is None or int(matched[1]) in nodes
     numbers = ", ".join(map(str, nodes or ()))
-    require(present, field_name, f"must bind to a {place} in use, one of {numbers}", policy)
+    require(is_node_in_use, field_name, f"must bind to a {place} in use, one of {numbers}", policy)
 
 
 @dataclass(frozen=True)
@@ -261,7 +261,7 @@ class Hardware(Component, ABC):
 
     def without_stragglers(self) -> "Hardware":
         """Return this hardware without the stragglers, slowdowns and deaths that its settings inject."""
-        injected = {each.name for each in fields(self)} & {"stragglers", "slowdowns", "deaths"}
+        injected = {setting.name for setting in fields(self)} & {"stragglers", "slowdowns", "deaths"}
         healthy: dict[str, Any] = {name: {} for name in injected if getattr(self, name)}
         return replace(self, **healthy) if healthy else self
 

@@ -57,7 +57,7 @@ def unwrap_tensors(value: Any) -> Any:
     """
     kind: type = type(value)
     if kind is list:
-        return [each if type(each) is Tensor else unwrap_tensors(each) for each in value]
+        return [member if type(member) is Tensor else unwrap_tensors(member) for member in value]
     if kind is Tensor or not _wraps_others(kind):
         return value
     if hasattr(value, "trigger_wait"):
@@ -99,11 +99,13 @@ def _adapt_monitored_barrier() -> None:
 
     @wraps(original)
     def monitored_barrier(group: Any = None, timeout: Any = None, wait_all_ranks: bool = False) -> None:
-        chosen: Any = dist.group.WORLD if group is None else group
-        if not _is_ours(chosen):
+        actual_group: Any = dist.group.WORLD if group is None else group
+        if not _is_ours(actual_group):
             original(group, timeout, wait_all_ranks)
             return
-        chosen.monitored_barrier(timedelta(seconds=timeout) if isinstance(timeout, float) else timeout, wait_all_ranks)
+        actual_group.monitored_barrier(
+            timedelta(seconds=timeout) if isinstance(timeout, float) else timeout, wait_all_ranks
+        )
 
     replace_everywhere(original, monitored_barrier)
 

@@ -30,9 +30,11 @@ class Routes:
     """
 
     def __init__(self, pairs: Pairs, ranks: Sequence[int], rank: int) -> None:
-        own = ranks[rank]
-        others = enumerate(ranks) if pairs else ()
-        self.direct_peers = [peer for peer, other in others if (own, other) in pairs or (other, own) in pairs]
+        global_rank = ranks[rank]
+        candidates = enumerate(ranks) if pairs else ()
+        self.direct_peers = [
+            peer for peer, other in candidates if (global_rank, other) in pairs or (other, global_rank) in pairs
+        ]
 
     def is_direct(self, peer: int | None, tag: int) -> bool:
         """Return whether a message goes over NCCL; `peer` is None for a receive from any rank.
@@ -69,7 +71,9 @@ def hand_batches_to_groups() -> None:
 
     @wraps(original)
     def batch_isend_irecv(p2p_op_list: list[dist.P2POp]) -> list[dist.Work]:
-        groups = {getattr(each, "group", None) for each in p2p_op_list} if isinstance(p2p_op_list, list) else set()
+        groups = (
+            {getattr(operation, "group", None) for operation in p2p_op_list} if isinstance(p2p_op_list, list) else set()
+        )
         # torch's own function raises the errors for invalid arguments
         batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original
         return batch(p2p_op_list)

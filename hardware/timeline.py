@@ -110,20 +110,20 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
         workers: the activities of each worker, by rank.
     """
     until_s = min([_full_s(list(workers.values())), *(worker.known_until_s for worker in workers.values())])
-    slices = [each for rank, worker in workers.items() for each in _slices(rank, worker, until_s)]
+    slices = [event for rank, worker in workers.items() for event in _slices(rank, worker, until_s)]
     # sort a parent slice before its children
-    slices.sort(key=lambda each: (each["ts"], each["name"] != "send", -each["dur"]))
+    slices.sort(key=lambda event: (event["ts"], event["name"] != "send", -event["dur"]))
     names = [*_names({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
-    until = until_s * 1e9
+    until_ns = until_s * 1e9
     room = max(0, MAX_EVENTS - len(names) - 1)
     if len(slices) > room:
-        until = min(until, slices[room]["ts"])
-    slices = [each for each in slices if each["ts"] < until]
+        until_ns = min(until_ns, slices[room]["ts"])
+    slices = [event for event in slices if event["ts"] < until_ns]
     _connect(slices)
-    for each in slices:
-        each["ts"], each["dur"] = microseconds(each["ts"]), microseconds(each["dur"])
-    save(path, [*names, *slices, *_end(until, slices)], clock=clock)
-    return Written(len(slices), until / 1e9)
+    for event in slices:
+        event["ts"], event["dur"] = microseconds(event["ts"]), microseconds(event["dur"])
+    save(path, [*names, *slices, *_end(until_ns, slices)], clock=clock)
+    return Written(len(slices), until_ns / 1e9)
 
 
 def save(path: Path, events: Sequence[Event], **about: str) -> None:
@@ -154,8 +154,8 @@ def merged(intervals: np.ndarray) -> np.ndarray:
         return intervals.reshape(0, 2)
     begins, ends = intervals[np.argsort(intervals[:, 0], kind="stable")].T
     reached = np.maximum.accumulate(ends)
-    first = np.concatenate([[True], begins[1:] > reached[:-1]])
-    return np.column_stack([begins[first], reached[np.concatenate([first[1:], [True]])]])
+    starts_group = np.concatenate([[True], begins[1:] > reached[:-1]])
+    return np.column_stack([begins[starts_group], reached[np.concatenate([starts_group[1:], [True]])]])
 
 
 def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Iterator[tuple[int, float, float]]:
@@ -174,13 +174,13 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
     gap_begins = [-inf, *busy[:, 1].tolist()]
     gap_ends = [*busy[:, 0].tolist(), inf]
     free_s = -inf
-    for place, (begin, end) in enumerate(intervals):
+    for index, (begin, end) in enumerate(intervals):
         if begin == end:
-            yield place, begin, end
+            yield index, begin, end
         begin = max(begin, free_s)
         gap = bisect_right(gap_ends, begin)
         while begin < end and gap < len(gap_ends) and gap_begins[gap] < end:
-            yield place, max(begin, gap_begins[gap]), min(end, gap_ends[gap])
+            yield index, max(begin, gap_begins[gap]), min(end, gap_ends[gap])
             gap += 1
         free_s = max(free_s, end)
 
@@ -188,7 +188,7 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
 def _full_s(workers: Sequence[WorkerTimeline]) -> float:
     """Return the time in seconds by which more than `MAX_EVENTS` events have begun; infinite if that never happens."""
     begins_s = [begin_s for worker in workers for begin_s in worker.steps_s]
-    begins_s += [each.begin_s for worker in workers for each in worker.exchanges]
+    begins_s += [exchange.begin_s for worker in workers for exchange in worker.exchanges]
     return float(np.partition(begins_s, MAX_EVENTS)[MAX_EVENTS]) if len(begins_s) > MAX_EVENTS else inf
 
 
@@ -202,21 +202,23 @@ def _slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event
     for row, intervals in enumerate(streams):
         for begin_s, end_s in intervals.tolist():
             yield _slice(rank, COMPUTE, row, "compute", begin_s, end_s)
-    rows: list[float] = []  # the time at which each communication lane is free again
-    exchanges = [each for each in worker.exchanges if each.came_s < until_s]
-    for each in sorted(exchanges, key=lambda exchange: exchange.begin_s):
-        row = next((i for i, free_s in enumerate(rows) if free_s <= each.begin_s), len(rows))
-        rows[row:] = [each.end_s, *rows[row + 1 :]]
-        about = {"exchange": each.number, "bytes": each.size_bytes} | ({"call": each.call} if each.call else {})
-        yield _slice(rank, COMMUNICATION, row, each.name, each.begin_s, each.end_s) | {"args": about}
-    yield from _waits(rank, [each for each in worker.waits if each.begin_s < until_s], exchanges, streams)
+    lanes_free_s: list[float] = []  # the time at which each communication lane is free again
+    exchanges = [exchange for exchange in worker.exchanges if exchange.came_s < until_s]
+    for exchange in sorted(exchanges, key=lambda exchange: exchange.begin_s):
+        row = next((i for i, free_s in enumerate(lanes_free_s) if free_s <= exchange.begin_s), len(lanes_free_s))
+        lanes_free_s[row:] = [exchange.end_s, *lanes_free_s[row + 1 :]]
+        details = {"exchange": exchange.number, "bytes": exchange.size_bytes} | (
+            {"call": exchange.call} if exchange.call else {}
+        )
+        yield _slice(rank, COMMUNICATION, row, exchange.name, exchange.begin_s, exchange.end_s) | {"args": details}
+    yield from _waits(rank, [wait for wait in worker.waits if wait.begin_s < until_s], exchanges, streams)
 
 
 def _waits(
     rank: int, others: Sequence[Waited], exchanges: Sequence[Exchanged], streams: Sequence[np.ndarray]
 ) -> Iterator[Event]:
     """Yield the parts of a worker's waits in which it neither computed nor communicated."""
-    travelling = np.array([(each.begin_s, each.end_s) for each in exchanges]).reshape(-1, 2)
+    travelling = np.array([(exchange.begin_s, exchange.end_s) for exchange in exchanges]).reshape(-1, 2)
     busy = merged(np.concatenate([*streams, travelling]))
     waits: list[tuple[Waited, Event]] = []
     for each in others:
@@ -226,9 +228,9 @@ def _waits(
             wait = Waited(f"wait for {part.name}", part.came_s, part.begin_s)
             waits.append((wait, {"exchange": part.number, "bytes": part.size_bytes}))
     waits.sort(key=lambda wait: wait[0].begin_s)
-    for place, begin_s, end_s in exposed([(each.begin_s, each.end_s) for each, _ in waits], busy):
-        each, about = waits[place]
-        yield _slice(rank, WAIT, 0, each.name, begin_s, end_s) | ({"args": about} if about else {})
+    for index, begin_s, end_s in exposed([(wait.begin_s, wait.end_s) for wait, _ in waits], busy):
+        each, details = waits[index]
+        yield _slice(rank, WAIT, 0, each.name, begin_s, end_s) | ({"args": details} if details else {})
 
 
 def _slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s: float) -> Event:
@@ -241,17 +243,17 @@ def _slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s:
 def _connect(slices: Sequence[Event]) -> None:
     """Add each exchange's size to its slices, and draw an arrow from each slice to the next."""
     exchanges: dict[int, list[Event]] = {}
-    for each in slices:
-        if "exchange" in each.get("args", ()):
-            exchanges.setdefault(each["args"]["exchange"], []).append(each)
+    for event in slices:
+        if "exchange" in event.get("args", ()):
+            exchanges.setdefault(event["args"]["exchange"], []).append(event)
     for number, parts in exchanges.items():
         size_bytes = max(part["args"]["bytes"] for part in parts)
         travelling = [part for part in parts if part["cat"] == COMMUNICATION]
         for part in parts:
             part["args"] = part["args"] | {"bytes": size_bytes}
-        for one, other in pairwise(travelling):
-            one |= {"bind_id": number, "flow_out": True}
-            other |= {"bind_id": number, "flow_in": True}
+        for earlier, later in pairwise(travelling):
+            earlier |= {"bind_id": number, "flow_out": True}
+            later |= {"bind_id": number, "flow_in": True}
 
 
 def _names(names: Mapping[int, str]) -> Iterator[Event]:
@@ -262,25 +264,25 @@ def _names(names: Mapping[int, str]) -> Iterator[Event]:
 
 def _name_lanes(slices: Iterable[Event]) -> Iterator[Event]:
     """Give each lane a thread id above all process ids, and yield the events that name and order the lanes."""
-    lanes = sorted({(each["pid"], LANES.index(each["tid"][0]), each["tid"][1]) for each in slices})
-    first = 1 + max((rank for rank, _, _ in lanes), default=0)
-    numbers = {(rank, (LANES[lane], row)): first + number for number, (rank, lane, row) in enumerate(lanes)}
+    lanes = sorted({(event["pid"], LANES.index(event["tid"][0]), event["tid"][1]) for event in slices})
+    first_id = 1 + max((rank for rank, _, _ in lanes), default=0)
+    numbers = {(rank, (LANES[lane], row)): first_id + number for number, (rank, lane, row) in enumerate(lanes)}
     for (rank, (name, row)), number in numbers.items():
-        about = {"ph": "M", "pid": rank, "tid": number}
-        yield about | {"name": "thread_name", "args": {"name": f"{name} {row + 1}" if row else name}}
-        yield about | {"name": "thread_sort_index", "args": {"sort_index": number}}
-    for each in slices:
-        each["tid"] = numbers[each["pid"], each["tid"]]
+        metadata = {"ph": "M", "pid": rank, "tid": number}
+        yield metadata | {"name": "thread_name", "args": {"name": f"{name} {row + 1}" if row else name}}
+        yield metadata | {"name": "thread_sort_index", "args": {"sort_index": number}}
+    for event in slices:
+        event["tid"] = numbers[event["pid"], event["tid"]]
 
 
 def _end(until: float, slices: Sequence[Event]) -> Iterator[Event]:
     """Yield a mark at the end of an incomplete timeline."""
     for first in slices[:1] if until < inf else ():
-        words = f"the timeline ends here: it has the first {MAX_EVENTS} events at most"
+        message = f"the timeline ends here: it has the first {MAX_EVENTS} events at most"
         yield {
             "ph": "i",
             "s": "g",
-            "name": words,
+            "name": message,
             "pid": first["pid"],
             "tid": first["tid"],
             "ts": microseconds(round(until)),

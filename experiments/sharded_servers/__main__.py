@@ -63,10 +63,12 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     gains = figures(rows)
     colours = {"8 servers": BLUE, "halving-doubling": ORANGE, "1 server": SKY, "ring": GREY}
     curves = [
-        Line(LATENCIES_S, [found[method] for found in gains.values()], method, colour, marks="filled")
+        Line(LATENCIES_S, [by_method[method] for by_method in gains.values()], method, colour, marks="filled")
         for method, colour in colours.items()
     ]
-    latency = Axis("latency of a link, at 1 Gb/s", log=True, ticks={s: seconds(s) for s in LATENCIES_S})
+    latency = Axis(
+        "latency of a link, at 1 Gb/s", log=True, ticks={latency_s: seconds(latency_s) for latency_s in LATENCIES_S}
+    )
     gain = Axis("throughput over that of ring all-reduce", limits=(0, 6.8), suffix="x")
     return lines(curves, latency, gain, "8 workers, batches of 16, the same steps")
 

@@ -29,8 +29,8 @@ SETTINGS = (
     *("algorithm/optimizer=adamw", "algorithm.batch_size=2", "budget.epochs=1", "budget.observations=1"),
 )
 CASES = [
-    Case({"method": method, "workers": workers}, (*SETTINGS, *chosen, f"hardware.num_workers={workers}"))
-    for method, chosen in METHODS.items()
+    Case({"method": method, "workers": workers}, (*SETTINGS, *overrides, f"hardware.num_workers={workers}"))
+    for method, overrides in METHODS.items()
     for workers in WORKERS
 ]
 
@@ -56,30 +56,32 @@ def predicted_bytes(method: str, workers: float) -> float:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the bytes for a parameter, the memory of activations, and the closed form's largest error."""
-    found: Figures = {"parameters": PARAMETERS}
+    report: Figures = {"parameters": PARAMETERS}
     errors = []
     for method in METHODS:
         states = {workers: states_bytes(rows, method, workers) for workers in WORKERS}
-        found[method] = {str(workers): states[workers] / PARAMETERS for workers in WORKERS}
-        found[method]["activation_bytes"] = kept_bytes(rows, method, WORKERS[-1], "activation")
+        report[method] = {str(workers): states[workers] / PARAMETERS for workers in WORKERS}
+        report[method]["activation_bytes"] = kept_bytes(rows, method, WORKERS[-1], "activation")
         errors += [abs(states[workers] / predicted_bytes(method, workers) - 1) for workers in WORKERS]
-    return short(found | {"closed_form_error": max(errors)})
+    return short(report | {"closed_form_error": max(errors)})
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of measured points on the closed form, and of all that each of 16 workers keeps."""
-    drawn, fine = [], [2 ** (step / 8) for step in range(4 * 8 + 1)]
+    curves, fine_workers = [], [2 ** (step / 8) for step in range(4 * 8 + 1)]
     for method, colour in zip(list(METHODS)[:3], (RED, BLUE, GREEN), strict=True):
-        closed = [predicted_bytes(method, workers) / PARAMETERS for workers in fine]
+        predicted = [predicted_bytes(method, workers) / PARAMETERS for workers in fine_workers]
         measured = [states_bytes(rows, method, workers) / PARAMETERS for workers in WORKERS]
-        drawn += [Line(fine, closed, colour=colour, width=1)]
-        drawn += [Line(WORKERS, measured, method, colour, stroke="", marks="filled")]
+        curves += [Line(fine_workers, predicted, colour=colour, width=1)]
+        curves += [Line(WORKERS, measured, method, colour, stroke="", marks="filled")]
     workers = Axis("workers that share a model out", log=True, ticks=WORKERS)
     size = Axis("bytes of a worker for a parameter", log=True, ticks=(1, 2, 4, 8, 16))
-    kept = {method: {part: kept_bytes(rows, method, WORKERS[-1], part) / 2**20 for part in PARTS} for method in METHODS}
+    kept_mib = {
+        method: {part: kept_bytes(rows, method, WORKERS[-1], part) / 2**20 for part in PARTS} for method in METHODS
+    }
     return side_by_side(
-        lines(drawn, workers, size, "Parameters, gradients and Adam's state"),
-        stacked(kept, Axis("MiB of a worker"), "Of 16 workers, with activations", (BLUE, SKY, GREEN, ORANGE)),
+        lines(curves, workers, size, "Parameters, gradients and Adam's state"),
+        stacked(kept_mib, Axis("MiB of a worker"), "Of 16 workers, with activations", (BLUE, SKY, GREEN, ORANGE)),
     )
 
 

@@ -48,15 +48,15 @@ def speedup(rows: Sequence[Row], key: str, sharing: str, workers: int) -> float:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the speedups by sharing and workers. A run that does not hold the target has no speedup to it."""
-    found: Figures = {}
+    speedups: Figures = {}
     for name, key in (("throughput", "perf/samples_per_s"), ("to the target", "target/time_s")):
-        kept = [row for row in rows if key in row]
-        counts = {sharing: [row["workers"] for row in where(kept, sharing=sharing)] for sharing in SHARINGS}
-        found[name] = {
-            sharing: {str(workers): speedup(rows, key, sharing, workers) for workers in own}
-            for sharing, own in counts.items()
+        rows_with_key = [row for row in rows if key in row]
+        counts = {sharing: [row["workers"] for row in where(rows_with_key, sharing=sharing)] for sharing in SHARINGS}
+        speedups[name] = {
+            sharing: {str(workers): speedup(rows, key, sharing, workers) for workers in worker_counts}
+            for sharing, worker_counts in counts.items()
         }
-    return short(found)
+    return short(speedups)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

@@ -45,15 +45,19 @@ Row = dict[str, Any]
 
 def build_setups(hardware: str, num_workers: int) -> dict[str, Setup]:
     """Return sequential SGD, and then Hogwild with each sharing."""
-    words = {"sgd": ["algorithm=sgd", "algorithm.batch_size=1", "hardware.num_workers=1"]}
+    overrides = {"sgd": ["algorithm=sgd", "algorithm.batch_size=1", "hardware.num_workers=1"]}
     for sharing in SHARINGS:
-        words[sharing] = ["algorithm=hogwild", f"algorithm.sharing={sharing}", f"hardware.num_workers={num_workers}"]
+        overrides[sharing] = [
+            "algorithm=hogwild",
+            f"algorithm.sharing={sharing}",
+            f"hardware.num_workers={num_workers}",
+        ]
     # Hogwild is built first, since it may complete the calibration, which all twins must share.
     built = {
-        name: build_setup(composed([*RUN, f"hardware={hardware}", *words[name]], as_hydra=True))
-        for name in reversed(words)
+        name: build_setup(composed([*RUN, f"hardware={hardware}", *overrides[name]], as_hydra=True))
+        for name in reversed(overrides)
     }
-    return {name: built[name] for name in words}
+    return {name: built[name] for name in overrides}
 
 
 def time_epoch_s(setup: Setup, problem: Problem, epochs: int) -> float:
@@ -68,9 +72,11 @@ def time_epoch_s(setup: Setup, problem: Problem, epochs: int) -> float:
 
 def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: int) -> list[Row]:
     """Return a row for each popularity, sparsity and sharing, with the measured speedups and the simulated one."""
-    usual: Any = real["sgd"].problem
+    base_problem: Any = real["sgd"].problem
     problems = {
-        (popularity, sparsity): replace(usual, synthetic_popularity=popularity, synthetic_features=NONZEROS * sparsity)
+        (popularity, sparsity): replace(
+            base_problem, synthetic_popularity=popularity, synthetic_features=NONZEROS * sparsity
+        )
         for popularity in POPULARITIES
         for sparsity in SPARSITIES
     }
@@ -93,19 +99,19 @@ def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: i
 def draw_speedups(rows: Sequence[Row], num_workers: int) -> go.Figure:
     """Return a panel for each popularity. Bands go from the lowest to the highest measured speedup."""
     top = 1.05 * max(num_workers, *(max(row["simulated"], *row["real"]) for row in rows))
-    across = Axis("features for each nonzero of a row", log=True, ticks={each: f"{each:,}" for each in SPARSITIES})
-    up = Axis(f"throughput of {num_workers} cores over one", limits=(0, top), suffix="x")
+    x_axis = Axis("features for each nonzero of a row", log=True, ticks={n: f"{n:,}" for n in SPARSITIES})
+    y_axis = Axis(f"throughput of {num_workers} cores over one", limits=(0, top), suffix="x")
     panels = []
     for popularity, title in POPULARITIES.items():
-        drawn = [Line(SPARSITIES, [1] * len(SPARSITIES), colour=GREY, stroke="dot")]
+        curves = [Line(SPARSITIES, [1] * len(SPARSITIES), colour=GREY, stroke="dot")]
         for sharing, (name, colour) in SHARINGS.items():
-            own = [row for row in rows if (row["popularity"], row["sharing"]) == (popularity, sharing)]
-            measured = Line(SPARSITIES, [row["real_median"] for row in own], f"{name}, real", colour, marks="filled")
-            low = [min(row["real"]) for row in own]
-            high = [max(row["real"]) for row in own]
-            twin = Line(SPARSITIES, [row["simulated"] for row in own], f"{name}, sim_here", colour, "dash", "hollow")
-            drawn += [replace(measured, low=low, high=high), twin]
-        panels.append(lines(drawn, across, up, title))
+            points = [row for row in rows if (row["popularity"], row["sharing"]) == (popularity, sharing)]
+            measured = Line(SPARSITIES, [row["real_median"] for row in points], f"{name}, real", colour, marks="filled")
+            low = [min(row["real"]) for row in points]
+            high = [max(row["real"]) for row in points]
+            twin = Line(SPARSITIES, [row["simulated"] for row in points], f"{name}, sim_here", colour, "dash", "hollow")
+            curves += [replace(measured, low=low, high=high), twin]
+        panels.append(lines(curves, x_axis, y_axis, title))
     return in_two_columns(*panels)
 
 
@@ -115,15 +121,15 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--workers", type=int, default=2, help="the number of Hogwild's cores")
     parser.add_argument("--repeats", type=int, default=5, help="the number of timings of each point")
     parser.add_argument("--picture", type=Path, default=PICTURE, help="the SVG file to write")
-    given = parser.parse_args(arguments)
-    require(given.repeats > 0, "--repeats", "must be >= 1", given.repeats)
+    options = parser.parse_args(arguments)
+    require(options.repeats > 0, "--repeats", "must be >= 1", options.repeats)
     torch.set_num_threads(1)
-    real = build_setups("cpu", given.workers)
-    rows = measure_speedups(real, build_setups("sim_here", given.workers), given.repeats)
+    real = build_setups("cpu", options.workers)
+    rows = measure_speedups(real, build_setups("sim_here", options.workers), options.repeats)
     errors = [abs(row["simulated"] / row["real_median"] - 1) for row in rows]
     error_frac = {"median": round(statistics.median(errors), 3), "max": round(max(errors), 3)}
-    print(json.dumps({"experiment": "sparsity", "workers": given.workers, "error_frac": error_frac, "rows": rows}))
-    save(draw_speedups(rows, given.workers), given.picture)
+    print(json.dumps({"experiment": "sparsity", "workers": options.workers, "error_frac": error_frac, "rows": rows}))
+    save(draw_speedups(rows, options.workers), options.picture)
     return 0
 
 

@@ -66,37 +66,39 @@ def token_bytes() -> int:
 
 def sent_bytes(method: str) -> float:
     """Return the bytes that a ring puts on each worker's link in a step, without the gradients of norms."""
-    times = {"DDP": 2, "FSDP": 3}
-    whole = times[method] * weight_bytes() if method in times else GLOBAL_BATCH * CONTEXT * token_bytes()
-    return (WORKERS - 1) / WORKERS * whole
+    passes = {"DDP": 2, "FSDP": 3}
+    total_bytes = passes[method] * weight_bytes() if method in passes else GLOBAL_BATCH * CONTEXT * token_bytes()
+    return (WORKERS - 1) / WORKERS * total_bytes
 
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the samples/s by bandwidth, and the slowest link's step over its bytes / bandwidth."""
     slowest = BANDWIDTHS[-1]
-    found: Figures = {
+    report: Figures = {
         f"{bandwidth:g} bytes/s": {method: GLOBAL_BATCH / step_s(rows, bandwidth, method) for method in METHODS}
         for bandwidth in BANDWIDTHS
     }
-    found["bytes of a step"] = {method: sent_bytes(method) for method in METHODS}
-    found["tokens for which tensor sends what DDP does"] = 2 * weight_bytes() / token_bytes()
-    found["slowest step x bandwidth / bytes"] = {
+    report["bytes of a step"] = {method: sent_bytes(method) for method in METHODS}
+    report["tokens for which tensor sends what DDP does"] = 2 * weight_bytes() / token_bytes()
+    report["slowest step x bandwidth / bytes"] = {
         method: step_s(rows, slowest, method) * slowest * PAYLOAD_SHARE / sent_bytes(method) for method in METHODS
     }
-    return short(found)
+    return short(report)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the throughput over bandwidth, with the limit that each link sets in closed form."""
-    drawn = []
+    curves = []
     for method, colour in zip(METHODS, (BLUE, GREEN, ORANGE, RED), strict=True):
         limits = [GLOBAL_BATCH * bandwidth * PAYLOAD_SHARE / sent_bytes(method) for bandwidth in BANDWIDTHS]
-        drawn.append(Line(BANDWIDTHS, limits, colour=colour, stroke="dot", width=1))
-        pace = [GLOBAL_BATCH / step_s(rows, bandwidth, method) for bandwidth in BANDWIDTHS]
-        drawn.append(Line(BANDWIDTHS, pace, method, colour, marks="filled"))
-    x = Axis("bandwidth of a port", log=True, ticks={bandwidth: bits_per_s(bandwidth) for bandwidth in BANDWIDTHS[::2]})
-    y = Axis("samples/s of 8 workers", log=True, ticks=(5, 10, 20, 50, 100, 200, 500), limits=(4, 700))
-    return lines(drawn, x, y, "Dotted: bandwidth / bytes of a sample")
+        curves.append(Line(BANDWIDTHS, limits, colour=colour, stroke="dot", width=1))
+        throughputs = [GLOBAL_BATCH / step_s(rows, bandwidth, method) for bandwidth in BANDWIDTHS]
+        curves.append(Line(BANDWIDTHS, throughputs, method, colour, marks="filled"))
+    x_axis = Axis(
+        "bandwidth of a port", log=True, ticks={bandwidth: bits_per_s(bandwidth) for bandwidth in BANDWIDTHS[::2]}
+    )
+    y_axis = Axis("samples/s of 8 workers", log=True, ticks=(5, 10, 20, 50, 100, 200, 500), limits=(4, 700))
+    return lines(curves, x_axis, y_axis, "Dotted: bandwidth / bytes of a sample")
 
 
 EXPERIMENT = Experiment(Path(__file__).parent, CASES, figures, draw)

@@ -55,14 +55,14 @@ def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
         return parent
     starts_s = accumulate((spawn.end_s for spawn in spawns), initial=parent.start_s)
     *earlier, last = [replace(spawn, start_s=start_s) for spawn, start_s in zip(spawns, starts_s, strict=False)]
-    notes = [note for each in (parent, *spawns) for note in each.notes]
+    notes = [note for attempt in (parent, *spawns) for note in attempt.notes]
     if parent.steps_s:
         notes.append(
             f"the record has the steps of the spawned ranks, and not the {len(parent.steps_s)} of their parent"
         )
     if parent.failure is None and last.failure is not None:
         notes.append(f"the script went on after its last spawn had failed: {last.failure}")
-    logged = last.logged or [Logged(last.end_s, len(last.steps_s), each.values) for each in parent.logged]
+    logged = last.logged or [Logged(last.end_s, len(last.steps_s), call.values) for call in parent.logged]
     return replace(last, failure=parent.failure, notes=list(dict.fromkeys(notes)), logged=logged, earlier=earlier)
 
 

@@ -23,19 +23,19 @@ def guarded() -> Iterator[int]:
         a pipe that takes the process ids of children, each with a space behind it. The children close it.
     """
     before = children(os.getpid())
-    reads, writes = os.pipe()
+    read_end, write_end = os.pipe()
     adopt()
     if not fork():
-        _wait(reads, writes)
-    os.close(reads)
+        _wait(read_end, write_end)
+    os.close(read_end)
     try:
-        yield writes
+        yield write_end
     finally:
-        while left := children(os.getpid()) - before:
-            for pid in left:
+        while remaining := children(os.getpid()) - before:
+            for pid in remaining:
                 kill(pid)
                 os.waitpid(pid, 0)
-        os.close(writes)
+        os.close(write_end)
         adopt(False)
 
 
@@ -53,16 +53,16 @@ def adopt(adopts: bool = True) -> None:
 
 def children(pid: int) -> set[int]:
     """Return the process ids of the children of a process."""
-    found = set[int]()
+    pids = set[int]()
     with suppress(OSError):  # it has ended
         for task in Path(f"/proc/{pid}/task").iterdir():
-            found.update(map(int, (task / "children").read_text().split()))
-    return found
+            pids.update(map(int, (task / "children").read_text().split()))
+    return pids
 
 
 def descendants(pid: int) -> list[int]:
     """Return all processes below one. Since Python 3.14, a DataLoader's workers are children of a fork server."""
-    return [each for child in children(pid) for each in (child, *descendants(child))]
+    return [descendant for child in children(pid) for descendant in (child, *descendants(child))]
 
 
 def kill(pid: int) -> None:

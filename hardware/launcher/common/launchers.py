@@ -109,7 +109,7 @@ def translated(command: Sequence[str]) -> Translated | None:
         rest = rest[1:]
     if (launcher := _LAUNCHERS.get(name)) is None:
         return None
-    found = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
+    translation = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
     word = ""
     while rest and rest[0].startswith("-") and (word := rest.pop(0)) != "--":
         typed, has_value, value = word.partition("=")
@@ -117,19 +117,19 @@ def translated(command: Sequence[str]) -> Translated | None:
         is_switch = flag in launcher.switches or flag.startswith("--use-") or flag == launcher.no_rank_flag
         values = [value] if has_value else [] if is_switch or not rest else [rest.pop(0)]
         if flag == launcher.no_rank_flag:
-            found = found._replace(rank_flag="")
+            translation = translation._replace(rank_flag="")
         elif launcher is ACCELERATE and flag in _VARIABLES:
-            found.variables.append(f"{_VARIABLES[flag]}={values[0] if values else 'true'}")
-        elif (ours := flag if launcher.flags is None else launcher.flags.get(flag)) is None:
-            found.unknown.append(typed)
-        elif ours:
-            found.flags.extend([ours, *values])
-            found.known.extend([typed, *values])
+            translation.variables.append(f"{_VARIABLES[flag]}={values[0] if values else 'true'}")
+        elif (our_flag := flag if launcher.flags is None else launcher.flags.get(flag)) is None:
+            translation.unknown.append(typed)
+        elif our_flag:
+            translation.flags.extend([our_flag, *values])
+            translation.known.extend([typed, *values])
     if word != "--":
         drop_dashes(rest)
-    if launcher is _DEEPSPEED and "--nnodes" in found.flags and "--nproc-per-node" not in found.flags:
-        found.flags.extend(["--nproc-per-node", "gpu"])
-    return found
+    if launcher is _DEEPSPEED and "--nnodes" in translation.flags and "--nproc-per-node" not in translation.flags:
+        translation.flags.extend(["--nproc-per-node", "gpu"])
+    return translation
 
 
 def drop_dashes(script: list[str]) -> None:
@@ -173,7 +173,7 @@ def _check(command: Any) -> None:
     if not isinstance(command, list | tuple):
         return
     words = [os.fsdecode(word) if isinstance(word, bytes) else str(word) for word in command]
-    for at, before in enumerate(["&&", *words][:-1]):
-        is_program = re.fullmatch(r"&&|-m|env|exec|nohup|\w+=.*|.*;|.*python[\d.]*", before)
-        if is_program and (found := translated(words[at:])) and found.script:
-            raise found.refusal()
+    for index, previous in enumerate(["&&", *words][:-1]):
+        is_program = re.fullmatch(r"&&|-m|env|exec|nohup|\w+=.*|.*;|.*python[\d.]*", previous)
+        if is_program and (translation := translated(words[index:])) and translation.script:
+            raise translation.refusal()

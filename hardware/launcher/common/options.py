@@ -95,13 +95,13 @@ class Options:
         name = str(self.script)
         folders = [os.getcwd(), *sys.path]
         for part in (*name.split("."), "__main__"):
-            found = PathFinder.find_spec(part, folders)
-            if found is None and part == name.partition(".")[0] and part.isidentifier():
-                found = find_spec(part)  # an editable install has a finder of its own
-            if found is None:
+            spec = PathFinder.find_spec(part, folders)
+            if spec is None and part == name.partition(".")[0] and part.isidentifier():
+                spec = find_spec(part)  # an editable install has a finder of its own
+            if spec is None:
                 return None
-            if found.submodule_search_locations is None:
+            if spec.submodule_search_locations is None:
                 is_last = part in (name.rpartition(".")[2], "__main__")
-                return Path(found.origin) if is_last and found.has_location and found.origin else None
-            folders = list(found.submodule_search_locations)
+                return Path(spec.origin) if is_last and spec.has_location and spec.origin else None
+            folders = list(spec.submodule_search_locations)
         return None

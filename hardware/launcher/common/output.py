@@ -64,8 +64,8 @@ class Output:
         text = self._begun + os.pread(self._file, new_bytes, self._shown_bytes)
         self._shown_bytes += new_bytes
         lines = [line for line in _ENDS.split(text) if line]
-        whole = last or lines[-1][-1:] in (b"\r", b"\n")
-        self._begun = b"" if whole else lines.pop()
+        is_complete = last or lines[-1][-1:] in (b"\r", b"\n")
+        self._begun = b"" if is_complete else lines.pop()
         self._write(lines)
         if self._shown_bytes - self._freed_bytes > _KEPT_BYTES:
             free = ctypes.CDLL(None).fallocate

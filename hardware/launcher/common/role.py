@@ -80,7 +80,7 @@ class Role:
     @property
     def is_parent(self) -> bool:
         """Whether the script has started ranks of its own."""
-        return any(each.has_group() for each in self._spawns)
+        return any(spawn.has_group() for spawn in self._spawns)
 
     @property
     def is_alone(self) -> bool:
@@ -125,7 +125,7 @@ class Role:
             if size == 1:
                 self._has_trained |= self._num_ranks == 1
                 return
-            if self.is_parent or any(each.may_group and each.is_running() for each in self._spawns):
+            if self.is_parent or any(spawn.may_group and spawn.is_running() for spawn in self._spawns):
                 raise UserError(PARENT_JOINS)
             self._has_trained = True
             self.stage = self.stage[0] + 1, 0
@@ -143,7 +143,7 @@ class Role:
         if os.getpid() != self._pid:
             return
         with self.lock:
-            is_busy = any(each.is_running() and (each.may_group or each.is_awaited) for each in self._spawns)
+            is_busy = any(spawn.is_running() and (spawn.may_group or spawn.is_awaited) for spawn in self._spawns)
             if self._num_ranks > 1 and self.is_alone and not is_busy and not self._has_left_work_to_spawns():
                 self._become_rank()
 
@@ -156,7 +156,7 @@ class Role:
     def _has_left_work_to_spawns(self) -> bool:
         """Return whether spawns without a process group count as the script's ranks, and not as its helpers."""
         acts_as_rank = (self.waiting.knows_rank or self._has_trained) and not runs_tests()
-        return bool(self._spawns) and (not acts_as_rank or any(each.has_stepped() for each in self._spawns))
+        return bool(self._spawns) and (not acts_as_rank or any(spawn.has_stepped() for spawn in self._spawns))
 
     def _watch_progress(self) -> None:
         if self.is_alone and self._num_ranks > 1:

@@ -73,7 +73,7 @@ class Script:
     def prepare(self) -> None:
         """Give this process the script's arguments, and let it import what the script would."""
         sys.argv = self._arguments
-        sys.path[:] = [str(self._folder), *(each for each in sys.path if os.path.abspath(each) != ROOT)]
+        sys.path[:] = [str(self._folder), *(folder for folder in sys.path if os.path.abspath(folder) != ROOT)]
         release("algorithms", "experiments")
         launchers.refuse_in_script()
 
@@ -120,8 +120,8 @@ class Script:
     def _place(self, error: Exception) -> str:
         """Return the line in the script's folder at which an error was raised, to put behind its message."""
         frames = traceback.extract_tb(error.__traceback__)
-        own = [frame for frame in frames if Path(frame.filename).resolve().is_relative_to(self._folder)]
-        return f", at {os.path.relpath(own[-1].filename)}:{own[-1].lineno}" if own else ""
+        script_frames = [frame for frame in frames if Path(frame.filename).resolve().is_relative_to(self._folder)]
+        return f", at {os.path.relpath(script_frames[-1].filename)}:{script_frames[-1].lineno}" if script_frames else ""
 
 
 def _of_child(error: ProcessException) -> TwinclockError:
@@ -155,24 +155,24 @@ def seed_rank(seed: int, rank: int, spawn: int = 0) -> None:
     Args:
         spawn: counts the spawns of a parent from 1; 0 for a rank of the launcher's.
     """
-    own = int(np.random.SeedSequence((seed, rank, spawn) if spawn else (seed, rank)).generate_state(1)[0])
-    random.seed(own)
-    np.random.seed(own)
-    torch.default_generator.manual_seed(own)  # torch.manual_seed would also seed devices, which costs a megabyte
+    rank_seed = int(np.random.SeedSequence((seed, rank, spawn) if spawn else (seed, rank)).generate_state(1)[0])
+    random.seed(rank_seed)
+    np.random.seed(rank_seed)
+    torch.default_generator.manual_seed(rank_seed)  # torch.manual_seed would also seed devices, which costs a megabyte
 
 
 def note_of(error: BaseException, rank: int) -> Note:
     """Serialise a rank's failure into plain types, for the launcher."""
     kind = "user" if isinstance(error, UserError) else "failed"
-    words = str(error)
+    message = str(error)
     status = 0
     if isinstance(error, TwinclockError):
         details = getattr(error, "details", "")
         status = error.status if isinstance(error, Exited) else 0
     else:
-        words = f"rank {rank} failed: {describe_error(error)}"
+        message = f"rank {rank} failed: {describe_error(error)}"
         details = "".join(traceback.format_exception(error))
-    return kind, words[:_TOLD], details[-_TOLD:], status
+    return kind, message[:_TOLD], details[-_TOLD:], status
 
 
 def failure_of(note: Note) -> TwinclockError:
@@ -188,6 +188,6 @@ def _details(error: Exception) -> str:
     report = traceback.TracebackException.from_exception(error)
     frames = list(dropwhile(lambda frame: "runpy" in frame.filename or frame.filename.startswith(_ABOVE), report.stack))
     frames = [frame for frame in frames if frame.filename != steps.__file__]  # it wraps the first backward passes
-    ours = (i for i, frame in enumerate(frames) if frame.filename.startswith(_OURS))
-    report.stack = traceback.StackSummary.from_list(frames[: next(ours, None)])
+    our_indices = (i for i, frame in enumerate(frames) if frame.filename.startswith(_OURS))
+    report.stack = traceback.StackSummary.from_list(frames[: next(our_indices, None)])
     return "".join(report.format())

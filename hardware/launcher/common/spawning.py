@@ -72,9 +72,9 @@ class _Reach:
 
     def follow(self, things: Iterable[object]) -> None:
         """Add the functions among these objects, and what they refer to."""
-        while new := {id(each): each for each in things if id(each) not in self._seen}:
-            self._seen |= new
-            things = [found for each in new.values() for found in self._behind(each)]
+        while unseen := {id(target): target for target in things if id(target) not in self._seen}:
+            self._seen |= unseen
+            things = [referent for target in unseen.values() for referent in self._behind(target)]
             things += [vars(owner).get(name) for owner in self._owners for name in self.names]
 
     def _behind(self, thing: Any) -> list[object]:
@@ -94,7 +94,7 @@ class _Reach:
             return [*map(thing.__globals__.get, names), *map(_content, thing.__closure__ or ())]
         if issubclass(kind, type):
             self._owners += thing.__mro__
-            return [vars(each).get("__init__") for each in thing.__mro__]
+            return [vars(base).get("__init__") for base in thing.__mro__]
         if issubclass(kind, ModuleType) and not (vars(thing).get("__file__") or "<").startswith(LIBRARIES):
             self._owners.append(thing)
         return []
@@ -107,8 +107,10 @@ def _content(cell: CellType) -> object:
 
 
 def _names(code: CodeType) -> set[str]:
-    variables = {each for each in code.co_consts if isinstance(each, str) and each.endswith("_RANK")}
-    return variables.union(code.co_names, *(_names(each) for each in code.co_consts if isinstance(each, CodeType)))
+    variables = {constant for constant in code.co_consts if isinstance(constant, str) and constant.endswith("_RANK")}
+    return variables.union(
+        code.co_names, *(_names(constant) for constant in code.co_consts if isinstance(constant, CodeType))
+    )
 
 
 def take_over(
@@ -122,12 +124,12 @@ def take_over(
     """
     module = sys.modules["torch.multiprocessing.spawn"]
     pid = os.getpid()
-    of_torch = module.start_processes
+    torch_start = module.start_processes
     start = BaseProcess.start
 
     def start_all(*arguments: Any, **options: Any) -> Any:
         __tracebackhide__ = True  # from pytest
-        return (partial(start_processes, of_torch) if os.getpid() == pid else of_torch)(*arguments, **options)
+        return (partial(start_processes, torch_start) if os.getpid() == pid else torch_start)(*arguments, **options)
 
     def start_one(process: BaseProcess) -> None:
         if os.getpid() == pid and process._popen is None and not dist.is_initialized() and is_a_rank(process):
@@ -170,12 +172,12 @@ def borrow_variables(lent: Mapping[str, str | None]) -> Callable[[], None]:
     Returns:
         a function that gives this process its own values back, except where the script has set others.
     """
-    own = {name: os.environ.get(name) for name in lent}
+    original = {name: os.environ.get(name) for name in lent}
     apply_changes(lent)
 
     def restore_variables() -> None:
-        apply_changes({name: value for name, value in own.items() if os.environ.get(name) == lent[name]})
-        own.clear()
+        apply_changes({name: value for name, value in original.items() if os.environ.get(name) == lent[name]})
+        original.clear()
 
     return restore_variables
 

@@ -143,9 +143,9 @@ class Steps:
 
     def _stop_watching(self) -> None:
         """Give torch its own functions back, unless the script has replaced them."""
-        for each in self._patches:
-            if not each.is_overwritten():
-                each.undo()
+        for replacement in self._patches:
+            if not replacement.is_overwritten():
+                replacement.undo()
 
 
 def _say(sentence: str) -> None:

@@ -23,19 +23,25 @@ class Updates:
 
     def parameters(self) -> list[torch.Tensor]:
         """Return the tensors that are watched."""
-        return [leaf for each in self._leaves if (leaf := each()) is not None]
+        return [leaf for reference in self._leaves if (leaf := reference()) is not None]
 
     def have_happened(self) -> bool:
         """Return whether parameters were updated since `note`."""
-        seen = [(leaf, version, old) for each, version, old in self._seen if (leaf := each()) is not None]
-        if any(leaf._version != version for leaf, version, _ in seen):
+        alive = [
+            (leaf, version, grad_version)
+            for reference, version, grad_version in self._seen
+            if (leaf := reference()) is not None
+        ]
+        if any(leaf._version != version for leaf, version, _ in alive):
             self._has_versions = True
             return True
-        return not self._has_versions and any(leaf.grad is None or leaf.grad._version != old for leaf, _, old in seen)
+        return not self._has_versions and any(
+            leaf.grad is None or leaf.grad._version != grad_version for leaf, _, grad_version in alive
+        )
 
     def watch(self, outputs: Any) -> None:
         """Watch the tensors whose gradients a backward pass from these outputs accumulates, unless some are watched."""
-        if not any(each() is not None for each, *_ in self._seen):
+        if not any(reference() is not None for reference, *_ in self._seen):
             self._leaves = [weakref.ref(leaf) for leaf in _leaves(outputs)]
 
     def note(self) -> None:
@@ -46,17 +52,17 @@ class Updates:
 
 def has_optimizer() -> bool:
     """Return whether this process has an optimizer of torch. This looks at all objects, so call it once."""
-    return any(issubclass(type(each), Optimizer) for each in gc.get_objects())
+    return any(issubclass(type(instance), Optimizer) for instance in gc.get_objects())
 
 
 def _leaves(outputs: Any) -> Iterator[torch.Tensor]:
-    given = outputs if isinstance(outputs, list | tuple) else [outputs]
-    nodes = [each.grad_fn for each in given if getattr(each, "grad_fn", None) is not None]
-    known = set(nodes)
+    tensors = outputs if isinstance(outputs, list | tuple) else [outputs]
+    nodes = [tensor.grad_fn for tensor in tensors if getattr(tensor, "grad_fn", None) is not None]
+    visited = set(nodes)
     for node in nodes:
         if type(node).__name__ == "AccumulateGrad":
             yield node.variable
         for earlier, _ in node.next_functions:
-            if earlier is not None and earlier not in known:
-                known.add(earlier)
+            if earlier is not None and earlier not in visited:
+                visited.add(earlier)
                 nodes.append(earlier)
