@@ -39,9 +39,9 @@ def _extend_method(method: Callable[..., dist.Work], general: Callable[..., dist
     """Return a method that leaves short forms to torch's `general` one, which calls it again with the full form."""
 
     @wraps(method)
-    def call(self: dist.ProcessGroup, *given: Any, **named: Any) -> dist.Work:
-        is_full = not named and given and type(given[-1]).__name__.endswith("Options")
-        return method(self, *given) if is_full else general(self, *given, **named)
+    def call(self: dist.ProcessGroup, *args: Any, **kwargs: Any) -> dist.Work:
+        is_full = not kwargs and args and type(args[-1]).__name__.endswith("Options")
+        return method(self, *args) if is_full else general(self, *args, **kwargs)
 
     return call
 
@@ -76,8 +76,8 @@ def unwrap_arguments(group_class: type[dist.ProcessGroup], names: Iterable[str])
 
 def _unwrap_for(method: Callable[..., dist.Work]) -> Callable[..., dist.Work]:
     @wraps(method)
-    def call(self: dist.ProcessGroup, *given: Any, **named: Any) -> dist.Work:
-        return method(self, *map(unwrap_tensors, given), **named)
+    def call(self: dist.ProcessGroup, *args: Any, **kwargs: Any) -> dist.Work:
+        return method(self, *map(unwrap_tensors, args), **kwargs)
 
     return call
 
@@ -119,8 +119,8 @@ def _adapt_new_group() -> None:
     signature = inspect.signature(original)
 
     @wraps(original)
-    def new_group(*given: Any, **named: Any) -> Any:
-        call = signature.bind(*given, **named)
+    def new_group(*args: Any, **kwargs: Any) -> Any:
+        call = signature.bind(*args, **kwargs)
         if _is_ours(dist.group.WORLD):
             call.arguments["backend"] = None
         return original(*call.args, **call.kwargs)

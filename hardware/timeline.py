@@ -109,8 +109,8 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
         clock: "wall" or "virtual".
         workers: the activities of each worker, by rank.
     """
-    until_s = min([_full_s(list(workers.values())), *(worker.known_until_s for worker in workers.values())])
-    slices = [event for rank, worker in workers.items() for event in _slices(rank, worker, until_s)]
+    until_s = min([_find_cutoff_s(list(workers.values())), *(worker.known_until_s for worker in workers.values())])
+    slices = [event for rank, worker in workers.items() for event in _make_slices(rank, worker, until_s)]
     # sort a parent slice before its children
     slices.sort(key=lambda event: (event["ts"], event["name"] != "send", -event["dur"]))
     names = [*_names({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
@@ -119,10 +119,10 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
     if len(slices) > room:
         until_ns = min(until_ns, slices[room]["ts"])
     slices = [event for event in slices if event["ts"] < until_ns]
-    _connect(slices)
+    _connect_exchanges(slices)
     for event in slices:
         event["ts"], event["dur"] = microseconds(event["ts"]), microseconds(event["dur"])
-    save(path, [*names, *slices, *_end(until_ns, slices)], clock=clock)
+    save(path, [*names, *slices, *_mark_end(until_ns, slices)], clock=clock)
     return Written(len(slices), until_ns / 1e9)
 
 
@@ -185,23 +185,23 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
         free_s = max(free_s, end)
 
 
-def _full_s(workers: Sequence[WorkerTimeline]) -> float:
+def _find_cutoff_s(workers: Sequence[WorkerTimeline]) -> float:
     """Return the time in seconds by which more than `MAX_EVENTS` events have begun; infinite if that never happens."""
     begins_s = [begin_s for worker in workers for begin_s in worker.steps_s]
     begins_s += [exchange.begin_s for worker in workers for exchange in worker.exchanges]
     return float(np.partition(begins_s, MAX_EVENTS)[MAX_EVENTS]) if len(begins_s) > MAX_EVENTS else inf
 
 
-def _slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event]:
+def _make_slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event]:
     """Yield a worker's activities that began before `until_s`, in whole nanoseconds."""
     ends = [*worker.steps_s[1:], max(worker.finish_s, *worker.steps_s[-1:], 0.0)]
     for step, (begin_s, end_s) in enumerate(zip(worker.steps_s, ends, strict=False)):
         if begin_s < until_s:
-            yield _slice(rank, STEP, 0, f"step {step}", begin_s, end_s)
+            yield _make_slice(rank, STEP, 0, f"step {step}", begin_s, end_s)
     streams = [merged(intervals[intervals[:, 0] < until_s]) for intervals in worker.computing_s]
     for row, intervals in enumerate(streams):
         for begin_s, end_s in intervals.tolist():
-            yield _slice(rank, COMPUTE, row, "compute", begin_s, end_s)
+            yield _make_slice(rank, COMPUTE, row, "compute", begin_s, end_s)
     lanes_free_s: list[float] = []  # the time at which each communication lane is free again
     exchanges = [exchange for exchange in worker.exchanges if exchange.came_s < until_s]
     for exchange in sorted(exchanges, key=lambda exchange: exchange.begin_s):
@@ -210,18 +210,18 @@ def _slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event
         details = {"exchange": exchange.number, "bytes": exchange.size_bytes} | (
             {"call": exchange.call} if exchange.call else {}
         )
-        yield _slice(rank, COMMUNICATION, row, exchange.name, exchange.begin_s, exchange.end_s) | {"args": details}
-    yield from _waits(rank, [wait for wait in worker.waits if wait.begin_s < until_s], exchanges, streams)
+        yield _make_slice(rank, COMMUNICATION, row, exchange.name, exchange.begin_s, exchange.end_s) | {"args": details}
+    yield from _make_wait_slices(rank, [wait for wait in worker.waits if wait.begin_s < until_s], exchanges, streams)
 
 
-def _waits(
-    rank: int, others: Sequence[Waited], exchanges: Sequence[Exchanged], streams: Sequence[np.ndarray]
+def _make_wait_slices(
+    rank: int, other_waits: Sequence[Waited], exchanges: Sequence[Exchanged], streams: Sequence[np.ndarray]
 ) -> Iterator[Event]:
     """Yield the parts of a worker's waits in which it neither computed nor communicated."""
     travelling = np.array([(exchange.begin_s, exchange.end_s) for exchange in exchanges]).reshape(-1, 2)
     busy = merged(np.concatenate([*streams, travelling]))
     waits: list[tuple[Waited, Event]] = []
-    for each in others:
+    for each in other_waits:
         waits.append((each, {} if each.host_s is None else {"host_us": each.host_s * 1e6}))
     for part in exchanges:
         if part.came_s < part.begin_s:
@@ -230,17 +230,17 @@ def _waits(
     waits.sort(key=lambda wait: wait[0].begin_s)
     for index, begin_s, end_s in exposed([(wait.begin_s, wait.end_s) for wait, _ in waits], busy):
         each, details = waits[index]
-        yield _slice(rank, WAIT, 0, each.name, begin_s, end_s) | ({"args": details} if details else {})
+        yield _make_slice(rank, WAIT, 0, each.name, begin_s, end_s) | ({"args": details} if details else {})
 
 
-def _slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s: float) -> Event:
+def _make_slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s: float) -> Event:
     begin = max(0, round(begin_s * 1e9))
     end = max(0, round(end_s * 1e9))
     lane = (category, row)
     return {"ph": "X", "cat": category, "name": name, "pid": rank, "tid": lane, "ts": begin, "dur": end - begin}
 
 
-def _connect(slices: Sequence[Event]) -> None:
+def _connect_exchanges(slices: Sequence[Event]) -> None:
     """Add each exchange's size to its slices, and draw an arrow from each slice to the next."""
     exchanges: dict[int, list[Event]] = {}
     for event in slices:
@@ -275,9 +275,9 @@ def _name_lanes(slices: Iterable[Event]) -> Iterator[Event]:
         event["tid"] = numbers[event["pid"], event["tid"]]
 
 
-def _end(until: float, slices: Sequence[Event]) -> Iterator[Event]:
+def _mark_end(until_ns: float, slices: Sequence[Event]) -> Iterator[Event]:
     """Yield a mark at the end of an incomplete timeline."""
-    for first in slices[:1] if until < inf else ():
+    for first in slices[:1] if until_ns < inf else ():
         message = f"the timeline ends here: it has the first {MAX_EVENTS} events at most"
         yield {
             "ph": "i",
@@ -285,5 +285,5 @@ def _end(until: float, slices: Sequence[Event]) -> Iterator[Event]:
             "name": message,
             "pid": first["pid"],
             "tid": first["tid"],
-            "ts": microseconds(round(until)),
+            "ts": microseconds(round(until_ns)),
         }

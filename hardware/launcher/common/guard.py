@@ -26,7 +26,7 @@ def guarded() -> Iterator[int]:
     read_end, write_end = os.pipe()
     adopt()
     if not fork():
-        _wait(read_end, write_end)
+        _wait_and_kill_ranks(read_end, write_end)
     os.close(read_end)
     try:
         yield write_end
@@ -74,7 +74,7 @@ def kill(pid: int) -> None:
         kill(child)
 
 
-def _wait(reads: int, writes: int) -> None:
+def _wait_and_kill_ranks(read_end: int, write_end: int) -> None:
     """Wait in the guard's process until the launcher has ended, and then kill the ranks.
 
     The id of a rank that has ended long ago can be that of another program by then, which has its own session.
@@ -82,8 +82,8 @@ def _wait(reads: int, writes: int) -> None:
     session = os.getsid(0)
     try:
         os.setsid()  # Ctrl-C is not for this process
-        os.close(writes)
-        with os.fdopen(reads) as pids:
+        os.close(write_end)
+        with os.fdopen(read_end) as pids:
             for pid in pids.read().split():
                 with suppress(ProcessLookupError):
                     if os.getsid(int(pid)) == session:

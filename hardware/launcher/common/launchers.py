@@ -144,12 +144,12 @@ def refuse_in_script() -> None:
     system = os.system
 
     @wraps(popen)
-    def checked_popen(process: subprocess.Popen, args: Any, *others: Any, **options: Any) -> None:
-        _check(args)
-        popen(process, args, *others, **options)
+    def checked_popen(process: subprocess.Popen, args: Any, *more_args: Any, **options: Any) -> None:
+        _refuse_launcher(args)
+        popen(process, args, *more_args, **options)
 
     def checked_system(command: Any) -> int:
-        _check(command)
+        _refuse_launcher(command)
         return system(command)
 
     def launch_agent(*_: Any, **__: Any) -> NoReturn:
@@ -163,7 +163,7 @@ def refuse_in_script() -> None:
     after_import("torch.distributed.launcher.api", lambda api: patch(api, "launch_agent", launch_agent))
 
 
-def _check(command: Any) -> None:
+def _refuse_launcher(command: Any) -> None:
     """Refuse a program with its arguments, or a line for the shell, that runs a script under a launcher."""
     if isinstance(command, str):
         try:

@@ -36,19 +36,19 @@ class MemoryGuard:
         before, self._free_bytes = self._free_bytes, free_bytes()
         if self._free_bytes - max(0, before - self._free_bytes) >= self._reserve_bytes:
             return
-        if (held_bytes := _held_bytes(os.getpid())) > self._reserve_bytes:  # otherwise ending them would not help
+        if (held_bytes := _count_held_bytes(os.getpid())) > self._reserve_bytes:  # otherwise ending them would not help
             raise UserError(
                 f"the script outgrows this machine: its ranks hold {held_bytes / GIB:.3g} GiB, and only "
                 f"{self._free_bytes / GIB:.2g} GiB are left: {self._remedy}"
             )
 
 
-def _held_bytes(pid: int) -> int:
+def _count_held_bytes(pid: int) -> int:
     """Return the resident memory of all processes below one, without the files that they have mapped."""
     total = 0
     for child in children(pid):
         with suppress(OSError):  # it has ended
             _, resident, shared, *_ = map(int, Path(f"/proc/{child}/statm").read_text().split())
             total += (resident - shared) * mmap.PAGESIZE
-        total += _held_bytes(child)
+        total += _count_held_bytes(child)
     return total

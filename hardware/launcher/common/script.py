@@ -68,7 +68,7 @@ class Script:
     def run(self, rank: int) -> None:
         """Run the script, as the module `__main__`; see `explain` for what it raises."""
         self.prepare()
-        self.explain(rank, self._main)
+        self.explain(rank, self._run_as_main)
 
     def prepare(self) -> None:
         """Give this process the script's arguments, and let it import what the script would."""
@@ -77,7 +77,7 @@ class Script:
         release("algorithms", "experiments")
         launchers.refuse_in_script()
 
-    def _main(self) -> None:
+    def _run_as_main(self) -> None:
         main = sys.modules["__main__"] = sys.modules["__mp_main__"] = ModuleType("__main__")
         vars(main).update(__file__=str(self._path), __builtins__=__builtins__)
         refuse_clashes(self._path, "", claimed)
@@ -102,9 +102,9 @@ class Script:
                 words = "" if isinstance(request.code, int) else f": {request.code}"
                 raise Exited(f"rank {rank} exited with status {status}{words}", status) from None
         except ProcessException as error:
-            raise _of_child(error) from None
+            raise _convert_child_error(error) from None
         except WorkerFailed as error:
-            raise WorkerFailed(str(error), _details(error)) from error
+            raise WorkerFailed(str(error), _format_traceback(error)) from error
         except NameClash as error:
             raise UserError(str(error)) from error
         except UserError as error:
@@ -115,7 +115,7 @@ class Script:
             words = f"rank {rank} failed: {describe_error(error)}{self._advice(error)}"
             if "DefaultCPUAllocator: can't allocate memory" in words:
                 words += " (--fake predicts the script on simulated GPUs without this memory)"
-            raise WorkerFailed(words, _details(error)) from error
+            raise WorkerFailed(words, _format_traceback(error)) from error
 
     def _place(self, error: Exception) -> str:
         """Return the line in the script's folder at which an error was raised, to put behind its message."""
@@ -124,7 +124,7 @@ class Script:
         return f", at {os.path.relpath(script_frames[-1].filename)}:{script_frames[-1].lineno}" if script_frames else ""
 
 
-def _of_child(error: ProcessException) -> TwinclockError:
+def _convert_child_error(error: ProcessException) -> TwinclockError:
     """Return the failure of a rank that the script has spawned."""
     if isinstance(failure := getattr(error, "failure", None), TwinclockError):  # the rank was simulated
         return failure
@@ -183,7 +183,7 @@ def failure_of(note: Note) -> TwinclockError:
     return Exited(message, status) if status else WorkerFailed(message, details)
 
 
-def _details(error: Exception) -> str:
+def _format_traceback(error: Exception) -> str:
     """Return the traceback below the line that runs the script, down to where our own code begins."""
     report = traceback.TracebackException.from_exception(error)
     frames = list(dropwhile(lambda frame: "runpy" in frame.filename or frame.filename.startswith(_ABOVE), report.stack))

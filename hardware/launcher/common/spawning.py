@@ -38,22 +38,24 @@ _PLACE = ("RANK", "LOCAL_RANK", "ROLE_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "
 
 def is_a_rank(process: BaseProcess) -> bool:
     """Return whether a process is to run code of the user's that calls `init_process_group`, directly or not."""
-    reach = _reach_of([process._target, type(process).run], [*process._args, *process._kwargs.values()], type(process))
+    reach = _find_reach(
+        [process._target, type(process).run], [*process._args, *process._kwargs.values()], type(process)
+    )
     return bool(reach.names & _MAKE_GROUPS)
 
 
 def may_make_group(function: Callable[..., Any], arguments: Iterable[object]) -> bool:
     """Return whether the function of a spawn is a library's, or can call `init_process_group`."""
-    reach = _reach_of([function], arguments)
+    reach = _find_reach([function], arguments)
     return not reach.has_code or bool(reach.names & _MAKE_GROUPS)
 
 
 def may_read_node(function: Callable[..., Any], arguments: Iterable[object]) -> bool:
     """Return whether the function of a spawn can read the number of its node."""
-    return bool(_reach_of([function], arguments).names & {"NODE_RANK", "GROUP_RANK"})
+    return bool(_find_reach([function], arguments).names & {"NODE_RANK", "GROUP_RANK"})
 
 
-def _reach_of(functions: Iterable[object], arguments: Iterable[object], owner: type = object) -> "_Reach":
+def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner: type = object) -> "_Reach":
     reach = _Reach(owner)
     reach.follow(functions)
     if reach.has_code:  # else it is a library's process, such as a DataLoader's worker
@@ -70,33 +72,33 @@ class _Reach:
         self._owners: list[Any] = list(owner.__mro__)  # the modules and classes in which attributes are looked up
         self._seen: dict[int, object] = {}
 
-    def follow(self, things: Iterable[object]) -> None:
+    def follow(self, objects: Iterable[object]) -> None:
         """Add the functions among these objects, and what they refer to."""
-        while unseen := {id(target): target for target in things if id(target) not in self._seen}:
+        while unseen := {id(target): target for target in objects if id(target) not in self._seen}:
             self._seen |= unseen
-            things = [referent for target in unseen.values() for referent in self._behind(target)]
-            things += [vars(owner).get(name) for owner in self._owners for name in self.names]
+            objects = [referent for target in unseen.values() for referent in self._list_referents(target)]
+            objects += [vars(owner).get(name) for owner in self._owners for name in self.names]
 
-    def _behind(self, thing: Any) -> list[object]:
-        kind = type(thing)
+    def _list_referents(self, target: Any) -> list[object]:
+        kind = type(target)
         if kind is partial:
-            return [thing.func, *thing.args, *thing.keywords.values()]
+            return [target.func, *target.args, *target.keywords.values()]
         if kind is MethodType:
-            self._owners += type(thing.__self__).__mro__
+            self._owners += type(target.__self__).__mro__
         if kind in (MethodType, staticmethod, classmethod):
-            return [thing.__func__]
+            return [target.__func__]
         if kind is FunctionType:
-            if thing.__code__.co_filename.startswith(LIBRARIES):
-                return [getattr(thing, "__wrapped__", None)]
-            names = _names(thing.__code__)
+            if target.__code__.co_filename.startswith(LIBRARIES):
+                return [getattr(target, "__wrapped__", None)]
+            names = _names(target.__code__)
             self.has_code = True
             self.names |= names
-            return [*map(thing.__globals__.get, names), *map(_content, thing.__closure__ or ())]
+            return [*map(target.__globals__.get, names), *map(_content, target.__closure__ or ())]
         if issubclass(kind, type):
-            self._owners += thing.__mro__
-            return [vars(base).get("__init__") for base in thing.__mro__]
-        if issubclass(kind, ModuleType) and not (vars(thing).get("__file__") or "<").startswith(LIBRARIES):
-            self._owners.append(thing)
+            self._owners += target.__mro__
+            return [vars(base).get("__init__") for base in target.__mro__]
+        if issubclass(kind, ModuleType) and not (vars(target).get("__file__") or "<").startswith(LIBRARIES):
+            self._owners.append(target)
         return []
 
 

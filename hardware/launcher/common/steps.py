@@ -58,14 +58,17 @@ class Steps:
         self._owner = os.getpid(), threading.get_ident()
         self._has_begun = self._is_marked = self._is_in_backward = False
         self._stepped = set[int]()  # the optimizers that have stepped since the end of the last step
-        self._hooks = register_optimizer_step_pre_hook(self._before), register_optimizer_step_post_hook(self._after)
+        self._hooks = (
+            register_optimizer_step_pre_hook(self._before_step),
+            register_optimizer_step_post_hook(self._after_step),
+        )
         self._updates = Updates()
         self._infers = True
         self._passes = 0
         self._backward = torch.autograd.backward
         self._patches = [
-            patch(torch.autograd, "backward", self._watched(self._backward)),
-            patch(torch.autograd, "grad", self._watched(torch.autograd.grad)),
+            patch(torch.autograd, "backward", self._wrap_backward(self._backward)),
+            patch(torch.autograd, "grad", self._wrap_backward(torch.autograd.grad)),
         ]
         _counting.append(self)
 
@@ -82,15 +85,15 @@ class Steps:
             is_counted, self._is_marked = not self._is_marked and bool(self._stepped), True
             self._stop_watching()
             if not is_counted:
-                self._end(self._updates.parameters())
+                self._end_step(self._updates.parameters())
 
     def _is_owner(self) -> bool:
         return (os.getpid(), threading.get_ident()) == self._owner
 
-    def _before(self, *_: Any) -> None:
+    def _before_step(self, *_: Any) -> None:
         self._has_begun = not self._is_marked
 
-    def _after(self, optimizer: Optimizer, *_: Any) -> None:
+    def _after_step(self, optimizer: Optimizer, *_: Any) -> None:
         if not self._has_begun or not self._is_owner():
             return
         self._has_begun = False
@@ -100,15 +103,15 @@ class Steps:
             self._stepped.add(id(optimizer))
             return
         self._stepped = {id(optimizer)}
-        self._end([group["params"] for group in optimizer.param_groups])
+        self._end_step([group["params"] for group in optimizer.param_groups])
 
-    def _end(self, parameters: list[Any]) -> None:
+    def _end_step(self, parameters: list[Any]) -> None:
         self.count += 1
         self._ended(parameters)
         if self._limit is not None and self.count >= self._limit:
             raise Stopped
 
-    def _watched(self, differentiate: Callable[..., Any]) -> Callable[..., Any]:
+    def _wrap_backward(self, differentiate: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that runs a backward pass, and before it ends a step if parameters were updated."""
 
         @wraps(differentiate)
@@ -131,14 +134,14 @@ class Steps:
         if self._infers and self._updates.have_happened():
             self._infers = self.count > 0 or not has_optimizer()
             if self._infers and self.count == 0:
-                _say(
+                _print_note(
                     "the script has no torch.optim.Optimizer, so a step ends at the first backward pass after its "
                     f"parameters were updated or their gradients cleared; if that is wrong, {MARK}"
                 )
             if self._infers:
-                self._end(self._updates.parameters())
+                self._end_step(self._updates.parameters())
         if self._passes == _PATIENCE and self.count == 0 and self._limit is not None:
-            _say(f"no step has ended in {_PATIENCE} backward passes, and only steps stop the script: {MARK}")
+            _print_note(f"no step has ended in {_PATIENCE} backward passes, and only steps stop the script: {MARK}")
         self._passes += 1
 
     def _stop_watching(self) -> None:
@@ -148,5 +151,5 @@ class Steps:
                 replacement.undo()
 
 
-def _say(sentence: str) -> None:
+def _print_note(sentence: str) -> None:
     print(f"note: {sentence}", file=sys.stderr, flush=True)

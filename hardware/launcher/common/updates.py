@@ -42,7 +42,7 @@ class Updates:
     def watch(self, outputs: Any) -> None:
         """Watch the tensors whose gradients a backward pass from these outputs accumulates, unless some are watched."""
         if not any(reference() is not None for reference, *_ in self._seen):
-            self._leaves = [weakref.ref(leaf) for leaf in _leaves(outputs)]
+            self._leaves = [weakref.ref(leaf) for leaf in _find_leaves(outputs)]
 
     def note(self) -> None:
         """Note the state after a backward pass. FSDP's unsharded parameters have no gradients, and are left out."""
@@ -55,7 +55,7 @@ def has_optimizer() -> bool:
     return any(issubclass(type(instance), Optimizer) for instance in gc.get_objects())
 
 
-def _leaves(outputs: Any) -> Iterator[torch.Tensor]:
+def _find_leaves(outputs: Any) -> Iterator[torch.Tensor]:
     tensors = outputs if isinstance(outputs, list | tuple) else [outputs]
     nodes = [tensor.grad_fn for tensor in tensors if getattr(tensor, "grad_fn", None) is not None]
     visited = set(nodes)
