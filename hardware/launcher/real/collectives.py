@@ -108,12 +108,12 @@ class Collectives:
 
     def _make_kernel(self, name: str) -> Callable[..., Any]:
         operator = getattr(torch.ops.c10d, name).default
-        kind, given = OPERATORS[name]
+        kind, payload_at = OPERATORS[name]
         meter = self._meter
-        at = {argument.name: position for position, argument in enumerate(operator._schema.arguments)}
-        at_group = at["process_group"]
-        at_async = at.get("async_op")
-        at_peer = at.get("dst", at.get("src"))
+        positions = {argument.name: position for position, argument in enumerate(operator._schema.arguments)}
+        group_at = positions["process_group"]
+        async_at = positions.get("async_op")
+        peer_at = positions.get("dst", positions.get("src"))
 
         def call(keys: Any, *arguments: Any) -> Any:
             keys = keys.remove(_Key.BackendSelect)
@@ -122,18 +122,18 @@ class Collectives:
                 return operator.redispatch(keys, *arguments)
             if is_on_gpu:
                 self._on_gpu(arguments[0])
-            group = dist.ProcessGroup.unbox(arguments[at_group])
-            size_bytes = 0 if kind == "barrier" else _count_bytes(arguments[given])
-            if "tag" in at:
+            group = dist.ProcessGroup.unbox(arguments[group_at])
+            size_bytes = 0 if kind == "barrier" else _count_bytes(arguments[payload_at])
+            if "tag" in positions:
                 log = meter.messages
-                peer = ANYONE if at_peer is None else arguments[at_peer]
+                peer = ANYONE if peer_at is None else arguments[peer_at]
                 route = (group.rank(), peer) if kind == "send" else (peer, group.rank())
-                described = kind, size_bytes, group.group_name, arguments[at["tag"]], *route
-                place = meter.start(log, size_bytes if kind == "send" else 0, described)
+                description = kind, size_bytes, group.group_name, arguments[positions["tag"]], *route
+                place = meter.start(log, size_bytes if kind == "send" else 0, description)
                 if kind == "send":
-                    self.sent.add(size_bytes, frozenset(self._ranks_of(group)[0][each] for each in route))
+                    self.sent.add(size_bytes, frozenset(self._ranks_of(group)[0][rank] for rank in route))
             else:
-                if kind in _ROOT_GIVES and (arguments[at["root_rank"]] == group.rank()) != _ROOT_GIVES[kind]:
+                if kind in _ROOT_GIVES and (arguments[positions["root_rank"]] == group.rank()) != _ROOT_GIVES[kind]:
                     size_bytes = 0
                 log = self._log(group.group_name)
                 place = meter.start(log, size_bytes if group.size() > 1 else 0, (kind, size_bytes))
@@ -143,7 +143,7 @@ class Collectives:
             if work is None:  # NCCL returns no handle for an operation on the caller's own stream, or in a batch
                 meter.finish(log, place)
                 return result
-            is_async = at_async is None or len(arguments) <= at_async or arguments[at_async]  # defaults are left out
+            is_async = async_at is None or len(arguments) <= async_at or arguments[async_at]  # defaults are left out
             self._entries[work] = log, place, is_async
             if is_async and log is not meter.messages:
                 meter.leave_running(log, place, kind)
@@ -189,5 +189,5 @@ class Collectives:
 
 def _count_bytes(given: Any) -> int:
     if isinstance(given, list):
-        return sum([_count_bytes(each) for each in given])
+        return sum([_count_bytes(part) for part in given])
     return given._indices().nbytes + given._values().nbytes if given.is_sparse else given.nbytes

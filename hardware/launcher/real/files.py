@@ -78,10 +78,10 @@ class RankFiles:
 
     def events(self) -> Events:
         """Return the events of the journal's whole lines."""
-        found: Events = defaultdict(list)
+        events: Events = defaultdict(list)
         for kind, *details in read_lines(self.journal).entries:
-            found[kind].append(details)
-        return found
+            events[kind].append(details)
+        return events
 
 
 class RoleFiles:
@@ -132,10 +132,10 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
     began_s = None
     for number in count():
         files = [RankFiles(folder, number, rank) for rank in range(num_ranks)]
-        events = [each.events() for each in files]
+        events = [rank_files.events() for rank_files in files]
         if not any(events):
             break
-        start_s = min(time_s for each in events for (time_s,) in each["started"])
+        start_s = min(time_s for journal in events for (time_s,) in journal["started"])
         began_s = start_s if began_s is None else began_s
         attempt = _from_journals(events, start_s)
         attempt.start_s = start_s - began_s
@@ -151,31 +151,31 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
 def _spawns(folder: Path, number: int) -> Iterator[Attempt]:
     """Yield an attempt for each spawn of a parent in which a rank has begun."""
     names = [list(map(int, path.name.split(".")[1:3])) for path in folder.glob(f"{number}.*.journal")]
-    for spawn, last in sorted({each[0]: each[1] for each in sorted(names) if each[0]}.items()):
+    for spawn, last in sorted({pair[0]: pair[1] for pair in sorted(names) if pair[0]}.items()):
         files = [RankFiles(folder, number, rank, spawn) for rank in range(last + 1)]
-        events = [each.events() for each in files]
-        if started_s := [time_s for each in events for (time_s,) in each["started"]]:
+        events = [rank_files.events() for rank_files in files]
+        if started_s := [time_s for journal in events for (time_s,) in journal["started"]]:
             attempt = _from_journals(events, min(started_s))
             attempt.num_spawned = len(files)
-            if failed := [told for each in events for told in each["failed"]]:
-                attempt.failure = failure_of(min(failed, key=lambda told: told[0])[1])
+            if failed := [failure for journal in events for failure in journal["failed"]]:
+                attempt.failure = failure_of(min(failed, key=lambda failure: failure[0])[1])
             _complete(attempt, files, events, min(started_s))
             yield attempt
 
 
 def _complete(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float) -> None:
     """Add what ranks write at their end, if all have ended well."""
-    if all(each["finished"] for each in events):
-        attempt.metrics["comm/bytes_total"] = sum(each["finished"][0][1] for each in events)
-        attempt.sent = [pickle.loads(each.sent.read_bytes()) for each in files]
-        _add_ledgers(attempt, [pickle.loads(each.ledger.read_bytes()) for each in files], start_s)
+    if all(journal["finished"] for journal in events):
+        attempt.metrics["comm/bytes_total"] = sum(journal["finished"][0][1] for journal in events)
+        attempt.sent = [pickle.loads(rank_files.sent.read_bytes()) for rank_files in files]
+        _add_ledgers(attempt, [pickle.loads(rank_files.ledger.read_bytes()) for rank_files in files], start_s)
 
 
 def _from_journals(events: Sequence[Events], start_s: float) -> Attempt:
-    logged = next((each["logged"] for each in events if each["logged"]), [])
+    logged = next((journal["logged"] for journal in events if journal["logged"]), [])
     return Attempt(
-        end_s=max(time_s for each in events for own in each.values() for time_s, *_ in own) - start_s,
-        steps_s=last_of_all([[time_s - start_s for (time_s,) in each["stepped"]] for each in events]),
+        end_s=max(time_s for journal in events for entries in journal.values() for time_s, *_ in entries) - start_s,
+        steps_s=last_of_all([[time_s - start_s for (time_s,) in journal["stepped"]] for journal in events]),
         logged=[Logged(time_s - start_s, step, values) for time_s, step, values in logged],
         notes=[note for _, note in events[0]["note"]],
     )
@@ -187,24 +187,26 @@ def _failure(events: Sequence[Events], rank: int, status: int) -> TwinclockError
         if status < 0:
             return WorkerFailed(f"rank {rank} was killed by {signal.Signals(-status).name}")
         return Exited(f"rank {rank} exited with status {status}", status)
-    return failure_of(min((each["failed"][0] for each in events if each["failed"]), key=lambda told: told[0])[1])
+    return failure_of(
+        min((journal["failed"][0] for journal in events if journal["failed"]), key=lambda failure: failure[0])[1]
+    )
 
 
 def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) -> None:
     """Add how the ranks have spent their time, and replace the host's times of steps by those of their devices."""
     details = [ledger.details for ledger in ledgers if ledger.details is not None]
-    attempt.steps_s = last_of_all([(each.steps - start_s).tolist() for each in details])
+    attempt.steps_s = last_of_all([(rank_details.steps - start_s).tolist() for rank_details in details])
     attempt.end_s = max(ledger.finish_s for ledger in ledgers) - start_s
     begin_s, end_s = (start_s + time_s for time_s in measured(attempt.steps_s, attempt.end_s))
-    nobody = [0.0] * len(ledgers)
-    breakdown = break_down([_between(ledger, begin_s, end_s) for ledger in ledgers], begin_s, nobody)
+    zeros = [0.0] * len(ledgers)
+    breakdown = break_down([_between(ledger, begin_s, end_s) for ledger in ledgers], begin_s, zeros)
     attempt.workers = breakdown.workers
     attempt.metrics |= disturbance([ledger.cores for ledger in ledgers])
     if breakdown.overlap_frac is not None and len(ledgers) > 1:
         attempt.metrics["perf/overlap_frac"] = breakdown.overlap_frac
     shown = [
-        replace(one, details=replace(own, steps=own.steps[: own.kept]))
-        for one, own in zip(ledgers, details, strict=True)
+        replace(ledger, details=replace(rank_details, steps=rank_details.steps[: rank_details.kept]))
+        for ledger, rank_details in zip(ledgers, details, strict=True)
     ]
     names = [f"rank {rank}" for rank in range(len(ledgers))]
     clock = RunClock(start_s, [[]], [0.0])

@@ -63,7 +63,7 @@ class ScriptStopwatch(Stopwatch):
             tensors = tensors[0]
         if self.device is None and getattr(tensors, "is_cuda", False):
             self.device, self._events = tensors.device, stopwatch_of(tensors.device, "nccl")
-            self._events.keep_readings(lambda: [each for holder in self._holders for each in holder()])
+            self._events.keep_readings(lambda: [readings for holder in self._holders for readings in holder()])
 
     @override
     def now(self) -> float:
@@ -71,13 +71,13 @@ class ScriptStopwatch(Stopwatch):
 
     @override
     def seconds(self, notes: np.ndarray) -> np.ndarray:
-        of_events = notes if self._events is None else self._events.seconds(np.where(notes < 0, np.nan, notes))
-        return np.where(notes < 0, -notes, of_events)
+        event_times_s = notes if self._events is None else self._events.seconds(np.where(notes < 0, np.nan, notes))
+        return np.where(notes < 0, -notes, event_times_s)
 
     @override
     def peek_seconds(self, notes: np.ndarray) -> np.ndarray:
-        of_events = notes if self._events is None else self._events.peek_seconds(np.where(notes < 0, np.nan, notes))
-        return np.where(notes < 0, -notes, of_events)
+        event_times_s = notes if self._events is None else self._events.peek_seconds(np.where(notes < 0, np.nan, notes))
+        return np.where(notes < 0, -notes, event_times_s)
 
     @override
     def keep_readings(self, list_readings: Callable[[], Iterable[array]]) -> None:
@@ -232,7 +232,7 @@ def arrive(*fields: Any) -> None:
 def _take(seat: Seat, job: Job) -> None:
     """Record the process that this one is about to run."""
     apply_changes(seat.variables)
-    errors, bootstrap = os.dup(2), BaseProcess._bootstrap  # type: ignore[attr-defined]
+    saved_stderr, bootstrap = os.dup(2), BaseProcess._bootstrap  # type: ignore[attr-defined]
     recorder = _begin(job, seat.rank, RankFiles(Path(seat.folder), seat.attempt, seat.rank, seat.number))
     open_standard_streams()
     _watch_first_group(seat, recorder)
@@ -246,16 +246,16 @@ def _take(seat: Seat, job: Job) -> None:
             if not isinstance(error, SystemExit) or exit_status(error):
                 recorder.write("failed", note_of(error, seat.rank))
                 if seat.rank not in job.outputs:
-                    os.dup2(errors, 2)  # Python prints the traceback, and nothing raises it in the parent
+                    os.dup2(saved_stderr, 2)  # Python prints the traceback, and nothing raises it in the parent
                 raise
         _end(recorder, job.options)
 
     def begin(process: Any, *arguments: Any, **options: Any) -> int:
-        once.undo()
+        bootstrap_patch.undo()
         process.run = partial(recorded, process.run)
         return bootstrap(process, *arguments, **options)
 
-    once = patch(BaseProcess, "_bootstrap", begin)
+    bootstrap_patch = patch(BaseProcess, "_bootstrap", begin)
 
 
 def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
@@ -304,6 +304,6 @@ def _end(recorder: Recorder, options: Options) -> None:
 def _redirect(outputs: tuple[str, str] | None) -> None:
     """Send this rank's output and errors to the launcher's files, or nowhere."""
     for number, path in enumerate(outputs or (os.devnull, os.devnull), 1):
-        opened = os.open(path, os.O_WRONLY | os.O_APPEND)
-        os.dup2(opened, number)
-        os.close(opened)
+        descriptor = os.open(path, os.O_WRONLY | os.O_APPEND)
+        os.dup2(descriptor, number)
+        os.close(descriptor)

@@ -83,7 +83,7 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
         cpus = _cpus(hardware)
         Job(options, paths, cpus, os.sched_getaffinity(0)).write(folder)
-        status, ending = _torchrun(hardware, options, folder, [each for pair in outputs.values() for each in pair])
+        status, ending = _torchrun(hardware, options, folder, [output for pair in outputs.values() for output in pair])
         log = (folder / "log").read_text("utf-8", "replace")
         attempts = read_attempts(folder, num_ranks, log) or [Attempt()]
     last = attempts[-1]
@@ -108,24 +108,26 @@ def _cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
 def _environment(hardware: RealMachine | Gpus) -> dict[str, str]:
     threads = {"OMP_NUM_THREADS": str(hardware.intra_op_threads)}
     loopback = socket.if_indextoname(1)
-    found = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}"}
-    found |= threads | dict(os.environ) | (threads if hardware.intra_op_threads > 1 else {})
+    variables = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}"}
+    variables |= threads | dict(os.environ) | (threads if hardware.intra_op_threads > 1 else {})
     if isinstance(hardware, RealMachine):
-        found |= simd.environment(hardware.simd) | {"CUDA_VISIBLE_DEVICES": ""}  # or the run would not be one on CPUs
-    return found
+        variables |= simd.environment(hardware.simd) | {
+            "CUDA_VISIBLE_DEVICES": ""
+        }  # or the run would not be one on CPUs
+    return variables
 
 
 def _torchrun(
     hardware: RealMachine | Gpus, options: Options, folder: Path, outputs: Sequence[Output]
 ) -> tuple[int | None, BaseException | None]:
     """Run torchrun to its end; return its exit status, and the reason why this process has ended it, if it has."""
-    given = options.agent.flags
+    user_flags = options.agent.flags
     names_port = not options.agent.is_elastic and any(
-        each.startswith(("--master-port", "--rdzv-end")) for each in given
+        flag.startswith(("--master-port", "--rdzv-end")) for flag in user_flags
     )
-    flags = [f"--rdzv-id={uuid.uuid4()}", *(each for each in given if not each.startswith(_WHERE))]
+    flags = [f"--rdzv-id={uuid.uuid4()}", *(flag for flag in user_flags if not flag.startswith(_WHERE))]
     flags += ["--nnodes=1", f"--nproc-per-node={hardware.workers_offered}"]
-    rank = ["--no-python", sys.executable, "-u", "-c", _RANK, str(folder)]
+    rank_command = ["--no-python", sys.executable, "-u", "-c", _RANK, str(folder)]
     memory = MemoryGuard(PREDICT_SIMULATED)
     ending: BaseException | None = None
     with guarded() as guard, (folder / "log").open("wb") as log:
@@ -135,7 +137,7 @@ def _torchrun(
             str(_AGENT),
             str(options.agent.master_port if names_port else 0),
             *flags,
-            *rank,
+            *rank_command,
         ]
         agent = subprocess.Popen(command, stdout=log, stderr=log, env=_environment(hardware), process_group=0)
         os.write(guard, b"%d " % agent.pid)

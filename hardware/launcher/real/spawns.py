@@ -75,14 +75,16 @@ class _Spawn:
     processes: list[BaseProcess] = field(default_factory=list)
 
     def is_running(self) -> bool:
-        return not self.processes or any(not each._closed and each._popen.returncode is None for each in self.processes)
+        return not self.processes or any(
+            not process._closed and process._popen.returncode is None for process in self.processes
+        )
 
     def has_group(self) -> bool:
         return RoleFiles(self.folder, self.attempt).grouped.exists()
 
     def has_stepped(self) -> bool:
         files = (RankFiles(self.folder, self.attempt, rank, self.number) for rank in range(len(self.processes)))
-        return any(each.events()["stepped"] for each in files)
+        return any(rank_files.events()["stepped"] for rank_files in files)
 
 
 def needs_other_ranks(seat: Seat, size: int) -> bool:
@@ -227,8 +229,8 @@ class Parent:
         self._spawn = _Spawn(self._folder, self._attempt, self._spawn.number + 1, size, may_group, is_awaited)
         self.role.add_spawn(self._spawn)
         self._files.spawned.touch()
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self._port = str(free.getsockname()[1])
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            self._port = str(listener.getsockname()[1])
 
     def _start_processes(
         self, of_torch: Callable[..., Any], fn: Any, args: Any = (), nprocs: int = 1, *others: Any, **options: Any
@@ -262,14 +264,16 @@ class Parent:
     def _seat(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
         spawn = self._spawn
         rank = len(spawn.processes)
-        own: dict[str, str | None] = dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank))
-        own |= {"MASTER_PORT": self._port, _AGENT_STORE: None}
+        variables: dict[str, str | None] = dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank))
+        variables |= {"MASTER_PORT": self._port, _AGENT_STORE: None}
         if spawn.size is not None:
-            own |= dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE"), str(spawn.size))
-        own |= {name: value for name, value in spawning.changes_since(self._environment).items() if name in own}
-        inherited = {name: os.environ.get(name) for name in own} | spawning.read_place()
-        where = str(self._folder), self._attempt, spawn.number, rank
-        seat = Seat(*where, own, os.getpid(), inherited, spawn.may_group, int(self._environment["WORLD_SIZE"]))
+            variables |= dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE"), str(spawn.size))
+        variables |= {
+            name: value for name, value in spawning.changes_since(self._environment).items() if name in variables
+        }
+        inherited = {name: os.environ.get(name) for name in variables} | spawning.read_place()
+        location = str(self._folder), self._attempt, spawn.number, rank
+        seat = Seat(*location, variables, os.getpid(), inherited, spawn.may_group, int(self._environment["WORLD_SIZE"]))
         if (process._start_method or multiprocessing.get_start_method()) == "fork":
             process._bootstrap = partial(self._forked, process, seat)
             start(process)
@@ -278,8 +282,8 @@ class Parent:
             arrival = spawning.OnArrival(
                 f"{BEGIN}; from hardware.launcher.real.rank import arrive; arrive{tuple(seat)}"
             )
-            data = multiprocessing.spawn.get_preparation_data
-            with patch(multiprocessing.spawn, "get_preparation_data", lambda name: data(name) | {"": arrival}):
+            get_data = multiprocessing.spawn.get_preparation_data
+            with patch(multiprocessing.spawn, "get_preparation_data", lambda name: get_data(name) | {"": arrival}):
                 start(process)
         spawn.processes.append(process)
         self._files.name_count(spawn.number, rank + 1, is_final=False).touch()

@@ -24,14 +24,14 @@ def _remember(module: ModuleType) -> None:
         return
     propagate = names[_FLAG]
     strided = names["_StridedShard"]
-    plain: list[Any] = [None]  # the latest arguments without a strided shard, for which the function does nothing
+    last_plain: list[Any] = [None]  # the latest arguments without a strided shard, for which the function does nothing
 
     def unless_plain(strategy: Any, schema: Any) -> None:
-        if schema.args_schema is plain[0]:
+        if schema.args_schema is last_plain[0]:
             return
-        if any(isinstance(each, strided) for spec in schema.args_spec for each in spec.placements):
+        if any(isinstance(placement, strided) for spec in schema.args_spec for placement in spec.placements):
             propagate(strategy, schema)
         else:
-            plain[0] = schema.args_schema
+            last_plain[0] = schema.args_schema
 
     patch(module, _FLAG, unless_plain)

@@ -43,7 +43,7 @@ _counters = list[IO[bytes]]()  # the memory counters of the ranks that are being
 def names_gpus(script: Path, arguments: Sequence[str]) -> bool:
     """Return whether the text of a script or its arguments name GPUs."""
     text = script.read_text("utf-8", "replace")
-    return any(name in words for words in (text, *arguments) for name in _NAMES)
+    return any(name in source for source in (text, *arguments) for name in _NAMES)
 
 
 def has_gpus(compute: Compute) -> bool:
@@ -158,12 +158,12 @@ class Opening:
 
     def _wait_to_print(self) -> None:
         """Let the host wait for a tensor that it prints, since torch hides the operators of that from modes."""
-        text = torch.Tensor.__repr__
+        to_text = torch.Tensor.__repr__
 
         def waiting(tensor: torch.Tensor, **options: Any) -> str:
             if tensor.is_cuda:
                 self._costs.wait()
-            return text(tensor, **options)
+            return to_text(tensor, **options)
 
         patch(torch.Tensor, "__repr__", waiting)
 

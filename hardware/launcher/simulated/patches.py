@@ -118,10 +118,10 @@ def _refused(compiles: bool) -> Iterator[None]:
             )
         return compiling.compiled(*arguments, **options)
 
-    meanings: dict[str, Callable] = {"is_available": lambda: False, "device_count": lambda: 0}
-    meanings |= {"set_device": cuda, "_lazy_init": cuda}  # torch calls the latter before it puts anything on a GPU
+    replacements: dict[str, Callable] = {"is_available": lambda: False, "device_count": lambda: 0}
+    replacements |= {"set_device": cuda, "_lazy_init": cuda}  # torch calls the latter before it puts anything on a GPU
     with (
-        replaced(torch.cuda, meanings, _in_rank),
+        replaced(torch.cuda, replacements, _in_rank),
         replaced(torch.distributed.rpc, {"init_rpc": remote}, _in_rank),
         replaced(torch, {"compile": uncompiled}, lambda: _in_rank() and not compiles),
     ):
@@ -163,12 +163,12 @@ def _joined(rank: int, size: int) -> tuple[int, int]:
         if not _here.parent.role.is_rank:
             return 0, 1  # as a test without a spawn makes it
     if rank not in (-1, _here.rank) or size not in (-1, _here.num_ranks):
-        asked = f"init_process_group(rank={rank}, world_size={size}) must agree with"
-        own = f"this is rank {_here.rank} of {_here.num_ranks}"
+        request = f"init_process_group(rank={rank}, world_size={size}) must agree with"
+        actual = f"this is rank {_here.rank} of {_here.num_ranks}"
         if _here.parent is not None:
-            raise UserError(f"{asked} the launcher: {own}: leave both out, or read RANK and WORLD_SIZE")
+            raise UserError(f"{request} the launcher: {actual}: leave both out, or read RANK and WORLD_SIZE")
         raise UserError(
-            f"{asked} the order and the number of the processes that were started together: {own}; --nnodes says "
+            f"{request} the order and the number of the processes that were started together: {actual}; --nnodes says "
             "on how many nodes the script starts ranks"
         )
     return _here.rank, _here.num_ranks
@@ -177,7 +177,7 @@ def _joined(rank: int, size: int) -> tuple[int, int]:
 @contextmanager
 def _simulated_groups() -> Iterator[None]:
     new_group = c10d._new_process_group_helper
-    made = Counter[str]()  # torch gives the name of a destroyed group to a new one
+    name_counts = Counter[str]()  # torch gives the name of a destroyed group to a new one
 
     def rendezvous(
         url: str, rank: int = -1, world_size: int = -1, **options: Any
@@ -202,23 +202,23 @@ def _simulated_groups() -> Iterator[None]:
         if group is not dist.GroupMember.NON_GROUP_MEMBER:
             c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it
             if group.rules is None and _here.rank is not None and _here.store is not None:
-                made[name := f"{group.getGroupName()} of {list(ranks)}"] += 1
+                name_counts[name := f"{group.getGroupName()} of {list(ranks)}"] += 1
                 device = current_world().device
                 group.rules = nccl.rules(
-                    f"{name}, {made[name]}", str(backend), _here.rank, device, _here.store, is_bound
+                    f"{name}, {name_counts[name]}", str(backend), _here.rank, device, _here.store, is_bound
                 )
         return group, store
 
-    meanings: dict[str, Callable] = {
+    replacements: dict[str, Callable] = {
         "rendezvous": rendezvous,
         "_new_process_group_helper": simulated,
         "_get_default_timeout": _default_timeout,  # torch's own function refuses nccl where torch was built without it
     }
     if not hasattr(dist, "set_timeout"):  # torch 2.13 sets the timeout only of backends in C++
-        meanings["_set_pg_timeout"] = _set_timeout
+        replacements["_set_pg_timeout"] = _set_timeout
     version = {"version": lambda: (0, 0, 0)}  # torch asks for NCCL's version when it reports an error
     with (
-        replaced(c10d, meanings, lambda: _in_rank() or _here.child),
+        replaced(c10d, replacements, lambda: _in_rank() or _here.child),
         replaced(dist, {"split_group": _split_group}, _in_rank),
         replaced(torch.cuda.nccl, version, _in_rank),
         nccl.with_options(),
@@ -229,10 +229,10 @@ def _simulated_groups() -> Iterator[None]:
 def _split_group(parent_pg: Any = None, split_ranks: Any = (), timeout: Any = None, *_: Any, **options: Any) -> Any:
     """Make only this rank's group of a split, as NCCL does."""
     parent: Any = parent_pg or dist.group.WORLD
-    own = next((ranks for ranks in split_ranks if parent.rank() in ranks), None)
-    if own is None:
+    my_split = next((ranks for ranks in split_ranks if parent.rank() in ranks), None)
+    if my_split is None:
         return None
-    ranks = [dist.get_global_rank(parent, rank) for rank in own]
+    ranks = [dist.get_global_rank(parent, rank) for rank in my_split]
     backend = dist.get_backend(parent)
     return dist.new_group(ranks, timeout, backend, use_local_synchronization=True, sort_ranks=False)
 

@@ -238,7 +238,7 @@ def _begin_anew(environment: Mapping[str, str], with_gpus: bool) -> None:
 
 def _close_files() -> None:
     """Close the files that the script has left open, as Python does when it ends, and text before the file below it."""
-    files = [it for it in gc.get_objects() if issubclass(type(it), _FILES)]
-    for file in sorted(files, key=lambda it: not isinstance(it, _FILES[0])):
+    files = [instance for instance in gc.get_objects() if issubclass(type(instance), _FILES)]
+    for file in sorted(files, key=lambda file: not isinstance(file, _FILES[0])):
         with suppress(Exception):
             file.close()

@@ -34,11 +34,13 @@ def execute(hardware: Simulated, options: Options, identity: Mapping[str, Any]) 
     while True:
         last, node = attempt(later(hardware, start_s), options, identity, restarts, start_s)
         attempts.append(last)
-        counting = range(len(restarts)) if node is None else [node % len(restarts)]
-        if not isinstance(last.failure, WorkerFailed) or any(restarts[each] >= agent.max_restarts for each in counting):
+        counting_agents = range(len(restarts)) if node is None else [node % len(restarts)]
+        if not isinstance(last.failure, WorkerFailed) or any(
+            restarts[agent_index] >= agent.max_restarts for agent_index in counting_agents
+        ):
             return attempts
-        for each in counting:
-            restarts[each] += 1
+        for agent_index in counting_agents:
+            restarts[agent_index] += 1
         took_s = last.start_s - start_s + last.end_s
         start_s += (math.floor(took_s / agent.monitor_interval_s) + 1) * agent.monitor_interval_s
         print(f"note: {last.failure}; all ranks start again at {start_s:.6g} virtual s", file=sys.stderr)

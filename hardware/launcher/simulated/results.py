@@ -23,7 +23,7 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         host_s: the time that the simulation took.
     """
     places = simulation.places
-    told = [proxy.told for proxy in proxies]
+    reports = [proxy.told for proxy in proxies]
     attempt = Attempt(
         failure=simulation.failure,
         end_s=max(place.finish_s for place in places),
@@ -31,12 +31,12 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         sent=[simulation.machine.fabric.sent[place.rank].steps for place in places],
         logged=next((proxy.logged for proxy in proxies if proxy.logged), []),
         timeline=partial(write, clock="virtual", workers=workers_of([place.timelines.account for place in places])),
-        notes=list(dict.fromkeys(note for each in told for note in each.get("notes", ()))),
+        notes=list(dict.fromkeys(note for report in reports for note in report.get("notes", ()))),
     )
     attempt.metrics = _metrics(simulation, attempt.end_s, host_s)
-    if unpriced := sum((Counter(each.get("unpriced")) for each in told), Counter[str]()):
+    if unpriced := sum((Counter(report.get("unpriced")) for report in reports), Counter[str]()):
         attempt.metrics["sim/unpriced_operators"] = dict(unpriced.most_common())
-    if reads := _reads(told):
+    if reads := _reads(reports):
         attempt.metrics["predicted/reads"] = reads
     if traffic := simulation.traffic():
         attempt.facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
@@ -47,11 +47,11 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
 
 def _reads(told: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the lines of the script that read values of fake tensors, each as the first rank reported it."""
-    found: dict[str, dict[str, Any]] = {}
-    for each in told:
-        for place, (given, count) in each.get("reads", {}).items():
-            found.setdefault(place, {"place": place, "given": given, "count": count})
-    return list(found.values())
+    reads: dict[str, dict[str, Any]] = {}
+    for report in told:
+        for place, (answer, count) in report.get("reads", {}).items():
+            reads.setdefault(place, {"place": place, "given": answer, "count": count})
+    return list(reads.values())
 
 
 def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Proxy]) -> None:
@@ -73,13 +73,13 @@ def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Pro
 
 def _metrics(simulation: Simulation, end_s: float, host_s: float) -> dict[str, Any]:
     machine = simulation.machine
-    found: dict[str, Any] = {
+    metrics: dict[str, Any] = {
         "comm/bytes_total": sum(machine.fabric.sent_bytes[place.rank] for place in simulation.places)
     }
-    if died := sorted(machine.engine.died.items(), key=lambda each: each[::-1]):
-        found["run/deaths"] = [{"rank": rank, "time_s": time_s} for rank, time_s in died]
+    if died := sorted(machine.engine.died.items(), key=lambda death: death[::-1]):
+        metrics["run/deaths"] = [{"rank": rank, "time_s": time_s} for rank, time_s in died]
     if end_s > 0:
-        found["sim/slowdown"] = host_s / end_s
+        metrics["sim/slowdown"] = host_s / end_s
         for name, carried in list(simulation.traffic().items())[:1]:
-            found |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / end_s}
-    return found
+            metrics |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / end_s}
+    return metrics

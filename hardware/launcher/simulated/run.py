@@ -93,25 +93,25 @@ def attempt(
     names_gpus = gpu_opening.has_gpus(hardware.compute) and gpu_opening.names_gpus(source, options.arguments)
     if names_gpus or (options.fake and gpu_opening.has_gpus(hardware.compute)):
         gpu_opening.prepare()
-    added = environments(_nodes(hardware, options), options.agent, restarts)
+    rank_variables = environments(_nodes(hardware, options), options.agent, restarts)
     life = partial(Life, options=options, identity=identity, names_gpus=names_gpus)
 
     def spawned(requests: Sequence[Request], began: Callable[[list[int]], None]) -> Outcome:
         first = requests[0]
-        num_gpus = int(added[0]["LOCAL_WORLD_SIZE"])
+        num_gpus = int(rank_variables[0]["LOCAL_WORLD_SIZE"])
         layout = laid_out(later(hardware, first.start_s), options, requests, num_gpus, restarts)
-        own = partial(life, environments=layout.environments, spawn=first.number, children=layout.children)
-        own = partial(own, began_s=first.began_s, start_s=start_s + first.start_s)
-        outcome = _simulate(layout.hardware, options, own, began)
+        spawn_life = partial(life, environments=layout.environments, spawn=first.number, children=layout.children)
+        spawn_life = partial(spawn_life, began_s=first.began_s, start_s=start_s + first.start_s)
+        outcome = _simulate(layout.hardware, options, spawn_life, began)
         outcome.attempt.notes += layout.notes
         return outcome
 
     server = Server(spawned, options.steps)
-    of_script = partial(life, environments=added, server=server)
+    script_life = partial(life, environments=rank_variables, server=server)
     with server.serving() as spawns:
-        outcome = _simulate(hardware, options, partial(of_script, began_s=time.time() + start_s, start_s=start_s))
+        outcome = _simulate(hardware, options, partial(script_life, began_s=time.time() + start_s, start_s=start_s))
     outcome.attempt.start_s = start_s
-    node = None if outcome.failed is None else int(added[outcome.failed]["GROUP_RANK"])
+    node = None if outcome.failed is None else int(rank_variables[outcome.failed]["GROUP_RANK"])
     return with_spawns(outcome.attempt, spawns if outcome.is_parent else []), node
 
 
@@ -143,23 +143,32 @@ def _simulate(
     gate = Gate(engine)
     with _one_thread(), old_objects_at_rest(), _ranks(simulation, options, life, shown) as ranks:
         began([rank.pid for rank in ranks])
-        proxies = [Proxy(simulation, *each, gate) for each in zip(simulation.places, ranks, strict=True)]
+        proxies = [
+            Proxy(simulation, *place_and_rank, gate) for place_and_rank in zip(simulation.places, ranks, strict=True)
+        ]
         for proxy in proxies:
             proxy.keep_only_totals(proxies)
         lives = [proxy.live for proxy in proxies]
         if options.agent.max_restarts:
-            lives = [partial(_noticing_death, *each, hardware) for each in zip(proxies, ranks, strict=True)]
+            lives = [
+                partial(_noticing_death, *proxy_and_rank, hardware)
+                for proxy_and_rank in zip(proxies, ranks, strict=True)
+            ]
         look = Watch(engine, ranks, shown, gate).look
         simulation.run_lives(lives, look, stop=partial(_stop, ranks, options.agent.shutdown_timeout_s))
-    found = attempt_of(simulation, proxies, time.perf_counter() - began_s)
-    failed = next((rank for rank in ranks if rank.failure is not None and rank.failure is found.failure), None)
-    unfinished = 0 if found.failure is None else 1 if failed is None else -signal.SIGTERM
+    outcome_attempt = attempt_of(simulation, proxies, time.perf_counter() - began_s)
+    failed = next(
+        (rank for rank in ranks if rank.failure is not None and rank.failure is outcome_attempt.failure), None
+    )
+    unfinished = 0 if outcome_attempt.failure is None else 1 if failed is None else -signal.SIGTERM
     exit_codes = [0 if proxy.has_finished else int(unfinished) for proxy in proxies]
-    outcome = Outcome(found, exit_codes, None, any(proxy.has_group for proxy in proxies), gate.parents is not None)
+    outcome = Outcome(
+        outcome_attempt, exit_codes, None, any(proxy.has_group for proxy in proxies), gate.parents is not None
+    )
     if failed is None:
         return outcome
-    found.end_s = max(failed.failed_at_s, simulation.places[failed.rank].finish_s)
-    exit_codes[failed.rank] = -failed.killed_by or getattr(found.failure, "status", 1)
+    outcome_attempt.end_s = max(failed.failed_at_s, simulation.places[failed.rank].finish_s)
+    exit_codes[failed.rank] = -failed.killed_by or getattr(outcome_attempt.failure, "status", 1)
     return outcome._replace(failed=failed.rank)
 
 
@@ -187,8 +196,8 @@ def _ranks(
     """Start the ranks for this block, in processes that have torch imported and its calls replaced."""
     terminal = os.dup(1)
     try:
-        own = life(simulation, debugged=shown[0], terminal=terminal)
-        with forked(simulation.machine.num_ranks, set(shown), own, _adapted(simulation, options)) as ranks:
+        rank_life = life(simulation, debugged=shown[0], terminal=terminal)
+        with forked(simulation.machine.num_ranks, set(shown), rank_life, _adapted(simulation, options)) as ranks:
             yield ranks
     finally:
         os.close(terminal)

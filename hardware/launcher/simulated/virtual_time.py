@@ -49,8 +49,10 @@ def has_virtual_time(path: str) -> bool:
     >>> has_virtual_time("/home/me/train.py"), has_virtual_time(os.__file__), has_virtual_time(logging.__file__)
     (True, False, True)
     """
-    known = [(len(beginning), virtual) for beginning, virtual in _CLOCKS if path.startswith(beginning)]
-    return max(known, key=lambda each: (each[0], not each[1]))[1] if known else True  # of equal ones, real time wins
+    matches = [(len(beginning), virtual) for beginning, virtual in _CLOCKS if path.startswith(beginning)]
+    return (
+        max(matches, key=lambda match: (match[0], not match[1]))[1] if matches else True
+    )  # of equal ones, real time wins
 
 
 def _caller_has(depth: int) -> bool:
@@ -113,14 +115,14 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
     """
 
     def clock() -> Clock:
-        found = clock_of_process()
-        assert found is not None
-        return found
+        process_clock = clock_of_process()
+        assert process_clock is not None
+        return process_clock
 
     def now_s() -> float:
         return clock().now_s()
 
-    meanings: dict[str, Callable] = {
+    replacements: dict[str, Callable] = {
         "time": lambda: clock().time_s(),
         "time_ns": lambda: int(clock().time_s() * 1e9),
         "perf_counter": now_s,
@@ -140,15 +142,15 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
     def in_rank() -> bool:
         return clock_of_process() is not None
 
-    imported = _find_imported({name: getattr(time, name) for name in meanings})
+    imported = _find_imported({name: getattr(time, name) for name in replacements})
     with (
-        replaced(time, meanings, lambda: in_rank() and _caller_has(3)),
+        replaced(time, replacements, lambda: in_rank() and _caller_has(3)),
         replaced(timeit, {"default_timer": now_s}, in_rank),
         replaced(timeit.Timer, {"__init__": init}, in_rank),
         ExitStack() as patches,
     ):
-        for module, here, name in imported:
-            patches.enter_context(patch(module, here, getattr(time, name)))
+        for module, local_name, name in imported:
+            patches.enter_context(patch(module, local_name, getattr(time, name)))
         yield
 
 
@@ -158,14 +160,14 @@ def _find_imported(functions: Mapping[str, Callable]) -> list[tuple[ModuleType, 
     Returns:
         For each function: the module, the name there, and the name in `time`.
     """
-    called = {id(function): name for name, function in functions.items()}
-    loaded = [it for it in list(sys.modules.values()) if hasattr(it, "__dict__")]  # None blocks an import
-    modules = [it for it in loaded if has_virtual_time(getattr(it, "__file__", None) or "<")]
+    names_by_id = {id(function): name for name, function in functions.items()}
+    loaded = [module for module in list(sys.modules.values()) if hasattr(module, "__dict__")]  # None blocks an import
+    modules = [module for module in loaded if has_virtual_time(getattr(module, "__file__", None) or "<")]
     kinds = set(map(type, functions.values()))  # `id` calls the audit hooks, which is slow for all values
     return [
-        (module, here, called[id(value)])
+        (module, local_name, names_by_id[id(value)])
         for module in modules
         if module is not time and not kinds.isdisjoint(map(type, vars(module).values()))
-        for here, value in list(vars(module).items())
-        if type(value) in kinds and id(value) in called
+        for local_name, value in list(vars(module).items())
+        if type(value) in kinds and id(value) in names_by_id
     ]

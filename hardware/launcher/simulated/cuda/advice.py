@@ -22,9 +22,9 @@ def advice(error: Exception) -> str:
     >>> advice(ValueError("no data"))
     ''
     """
-    found = _MODULES.get((error.name or "").partition(".")[0]) if isinstance(error, ImportError) else None
+    hint = _MODULES.get((error.name or "").partition(".")[0]) if isinstance(error, ImportError) else None
     if isinstance(error, AttributeError) and str(error).startswith("module 'flash_attn"):
-        found = _FLASH
+        hint = _FLASH
     if any(words in str(error) for words in _NEEDS_CUDA):
-        found = _KERNELS
-    return f" ({found})" if found else ""
+        hint = _KERNELS
+    return f" ({hint})" if hint else ""

@@ -70,8 +70,8 @@ class FusedMemory:
         try:
             yield
         except RuntimeError as error:
-            if found := _HOST_LACKS.search(str(error)):  # a GPU may never hold this result
-                raise _beyond_the_host(int(found[1])) from None
+            if match := _HOST_LACKS.search(str(error)):  # a GPU may never hold this result
+                raise _beyond_the_host(int(match[1])) from None
             raise
         finally:
             self._native.twinclock_fuse(-1)
@@ -96,9 +96,9 @@ def shortage(native: ctypes.CDLL, words: str) -> Exception | None:
 
     Only the GPU's own shortage is a `RuntimeError`: a script that catches it would go on with a smaller batch.
     """
-    if not (found := _HOST_LACKS.search(words)):
+    if not (match := _HOST_LACKS.search(words)):
         return None
-    size_bytes = int(found[1])
+    size_bytes = int(match[1])
     device = native.twinclock_device()
     usage = Usage.from_address(native.twinclock_usage(device))
     cached_bytes = usage.reserved_bytes.current - usage.all.allocated_bytes.current
@@ -141,8 +141,8 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
     def limit(fraction: float, device: int) -> None:
         _usage(driver, device).limit_bytes = min(int(fraction * driver.memory_bytes), driver.memory_bytes)
 
-    same = {name: getattr(torch.cuda, called) for name, called in _ACCELERATOR.items()}
-    same["empty_host_cache"] = lambda: None  # pinned memory is not cached
+    shared_functions = {name: getattr(torch.cuda, cuda_name) for name, cuda_name in _ACCELERATOR.items()}
+    shared_functions["empty_host_cache"] = lambda: None  # pinned memory is not cached
     return {
         "_C._cuda_memoryStats": lambda device: _stats(_usage(driver, device)),
         "_C._cuda_resetPeakMemoryStats": reset_peaks,
@@ -157,7 +157,11 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
         "_C._cuda_ipc_collect": lambda: None,
         "cuda._cudart": Runtime(driver),
         "cuda.device_memory_used": lambda device=None: driver.memory_bytes - torch.cuda.mem_get_info(device)[0],
-        **{f"{module}.{name}": same[name] for name in same for module in ("accelerator", "accelerator.memory")},
+        **{
+            f"{module}.{name}": shared_functions[name]
+            for name in shared_functions
+            for module in ("accelerator", "accelerator.memory")
+        },
     }
 
 

@@ -25,11 +25,11 @@ def refuse() -> None:
 def _refuse_cuda_sources(module: Any) -> None:
     def checked(build: Any) -> Any:
         def call(*arguments: Any, **options: Any) -> Any:
-            given = inspect.signature(build).bind(*arguments, **options).arguments
-            files = [sources] if isinstance(sources := given.get("sources", ()), str) else sources
-            has_sources = given.get("cuda_sources") or any(str(each).endswith((".cu", ".cuh")) for each in files)
-            if has_sources or given.get("with_cuda"):
-                refused(f"the CUDA extension {given['name']}", OWN_KERNELS)()
+            bound = inspect.signature(build).bind(*arguments, **options).arguments
+            files = [sources] if isinstance(sources := bound.get("sources", ()), str) else sources
+            has_sources = bound.get("cuda_sources") or any(str(file).endswith((".cu", ".cuh")) for file in files)
+            if has_sources or bound.get("with_cuda"):
+                refused(f"the CUDA extension {bound['name']}", OWN_KERNELS)()
             return build(*arguments, **options)
 
         return call
@@ -43,12 +43,12 @@ def _refuse_optimizers(module: Any) -> None:
     load = module.OpBuilder.load
 
     def checked(builder: Any, *arguments: Any, **options: Any) -> Any:
-        if not (found := _OPTIMIZERS.fullmatch(builder.name)):
+        if not (match := _OPTIMIZERS.fullmatch(builder.name)):
             return load(builder, *arguments, **options)
         instead = "pass an optimizer of torch.optim to deepspeed.initialize"
-        if found[2] == "adam":
+        if match[2] == "adam":
             instead = f'set "torch_adam": true in the "params" of the config\'s "optimizer", or {instead}'
-        if found[1] == "cpu":
+        if match[1] == "cpu":
             instead += ', and set "zero_force_ds_cpu_optimizer": false'
         refused(f"DeepSpeed's compiled optimizer {builder.name}", instead)()
 

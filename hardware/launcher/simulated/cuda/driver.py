@@ -111,8 +111,8 @@ class Driver:
             return self._visible
         if VISIBLE not in os.environ:
             return list(range(self.num_gpus))
-        named = [self._named(word.strip()) for word in os.environ[VISIBLE].split(",")]
-        gpus = list(takewhile(lambda gpu: 0 <= gpu < self.num_gpus, named))
+        listed = [self._named(word.strip()) for word in os.environ[VISIBLE].split(",")]
+        gpus = list(takewhile(lambda gpu: 0 <= gpu < self.num_gpus, listed))
         return gpus if len(set(gpus)) == len(gpus) else []
 
     def uuid(self, gpu: int) -> UUID:
@@ -123,7 +123,7 @@ class Driver:
         """Return what `nvidia-smi` needs to know of the host and of the version of CUDA, as JSON."""
         gpu = {"name": self.gpu.name, "capability": self.gpu.capability, "memory_bytes": self.memory_bytes}
         counters = {"counters": self._counters_path, "offset": self._host * _MOST_GPUS * _COUNTER_BYTES}
-        uuids = [str(self.uuid(each)) for each in range(self.num_gpus)]
+        uuids = [str(self.uuid(number)) for number in range(self.num_gpus)]
         return json.dumps(gpu | counters | {"uuids": uuids, "cuda": cuda})
 
     def usage(self, device: int) -> Usage:
