@@ -74,7 +74,7 @@ class Waiting:
 
     def watch_progress(self) -> None:
         """Look at the memory and the processor time of the script from now on, in a thread that it does not see."""
-        _thread.start_new_thread(self._look_repeatedly, ())
+        _thread.start_new_thread(self._poll_usage, ())
 
     def note_sleep(self) -> None:
         """Note that the calling code is about to sleep."""
@@ -93,7 +93,7 @@ class Waiting:
             self.knows_rank |= name in _RANK_VARIABLES
             self.knows_node |= name in _NODE_VARIABLES and not path.startswith(INSTALLED)
 
-    def _look_repeatedly(self) -> None:
+    def _poll_usage(self) -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         most_pages, worked_s = _measure_usage()
         still_s = idle_s = 0.0

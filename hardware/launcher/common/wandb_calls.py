@@ -32,16 +32,16 @@ class Marks:
 
 def listen(logged: Callable[[dict[str, float]], None], marks: Marks | None = None) -> None:
     """Call `logged` with the numbers of each row that this process logs to W&B from now on, in any mode of W&B."""
-    after_import("wandb", partial(_adapt, logged=logged, marks=marks))
+    after_import("wandb", partial(_wrap_init, logged=logged, marks=marks))
 
 
-def _adapt(wandb: Any, logged: Callable[[dict[str, float]], None], marks: Marks | None) -> None:
+def _wrap_init(wandb: Any, logged: Callable[[dict[str, float]], None], marks: Marks | None) -> None:
     init = getattr(wandb, "init", None)
     if init is None:  # W&B is not installed, and this is a folder of its runs
         return
 
     @wraps(init)
-    def begin(*arguments: Any, **options: Any) -> Any:
+    def init_and_listen(*arguments: Any, **options: Any) -> Any:
         run = init(*arguments, **options)
         if not isinstance(run.log, _Log):  # W&B may return a run that it has returned before
             run.log = _Log(run.log, logged, marks)
@@ -53,7 +53,7 @@ def _adapt(wandb: Any, logged: Callable[[dict[str, float]], None], marks: Marks 
             patch(wandb, "log", run.log)
         return run
 
-    patch(wandb, "init", begin)
+    patch(wandb, "init", init_and_listen)
 
 
 @dataclass(frozen=True)

@@ -84,7 +84,7 @@ class Collectives:
             for key in ("CPU", "CUDA"):
                 self._wrap_functional_wait(key)
         record_stalls(self._meter)
-        self._timed_wait = patch(dist.Work, "wait", self._timed(dist.Work.wait))
+        self._timed_wait = patch(dist.Work, "wait", self._wrap_wait(dist.Work.wait))
 
     def detach(self) -> None:
         """Give torch its own kernels back."""
@@ -131,13 +131,13 @@ class Collectives:
                 description = kind, size_bytes, group.group_name, arguments[positions["tag"]], *route
                 place = meter.start(log, size_bytes if kind == "send" else 0, description)
                 if kind == "send":
-                    self.sent.add(size_bytes, frozenset(self._ranks_of(group)[0][rank] for rank in route))
+                    self.sent.add(size_bytes, frozenset(self._get_ranks(group)[0][rank] for rank in route))
             else:
                 if kind in _ROOT_GIVES and (arguments[positions["root_rank"]] == group.rank()) != _ROOT_GIVES[kind]:
                     size_bytes = 0
-                log = self._log(group.group_name)
+                log = self._get_log(group.group_name)
                 place = meter.start(log, size_bytes if group.size() > 1 else 0, (kind, size_bytes))
-                self.sent.add(size_bytes if group.size() > 1 else 0, self._ranks_of(group)[1])
+                self.sent.add(size_bytes if group.size() > 1 else 0, self._get_ranks(group)[1])
             result = operator.redispatch(keys, *arguments)
             work = self._latest = dist.Work.unbox(result[-1] if isinstance(result, tuple) else result)
             if work is None:  # NCCL returns no handle for an operation on the caller's own stream, or in a batch
@@ -153,10 +153,10 @@ class Collectives:
 
         return call
 
-    def _timed(self, wait: Callable[..., bool]) -> Callable[..., bool]:
+    def _wrap_wait(self, wait: Callable[..., bool]) -> Callable[..., bool]:
         meter = self._meter
 
-        def timed(work: dist.Work, *arguments: Any, **options: Any) -> bool:
+        def wait_and_record(work: dist.Work, *arguments: Any, **options: Any) -> bool:
             log, place, is_async = self._entries.pop(work) if work in self._entries else self._begin_unknown()
             self._latest = None
             blocked_s = meter.stopwatch.now() if is_async else None  # a synchronous call blocks from its start
@@ -165,14 +165,14 @@ class Collectives:
             finally:
                 meter.finish(log, place, blocked_s)
 
-        return timed
+        return wait_and_record
 
     def _begin_unknown(self) -> _Entry:
         """Record a wait for a handle that no operator has returned, such as that of a batch of NCCL's messages."""
-        log = self._log(self._unknown)
+        log = self._get_log(self._unknown)
         return log, self._meter.start(log, 0, ("wait", 0)), True
 
-    def _ranks_of(self, group: dist.ProcessGroup) -> tuple[list[int], Group]:
+    def _get_ranks(self, group: dist.ProcessGroup) -> tuple[list[int], Group]:
         """Return the global ranks of a group, in its order and as a set."""
         name = group.group_name
         if name not in self._ranks or len(self._ranks[name][0]) != group.size():
@@ -183,11 +183,11 @@ class Collectives:
             self._ranks[name] = ranks, frozenset(ranks)
         return self._ranks[name]
 
-    def _log(self, group: str) -> Log:
+    def _get_log(self, group: str) -> Log:
         return self._meter.collectives.get(group) or self._meter.collectives.setdefault(group, Log())
 
 
-def _count_bytes(given: Any) -> int:
-    if isinstance(given, list):
-        return sum([_count_bytes(part) for part in given])
-    return given._indices().nbytes + given._values().nbytes if given.is_sparse else given.nbytes
+def _count_bytes(tensors: Any) -> int:
+    if isinstance(tensors, list):
+        return sum([_count_bytes(part) for part in tensors])
+    return tensors._indices().nbytes + tensors._values().nbytes if tensors.is_sparse else tensors.nbytes

@@ -137,33 +137,33 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
             break
         start_s = min(time_s for journal in events for (time_s,) in journal["started"])
         began_s = start_s if began_s is None else began_s
-        attempt = _from_journals(events, start_s)
+        attempt = _build_attempt(events, start_s)
         attempt.start_s = start_s - began_s
         if number < len(statuses):
-            attempt.failure = _failure(events, *statuses[number])
+            attempt.failure = _find_failure(events, *statuses[number])
         else:
-            _complete(attempt, files, events, start_s)
-        spawns = list(_spawns(folder, number)) if RoleFiles(folder, number).spawned.exists() else []
+            _add_final_records(attempt, files, events, start_s)
+        spawns = list(_read_spawns(folder, number)) if RoleFiles(folder, number).spawned.exists() else []
         attempts.append(with_spawns(attempt, spawns))
     return attempts
 
 
-def _spawns(folder: Path, number: int) -> Iterator[Attempt]:
+def _read_spawns(folder: Path, number: int) -> Iterator[Attempt]:
     """Yield an attempt for each spawn of a parent in which a rank has begun."""
     names = [list(map(int, path.name.split(".")[1:3])) for path in folder.glob(f"{number}.*.journal")]
     for spawn, last in sorted({pair[0]: pair[1] for pair in sorted(names) if pair[0]}.items()):
         files = [RankFiles(folder, number, rank, spawn) for rank in range(last + 1)]
         events = [rank_files.events() for rank_files in files]
         if started_s := [time_s for journal in events for (time_s,) in journal["started"]]:
-            attempt = _from_journals(events, min(started_s))
+            attempt = _build_attempt(events, min(started_s))
             attempt.num_spawned = len(files)
             if failed := [failure for journal in events for failure in journal["failed"]]:
                 attempt.failure = failure_of(min(failed, key=lambda failure: failure[0])[1])
-            _complete(attempt, files, events, min(started_s))
+            _add_final_records(attempt, files, events, min(started_s))
             yield attempt
 
 
-def _complete(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float) -> None:
+def _add_final_records(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float) -> None:
     """Add what ranks write at their end, if all have ended well."""
     if all(journal["finished"] for journal in events):
         attempt.metrics["comm/bytes_total"] = sum(journal["finished"][0][1] for journal in events)
@@ -171,7 +171,7 @@ def _complete(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Eve
         _add_ledgers(attempt, [pickle.loads(rank_files.ledger.read_bytes()) for rank_files in files], start_s)
 
 
-def _from_journals(events: Sequence[Events], start_s: float) -> Attempt:
+def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
     logged = next((journal["logged"] for journal in events if journal["logged"]), [])
     return Attempt(
         end_s=max(time_s for journal in events for entries in journal.values() for time_s, *_ in entries) - start_s,
@@ -181,7 +181,7 @@ def _from_journals(events: Sequence[Events], start_s: float) -> Attempt:
     )
 
 
-def _failure(events: Sequence[Events], rank: int, status: int) -> TwinclockError:
+def _find_failure(events: Sequence[Events], rank: int, status: int) -> TwinclockError:
     """Return the cause of a failure, given the rank that torchrun names; the others then lose their connections."""
     if not events[rank]["failed"]:
         if status < 0:
@@ -199,7 +199,7 @@ def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) ->
     attempt.end_s = max(ledger.finish_s for ledger in ledgers) - start_s
     begin_s, end_s = (start_s + time_s for time_s in measured(attempt.steps_s, attempt.end_s))
     zeros = [0.0] * len(ledgers)
-    breakdown = break_down([_between(ledger, begin_s, end_s) for ledger in ledgers], begin_s, zeros)
+    breakdown = break_down([_clip_ledger(ledger, begin_s, end_s) for ledger in ledgers], begin_s, zeros)
     attempt.workers = breakdown.workers
     attempt.metrics |= disturbance([ledger.cores for ledger in ledgers])
     if breakdown.overlap_frac is not None and len(ledgers) > 1:
@@ -213,7 +213,7 @@ def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) ->
     attempt.timeline = partial(timeline.write, ledgers=shown, clock=clock, names=names)
 
 
-def _between(ledger: Ledger, begin_s: float, end_s: float) -> Ledger:
+def _clip_ledger(ledger: Ledger, begin_s: float, end_s: float) -> Ledger:
     """Return a ledger in which operations outside a span of host time take no time."""
     return replace(
         ledger,

@@ -120,7 +120,7 @@ class Recorder:
         self._first = self._last = self._start = time.thread_time(), 0  # CPU seconds, and bytes sent
         self._cores = _Cores(os.sched_getaffinity(0))
         self._peak_bytes = 0  # on the GPU, before the script last reset torch's counter
-        patch(torch.cuda, "reset_peak_memory_stats", self._keeping_the_peak())
+        patch(torch.cuda, "reset_peak_memory_stats", self._wrap_peak_reset())
         patch(torch.cuda.memory, "reset_peak_memory_stats", torch.cuda.reset_peak_memory_stats)
         wandb_calls.listen(lambda values: self.write("logged", self._steps.count, values))
         self.write("started")
@@ -135,7 +135,7 @@ class Recorder:
         self._collectives.detach()
         self._steps.close()
 
-    def _keeping_the_peak(self) -> Callable[..., None]:
+    def _wrap_peak_reset(self) -> Callable[..., None]:
         reset = torch.cuda.reset_peak_memory_stats
 
         def keep_and_reset(device: Any = None) -> None:
@@ -201,23 +201,23 @@ def main() -> None:
     if not parent.is_needed():
         os._exit(0)
     seed_rank(options.seed, rank)
-    recorder = _begin(job, rank, RankFiles(folder, attempt, rank))
+    recorder = _begin_recording(job, rank, RankFiles(folder, attempt, rank))
 
-    def forked(seat: Seat) -> None:
+    def record_forked_rank(seat: Seat) -> None:
         recorder.close()
-        _take(seat, job)
+        _take_seat(seat, job)
 
     recorder.after_step = parent.role.note_step
-    parent.install(forked, partial(recorder.write, "note"))
+    parent.install(record_forked_rank, partial(recorder.write, "note"))
     try:
-        _script(options).run(rank)
+        _make_script(options).run(rank)
     except TwinclockError as error:
         recorder.write("failed", note_of(error, rank))
         sys.exit(getattr(error, "status", 1))
     except KeyboardInterrupt:
         sys.exit(130)  # the launcher says so, once for all ranks
     parent.finish()
-    _end(recorder, options)
+    _end_recording(recorder, options)
 
 
 def arrive(*fields: Any) -> None:
@@ -225,19 +225,19 @@ def arrive(*fields: Any) -> None:
     seat = Seat(*fields)
     job = Job.read(Path(seat.folder))
     seed_rank(job.options.seed, seat.rank, seat.number)
-    _take(seat, job)
-    _script(job.options).prepare()
+    _take_seat(seat, job)
+    _make_script(job.options).prepare()
 
 
-def _take(seat: Seat, job: Job) -> None:
+def _take_seat(seat: Seat, job: Job) -> None:
     """Record the process that this one is about to run."""
     apply_changes(seat.variables)
     saved_stderr, bootstrap = os.dup(2), BaseProcess._bootstrap  # type: ignore[attr-defined]
-    recorder = _begin(job, seat.rank, RankFiles(Path(seat.folder), seat.attempt, seat.rank, seat.number))
+    recorder = _begin_recording(job, seat.rank, RankFiles(Path(seat.folder), seat.attempt, seat.rank, seat.number))
     open_standard_streams()
     _watch_first_group(seat, recorder)
 
-    def recorded(run: Callable[[], None]) -> None:
+    def run_and_record(run: Callable[[], None]) -> None:
         try:
             run()
         except Stopped:
@@ -248,11 +248,11 @@ def _take(seat: Seat, job: Job) -> None:
                 if seat.rank not in job.outputs:
                     os.dup2(saved_stderr, 2)  # Python prints the traceback, and nothing raises it in the parent
                 raise
-        _end(recorder, job.options)
+        _end_recording(recorder, job.options)
 
     def begin(process: Any, *arguments: Any, **options: Any) -> int:
         bootstrap_patch.undo()
-        process.run = partial(recorded, process.run)
+        process.run = partial(run_and_record, process.run)
         return bootstrap(process, *arguments, **options)
 
     bootstrap_patch = patch(BaseProcess, "_bootstrap", begin)
@@ -282,26 +282,26 @@ def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
     watch_groups(note_group)
 
 
-def _script(options: Options) -> Script:
+def _make_script(options: Options) -> Script:
     return Script(options.script, options.arguments_of_rank(), options.is_module)
 
 
-def _begin(job: Job, rank: int, files: RankFiles) -> Recorder:
-    _redirect(job.outputs.get(rank))
+def _begin_recording(job: Job, rank: int, files: RankFiles) -> Recorder:
+    _redirect_output(job.outputs.get(rank))
     if job.cpus is not None:
         pin(job.cpus[rank % len(job.cpus)])
         keep_freed_memory()
     return Recorder(job, rank, files)
 
 
-def _end(recorder: Recorder, options: Options) -> None:
+def _end_recording(recorder: Recorder, options: Options) -> None:
     recorder.finish()
     gloo_threads.release()
     if options.steps is not None and dist.is_initialized():  # a script that was stopped has not done it
         dist.destroy_process_group()
 
 
-def _redirect(outputs: tuple[str, str] | None) -> None:
+def _redirect_output(outputs: tuple[str, str] | None) -> None:
     """Send this rank's output and errors to the launcher's files, or nowhere."""
     for number, path in enumerate(outputs or (os.devnull, os.devnull), 1):
         descriptor = os.open(path, os.O_WRONLY | os.O_APPEND)

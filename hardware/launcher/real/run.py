@@ -81,9 +81,11 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
             for rank in options.shown(max(num_ranks, _SPAWNED))
         }
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
-        cpus = _cpus(hardware)
+        cpus = _choose_cpus(hardware)
         Job(options, paths, cpus, os.sched_getaffinity(0)).write(folder)
-        status, ending = _torchrun(hardware, options, folder, [output for pair in outputs.values() for output in pair])
+        status, ending = _run_torchrun(
+            hardware, options, folder, [output for pair in outputs.values() for output in pair]
+        )
         log = (folder / "log").read_text("utf-8", "replace")
         attempts = read_attempts(folder, num_ranks, log) or [Attempt()]
     last = attempts[-1]
@@ -97,7 +99,7 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
     return attempts
 
 
-def _cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
+def _choose_cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
     if not (isinstance(hardware, RealMachine) and hardware.pinning):
         return None
     topology = put_idle_cores_first(hardware.topology)
@@ -105,7 +107,7 @@ def _cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
     return [seat.cpus for seat in seats]
 
 
-def _environment(hardware: RealMachine | Gpus) -> dict[str, str]:
+def _make_environment(hardware: RealMachine | Gpus) -> dict[str, str]:
     threads = {"OMP_NUM_THREADS": str(hardware.intra_op_threads)}
     loopback = socket.if_indextoname(1)
     variables = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}"}
@@ -117,7 +119,7 @@ def _environment(hardware: RealMachine | Gpus) -> dict[str, str]:
     return variables
 
 
-def _torchrun(
+def _run_torchrun(
     hardware: RealMachine | Gpus, options: Options, folder: Path, outputs: Sequence[Output]
 ) -> tuple[int | None, BaseException | None]:
     """Run torchrun to its end; return its exit status, and the reason why this process has ended it, if it has."""
@@ -139,7 +141,7 @@ def _torchrun(
             *flags,
             *rank_command,
         ]
-        agent = subprocess.Popen(command, stdout=log, stderr=log, env=_environment(hardware), process_group=0)
+        agent = subprocess.Popen(command, stdout=log, stderr=log, env=_make_environment(hardware), process_group=0)
         os.write(guard, b"%d " % agent.pid)
         try:
             while not _ends_within(agent, LOOK_S):

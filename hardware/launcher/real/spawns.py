@@ -112,11 +112,13 @@ def resolve_size(size: int | None) -> int:
 
 def watch_groups(before: Callable[[int | None], None]) -> None:
     """Call a function with the size that the script asks for, whenever this process is about to make a group."""
-    patch(c10d, "rendezvous", _announcing(c10d.rendezvous, 2, before))
-    patch(c10d, "_new_process_group_helper", _announcing(c10d._new_process_group_helper, 0, before))
+    patch(c10d, "rendezvous", _wrap_to_report_size(c10d.rendezvous, 2, before))
+    patch(c10d, "_new_process_group_helper", _wrap_to_report_size(c10d._new_process_group_helper, 0, before))
 
 
-def _announcing(function: Callable[..., Any], size_at: int, before: Callable[[int | None], None]) -> Callable[..., Any]:
+def _wrap_to_report_size(
+    function: Callable[..., Any], size_at: int, before: Callable[[int | None], None]
+) -> Callable[..., Any]:
     """Return a function that first passes its argument of the world size to `before`, but not in a forked process."""
     pid = os.getpid()
 
@@ -178,9 +180,9 @@ class Parent:
         signal.signal(STOP, self._stop)
         watch_groups(self._before_group)
         if self._rank == 0:
-            patch(dist.TCPStore, "__init__", _announcing(dist.TCPStore.__init__, 3, self._before_store))
-            patch(dist.FileStore, "__init__", _announcing(dist.FileStore.__init__, 2, self._before_store))
-            patch(time, "sleep", self._sleeping(time.sleep))
+            patch(dist.TCPStore, "__init__", _wrap_to_report_size(dist.TCPStore.__init__, 3, self._before_store))
+            patch(dist.FileStore, "__init__", _wrap_to_report_size(dist.FileStore.__init__, 2, self._before_store))
+            patch(time, "sleep", self._wrap_sleep(time.sleep))
             self.role.watch()
 
     def finish(self) -> None:
@@ -191,7 +193,7 @@ class Parent:
         if self.role.has_begun_as_rank:
             self._note(spawning.RAN_IN_EVERY_RANK)
 
-    def _sleeping(self, sleep: Callable[[float], None]) -> Callable[..., None]:
+    def _wrap_sleep(self, sleep: Callable[[float], None]) -> Callable[..., None]:
         """Return a function that first lets the other ranks begin, if the script may be waiting for them."""
         owner = os.getpid(), threading.get_ident()
 
@@ -233,19 +235,19 @@ class Parent:
             self._port = str(listener.getsockname()[1])
 
     def _start_processes(
-        self, of_torch: Callable[..., Any], fn: Any, args: Any = (), nprocs: int = 1, *others: Any, **options: Any
+        self, of_torch: Callable[..., Any], fn: Any, args: Any = (), nprocs: int = 1, *more_args: Any, **options: Any
     ) -> Any:
         __tracebackhide__ = True  # from pytest
         may_group = spawning.may_make_group(fn, args)
-        join = others[0] if others else options.pop("join", True)
+        join = more_args[0] if more_args else options.pop("join", True)
         with self.role.lock:
             is_spawn = nprocs > 0 and self._takes_as_spawn(may_group)
             if is_spawn:
                 self._begin_spawn(nprocs, may_group, join)
         if not is_spawn:
-            return of_torch(fn, args, nprocs, join, *others[1:], **options)
-        with patch(BaseProcess, "start", lambda process: self._seat(process, _START)):
-            context = of_torch(fn, args, nprocs, False, *others[1:], **options)
+            return of_torch(fn, args, nprocs, join, *more_args[1:], **options)
+        with patch(BaseProcess, "start", lambda process: self._start_with_seat(process, _START)):
+            context = of_torch(fn, args, nprocs, False, *more_args[1:], **options)
         while join and not context.join():
             pass
         return None if join else context
@@ -257,11 +259,11 @@ class Parent:
             if is_spawn and (self._spawn.size is not None or not self._spawn.is_running()):
                 self._begin_spawn(None, may_group=True, is_awaited=False)
         if is_spawn:
-            self._seat(process, start)
+            self._start_with_seat(process, start)
         else:
             start(process)
 
-    def _seat(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
+    def _start_with_seat(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
         spawn = self._spawn
         rank = len(spawn.processes)
         variables: dict[str, str | None] = dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank))
@@ -275,7 +277,7 @@ class Parent:
         location = str(self._folder), self._attempt, spawn.number, rank
         seat = Seat(*location, variables, os.getpid(), inherited, spawn.may_group, int(self._environment["WORLD_SIZE"]))
         if (process._start_method or multiprocessing.get_start_method()) == "fork":
-            process._bootstrap = partial(self._forked, process, seat)
+            process._bootstrap = partial(self._bootstrap_forked, process, seat)
             start(process)
             del process._bootstrap
         else:
@@ -298,7 +300,7 @@ class Parent:
             self._files.name_count(spawn.number, len(spawn.processes), is_final=True).touch()
         type(process).join(process, timeout)
 
-    def _forked(self, process: BaseProcess, seat: Seat, *arguments: Any, **options: Any) -> int:
+    def _bootstrap_forked(self, process: BaseProcess, seat: Seat, *arguments: Any, **options: Any) -> int:
         patch(BaseProcess, "start", _START)
         self.role.waiting.ignore_variables()
         self._seated(seat)

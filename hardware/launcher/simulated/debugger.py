@@ -21,7 +21,7 @@ def prepare(engine: RankEngine, terminal: int | None) -> None:
         return
     loop = pdb.Pdb.cmdloop
 
-    def at_the_terminal(debugger: pdb.Pdb, *arguments: Any) -> None:
+    def loop_at_terminal(debugger: pdb.Pdb, *arguments: Any) -> None:
         engine.sleep(0.0)  # the launcher shows what the rank has printed before
         sys.stdout.flush()
         output = os.dup(1)
@@ -33,4 +33,4 @@ def prepare(engine: RankEngine, terminal: int | None) -> None:
             os.dup2(output, 1)
             os.close(output)
 
-    patch(pdb.Pdb, "cmdloop", at_the_terminal)
+    patch(pdb.Pdb, "cmdloop", loop_at_terminal)

@@ -15,10 +15,10 @@ _FLAG = "_propagate_use_strided_shard_flag"
 
 def speed_up() -> None:
     """Change DTensor in this process once it is imported, if this version of torch has these functions."""
-    after_import("torch.distributed.tensor._sharding_prop", _remember)
+    after_import("torch.distributed.tensor._sharding_prop", _skip_repeated_checks)
 
 
-def _remember(module: ModuleType) -> None:
+def _skip_repeated_checks(module: ModuleType) -> None:
     names = vars(module)
     if not {_FLAG, "_StridedShard"} <= names.keys():
         return
@@ -26,7 +26,7 @@ def _remember(module: ModuleType) -> None:
     strided = names["_StridedShard"]
     last_plain: list[Any] = [None]  # the latest arguments without a strided shard, for which the function does nothing
 
-    def unless_plain(strategy: Any, schema: Any) -> None:
+    def propagate_unless_plain(strategy: Any, schema: Any) -> None:
         if schema.args_schema is last_plain[0]:
             return
         if any(isinstance(placement, strided) for spec in schema.args_spec for placement in spec.placements):
@@ -34,4 +34,4 @@ def _remember(module: ModuleType) -> None:
         else:
             last_plain[0] = schema.args_schema
 
-    patch(module, _FLAG, unless_plain)
+    patch(module, _FLAG, propagate_unless_plain)

@@ -129,8 +129,8 @@ class Opening:
         patches.tensor_types()
         for module, names in ((torch.cuda, _QUESTIONS), (torch.accelerator, (*_QUESTIONS, "current_accelerator"))):
             for name in names:
-                patch(module, name, self._answering(getattr(module, name)))
-        os.register_at_fork(after_in_child=self._leave)
+                patch(module, name, self._wrap_query(getattr(module, name)))
+        os.register_at_fork(after_in_child=self._disable_in_fork)
 
     def open(self) -> None:
         """Give `torch.cuda` its GPUs.
@@ -160,19 +160,19 @@ class Opening:
         """Let the host wait for a tensor that it prints, since torch hides the operators of that from modes."""
         to_text = torch.Tensor.__repr__
 
-        def waiting(tensor: torch.Tensor, **options: Any) -> str:
+        def wait_and_format(tensor: torch.Tensor, **options: Any) -> str:
             if tensor.is_cuda:
                 self._costs.wait()
             return to_text(tensor, **options)
 
-        patch(torch.Tensor, "__repr__", waiting)
+        patch(torch.Tensor, "__repr__", wait_and_format)
 
-    def _leave(self) -> None:
+    def _disable_in_fork(self) -> None:
         """Make the GPUs unusable in a process that the rank has forked, as CUDA does."""
         if self._driver.is_loaded:
             self._driver.flag("is_forked").value = True
 
-    def _answering(self, answer: Callable[..., Any]) -> Callable[..., Any]:
+    def _wrap_query(self, answer: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that opens the GPUs if the script or a package calls it; if torch does, it finds none."""
 
         def ask(*arguments: Any, **options: Any) -> Any:

@@ -59,21 +59,21 @@ def call_before_group(function: Callable[[], None]) -> None:
     _here.before_group = function
 
 
-def _leave() -> None:
+def _reset_in_fork() -> None:
     """Reset the state in a process that a rank has forked, such as a DataLoader worker: it is not a rank."""
-    if _in_rank():
+    if _is_rank():
         vars(_here).update(vars(_Here(child=True)))
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_leave)
+    os.register_at_fork(after_in_child=_reset_in_fork)
 
 
-def _in_rank() -> bool:
+def _is_rank() -> bool:
     return _here.rank is not None
 
 
-def _clock() -> Clock | None:
+def _get_clock() -> Clock | None:
     return _here.clock or loading.worker_clock
 
 
@@ -85,31 +85,31 @@ def patched(num_ranks: int, compiles: bool) -> Iterator[None]:
         compiles: whether `torch.compile` compiles.
     """
     with (
-        virtual_time(_clock),
-        _simulated_groups(),
-        _simulated_stores(),
-        _refused(compiles),
-        _saved_at_once(),
+        virtual_time(_get_clock),
+        _simulate_groups(),
+        _simulate_stores(),
+        _refuse_unsupported(compiles),
+        _save_synchronously(),
         shared_by(num_ranks),
     ):
         yield
 
 
 @contextmanager
-def _refused(compiles: bool) -> Iterator[None]:
-    def cuda(*arguments: Any, **options: Any) -> NoReturn:
+def _refuse_unsupported(compiles: bool) -> Iterator[None]:
+    def refuse_cuda(*arguments: Any, **options: Any) -> NoReturn:
         raise NoCuda(
             "there is no torch.cuda on a simulated machine without GPUs: choose --hardware sim_dgx, or write "
             "device = 'cuda' if torch.cuda.is_available() else 'cpu'"
         )
 
-    def remote(*arguments: Any, **options: Any) -> NoReturn:
+    def refuse_rpc(*arguments: Any, **options: Any) -> NoReturn:
         raise UserError(
             "torch.distributed.rpc cannot be simulated: it opens its own sockets, which ignore virtual time; "
             "use send and recv, or collectives"
         )
 
-    def uncompiled(*arguments: Any, **options: Any) -> Any:
+    def skip_compiling(*arguments: Any, **options: Any) -> Any:
         if compiling.regions is None:
             warnings.warn(
                 "torch.compile compiles nothing here, and each operator costs time of its own "
@@ -119,24 +119,27 @@ def _refused(compiles: bool) -> Iterator[None]:
         return compiling.compiled(*arguments, **options)
 
     replacements: dict[str, Callable] = {"is_available": lambda: False, "device_count": lambda: 0}
-    replacements |= {"set_device": cuda, "_lazy_init": cuda}  # torch calls the latter before it puts anything on a GPU
+    replacements |= {
+        "set_device": refuse_cuda,
+        "_lazy_init": refuse_cuda,
+    }  # torch calls the latter before it puts anything on a GPU
     with (
-        replaced(torch.cuda, replacements, _in_rank),
-        replaced(torch.distributed.rpc, {"init_rpc": remote}, _in_rank),
-        replaced(torch, {"compile": uncompiled}, lambda: _in_rank() and not compiles),
+        replaced(torch.cuda, replacements, _is_rank),
+        replaced(torch.distributed.rpc, {"init_rpc": refuse_rpc}, _is_rank),
+        replaced(torch, {"compile": skip_compiling}, lambda: _is_rank() and not compiles),
     ):
         yield
 
 
 @contextmanager
-def _saved_at_once() -> Iterator[None]:
+def _save_synchronously() -> Iterator[None]:
     """Let `checkpoint.async_save` save before it returns; its future then has a value.
 
     A thread of its own would communicate concurrently with the rank, in a different order on each rank.
     """
     submit = ThreadPoolExecutor.submit
 
-    def at_once(pool: ThreadPoolExecutor, function: Callable, /, *arguments: Any, **options: Any) -> Future:
+    def submit_or_run(pool: ThreadPoolExecutor, function: Callable, /, *arguments: Any, **options: Any) -> Future:
         if pool._thread_name_prefix != "AsyncCheckpointExecutor":
             return submit(pool, function, *arguments, **options)
         future: Future = Future()
@@ -146,11 +149,11 @@ def _saved_at_once() -> Iterator[None]:
             future.set_exception(error)
         return future
 
-    with replaced(ThreadPoolExecutor, {"submit": at_once}, _in_rank):
+    with replaced(ThreadPoolExecutor, {"submit": submit_or_run}, _is_rank):
         yield
 
 
-def _joined(rank: int, size: int) -> tuple[int, int]:
+def _check_rank_and_size(rank: int, size: int) -> tuple[int, int]:
     """Return the rank and the size of the default group, given what the script has asked for; -1 asks for nothing.
 
     Raises:
@@ -175,7 +178,7 @@ def _joined(rank: int, size: int) -> tuple[int, int]:
 
 
 @contextmanager
-def _simulated_groups() -> Iterator[None]:
+def _simulate_groups() -> Iterator[None]:
     new_group = c10d._new_process_group_helper
     name_counts = Counter[str]()  # torch gives the name of a destroyed group to a new one
 
@@ -187,13 +190,15 @@ def _simulated_groups() -> Iterator[None]:
         if _here.parent is None or not _here.parent.role.is_rank:  # the script may have set the variables itself
             rank = int(os.environ.get("RANK", -1)) if rank < 0 else rank
             world_size = int(os.environ.get("WORLD_SIZE", -1)) if world_size < 0 else world_size
-        yield _here.store, *_joined(rank, world_size)
+        yield _here.store, *_check_rank_and_size(rank, world_size)
 
-    def simulated(size: int, rank: int, ranks: Any, backend: Any, store: Any, *arguments: Any, **options: Any) -> Any:
+    def make_simulated_group(
+        size: int, rank: int, ranks: Any, backend: Any, store: Any, *arguments: Any, **options: Any
+    ) -> Any:
         options.pop("backend_options", None)
         is_bound = options.pop("device_id", None) is not None
         if not ranks:  # the default group
-            _joined(rank, size)
+            _check_rank_and_size(rank, size)
         if size < 0:  # torch leaves it to MPI
             size = _here.num_ranks
             rank = _here.rank or 0
@@ -211,16 +216,16 @@ def _simulated_groups() -> Iterator[None]:
 
     replacements: dict[str, Callable] = {
         "rendezvous": rendezvous,
-        "_new_process_group_helper": simulated,
-        "_get_default_timeout": _default_timeout,  # torch's own function refuses nccl where torch was built without it
+        "_new_process_group_helper": make_simulated_group,
+        "_get_default_timeout": _get_default_timeout,  # torch's own function refuses nccl where torch was built without it
     }
     if not hasattr(dist, "set_timeout"):  # torch 2.13 sets the timeout only of backends in C++
         replacements["_set_pg_timeout"] = _set_timeout
     version = {"version": lambda: (0, 0, 0)}  # torch asks for NCCL's version when it reports an error
     with (
-        replaced(c10d, replacements, lambda: _in_rank() or _here.child),
-        replaced(dist, {"split_group": _split_group}, _in_rank),
-        replaced(torch.cuda.nccl, version, _in_rank),
+        replaced(c10d, replacements, lambda: _is_rank() or _here.child),
+        replaced(dist, {"split_group": _split_group}, _is_rank),
+        replaced(torch.cuda.nccl, version, _is_rank),
         nccl.with_options(),
     ):
         yield
@@ -237,7 +242,7 @@ def _split_group(parent_pg: Any = None, split_ranks: Any = (), timeout: Any = No
     return dist.new_group(ranks, timeout, backend, use_local_synchronization=True, sort_ranks=False)
 
 
-def _default_timeout(backend: Any) -> timedelta:
+def _get_default_timeout(backend: Any) -> timedelta:
     return timedelta(minutes=10) if backend == dist.Backend.NCCL else dist.default_pg_timeout
 
 
@@ -246,10 +251,10 @@ def _set_timeout(timeout: timedelta, group: Any = None) -> None:
 
 
 @contextmanager
-def _simulated_stores() -> Iterator[None]:
+def _simulate_stores() -> Iterator[None]:
     classes = {"TCPStore": TCPStore, "FileStore": FileStore}
 
-    def making(cls: type) -> Callable:
+    def make_factory(cls: type) -> Callable:
         def make(*arguments: Any, **options: Any) -> RankStore:
             if _here.parent is not None:
                 _here.parent.role.note_wait()
@@ -257,10 +262,10 @@ def _simulated_stores() -> Iterator[None]:
 
         return make
 
-    stores = {name: making(cls) for name, cls in classes.items()}
+    stores = {name: make_factory(cls) for name, cls in classes.items()}
     with (
-        replaced(dist, stores, _in_rank, classes),
-        replaced(sys.modules["torch.distributed.rendezvous"], stores, _in_rank, classes),
-        replaced(dist.PrefixStore, passed_on(), _in_rank),
+        replaced(dist, stores, _is_rank, classes),
+        replaced(sys.modules["torch.distributed.rendezvous"], stores, _is_rank, classes),
+        replaced(dist.PrefixStore, passed_on(), _is_rank),
     ):
         yield

@@ -95,7 +95,7 @@ class Life:
         """Run the script as a rank, and end the process."""
         machine = self.simulation.machine
         engine = RankEngine(rank, machine.engine.named(rank), machine.engine.deaths.get(rank, inf), wire)
-        parent = None if self.server is None else self._admit(engine, self.server)
+        parent = None if self.server is None else self._wait_for_admission(engine, self.server)
         clock = RankClock(engine, self.began_s)
         if parent is not None:
             clock = RankClock(engine, self.began_s, parent.before_sleep)
@@ -109,14 +109,14 @@ class Life:
         _fork_by_default()
         if has_gpus(machine.compute):
             allow_gpus()
-        _begin_anew(self.environments[rank], has_gpus(self.simulation.machine.compute))
+        _set_up_process(self.environments[rank], has_gpus(self.simulation.machine.compute))
         seed_rank(self.options.seed, rank, self.spawn)
         debugger.prepare(engine, self.terminal if rank == self.debugged else None)
         costs = ScriptCosts(device, machine.compute, self.names_gpus)
         reads = Reads()
         try:
-            with self._faking(reads):
-                self._compute(engine, device, costs, reads, parent)
+            with self._enable_fake_tensors(reads):
+                self._run_with_costs(engine, device, costs, reads, parent)
         except Died:
             engine.current.dies_s = inf  # the launcher knows that the rank has died
         except BaseException as error:
@@ -124,11 +124,11 @@ class Life:
         threading._shutdown()
         atexit._run_exitfuncs()
         _close_files()
-        engine.tell("told", _told(costs) | {"reads": reads.found})
+        engine.tell("told", _collect_results(costs) | {"reads": reads.found})
         engine.ask("finish")
         os._exit(0)
 
-    def _admit(self, engine: RankEngine, server: Server) -> Parent:
+    def _wait_for_admission(self, engine: RankEngine, server: Server) -> Parent:
         """Wait until this rank may run the script, and end the process if it never may."""
         is_admitted, all_run = engine.ask("admission", START) if engine.current.rank else (True, False)
         if not is_admitted:
@@ -143,7 +143,7 @@ class Life:
             return RankAccelerator(engine, pace, machine.compute.launch_s)
         return RankHost(engine, pace, SharedCore.of(machine.fabric.protocol, machine.num_ranks))
 
-    def _faking(self, reads: Reads) -> AbstractContextManager[object]:
+    def _enable_fake_tensors(self, reads: Reads) -> AbstractContextManager[object]:
         """Return a context in which large tensors are fake tensors, if `--fake` is set."""
         torch_fakes.watch()
         if not self.options.fake:
@@ -154,7 +154,7 @@ class Life:
         block_masks.sample(reads)
         return SkipsLargeOperators(reads)
 
-    def _compute(
+    def _run_with_costs(
         self, engine: RankEngine, device: RankHost, costs: ScriptCosts, reads: Reads, parent: Parent | None
     ) -> None:
         """Run the script; its operators cost virtual time."""
@@ -196,7 +196,7 @@ def _end_step(engine: RankEngine, parent: Parent | None, parameters: object) -> 
         parent.role.note_step()
 
 
-def _told(costs: ScriptCosts) -> dict[str, Any]:
+def _collect_results(costs: ScriptCosts) -> dict[str, Any]:
     """Return the results that only the rank's own process has, for the launcher."""
     return {
         "peak_bytes": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
@@ -226,7 +226,7 @@ def _fork_by_default() -> None:
     patch(multiprocessing.context._default_context, "_default_context", multiprocessing.get_context("fork"))
 
 
-def _begin_anew(environment: Mapping[str, str], with_gpus: bool) -> None:
+def _set_up_process(environment: Mapping[str, str], with_gpus: bool) -> None:
     """Complete the environment, and set up the standard streams in a process that has just begun."""
     if with_gpus and VISIBLE in os.environ:  # the launcher's own value names GPUs of this machine
         os.environ[VISIBLE] = ",".join(map(str, range(int(environment["LOCAL_WORLD_SIZE"]))))

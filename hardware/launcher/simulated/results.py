@@ -33,10 +33,10 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
         timeline=partial(write, clock="virtual", workers=workers_of([place.timelines.account for place in places])),
         notes=list(dict.fromkeys(note for report in reports for note in report.get("notes", ()))),
     )
-    attempt.metrics = _metrics(simulation, attempt.end_s, host_s)
+    attempt.metrics = _compute_metrics(simulation, attempt.end_s, host_s)
     if unpriced := sum((Counter(report.get("unpriced")) for report in reports), Counter[str]()):
         attempt.metrics["sim/unpriced_operators"] = dict(unpriced.most_common())
-    if reads := _reads(reports):
+    if reads := _merge_reads(reports):
         attempt.metrics["predicted/reads"] = reads
     if traffic := simulation.traffic():
         attempt.facts["links"] = {name: asdict(carried) for name, carried in traffic.items()}
@@ -45,10 +45,10 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
     return attempt
 
 
-def _reads(told: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def _merge_reads(reports: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the lines of the script that read values of fake tensors, each as the first rank reported it."""
     reads: dict[str, dict[str, Any]] = {}
-    for report in told:
+    for report in reports:
         for place, (answer, count) in report.get("reads", {}).items():
             reads.setdefault(place, {"place": place, "given": answer, "count": count})
     return list(reads.values())
@@ -71,7 +71,7 @@ def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Pro
         attempt.metrics["perf/overlap_frac"] = min(1.0, max(0.0, hidden_s / communication_s))
 
 
-def _metrics(simulation: Simulation, end_s: float, host_s: float) -> dict[str, Any]:
+def _compute_metrics(simulation: Simulation, end_s: float, host_s: float) -> dict[str, Any]:
     machine = simulation.machine
     metrics: dict[str, Any] = {
         "comm/bytes_total": sum(machine.fabric.sent_bytes[place.rank] for place in simulation.places)

@@ -62,7 +62,7 @@ def check(hardware: Simulated, options: Options) -> list[str]:
     if options.fake:
         torch_private.require("a script with --fake")
     notes = hardware.check()
-    nodes = _nodes(hardware, options)
+    nodes = _assign_nodes(hardware, options)
     if hardware.memory is None and not np.array_equal(nodes, hardware.network.hosts(len(nodes))):
         notes.append(
             f"the script finds {options.ranks_per_node} ranks a node, but {options.hardware} has its own number a "
@@ -93,10 +93,10 @@ def attempt(
     names_gpus = gpu_opening.has_gpus(hardware.compute) and gpu_opening.names_gpus(source, options.arguments)
     if names_gpus or (options.fake and gpu_opening.has_gpus(hardware.compute)):
         gpu_opening.prepare()
-    rank_variables = environments(_nodes(hardware, options), options.agent, restarts)
+    rank_variables = environments(_assign_nodes(hardware, options), options.agent, restarts)
     life = partial(Life, options=options, identity=identity, names_gpus=names_gpus)
 
-    def spawned(requests: Sequence[Request], began: Callable[[list[int]], None]) -> Outcome:
+    def simulate_spawn(requests: Sequence[Request], began: Callable[[list[int]], None]) -> Outcome:
         first = requests[0]
         num_gpus = int(rank_variables[0]["LOCAL_WORLD_SIZE"])
         layout = laid_out(later(hardware, first.start_s), options, requests, num_gpus, restarts)
@@ -106,7 +106,7 @@ def attempt(
         outcome.attempt.notes += layout.notes
         return outcome
 
-    server = Server(spawned, options.steps)
+    server = Server(simulate_spawn, options.steps)
     script_life = partial(life, environments=rank_variables, server=server)
     with server.serving() as spawns:
         outcome = _simulate(hardware, options, partial(script_life, began_s=time.time() + start_s, start_s=start_s))
@@ -141,7 +141,7 @@ def _simulate(
     num_ranks = simulation.machine.num_ranks
     shown = [rank for rank in options.shown(num_ranks) if rank < num_ranks] or [0]
     gate = Gate(engine)
-    with _one_thread(), old_objects_at_rest(), _ranks(simulation, options, life, shown) as ranks:
+    with _use_one_thread(), old_objects_at_rest(), _start_ranks(simulation, options, life, shown) as ranks:
         began([rank.pid for rank in ranks])
         proxies = [
             Proxy(simulation, *place_and_rank, gate) for place_and_rank in zip(simulation.places, ranks, strict=True)
@@ -151,11 +151,11 @@ def _simulate(
         lives = [proxy.live for proxy in proxies]
         if options.agent.max_restarts:
             lives = [
-                partial(_noticing_death, *proxy_and_rank, hardware)
+                partial(_serve_until_death, *proxy_and_rank, hardware)
                 for proxy_and_rank in zip(proxies, ranks, strict=True)
             ]
         look = Watch(engine, ranks, shown, gate).look
-        simulation.run_lives(lives, look, stop=partial(_stop, ranks, options.agent.shutdown_timeout_s))
+        simulation.run_lives(lives, look, stop=partial(_stop_ranks, ranks, options.agent.shutdown_timeout_s))
     outcome_attempt = attempt_of(simulation, proxies, time.perf_counter() - began_s)
     failed = next(
         (rank for rank in ranks if rank.failure is not None and rank.failure is outcome_attempt.failure), None
@@ -172,7 +172,7 @@ def _simulate(
     return outcome._replace(failed=failed.rank)
 
 
-def _nodes(hardware: Simulated, options: Options) -> np.ndarray:
+def _assign_nodes(hardware: Simulated, options: Options) -> np.ndarray:
     """Return the node of each rank, as its environment describes it."""
     ranks = np.arange(hardware.workers_offered)
     if isinstance(options.ranks_per_node, int):
@@ -180,7 +180,7 @@ def _nodes(hardware: Simulated, options: Options) -> np.ndarray:
     return hardware.network.hosts(len(ranks)) if hardware.memory is None else 0 * ranks
 
 
-def _noticing_death(proxy: Proxy, rank: RankProcess, hardware: Simulated) -> None:
+def _serve_until_death(proxy: Proxy, rank: RankProcess, hardware: Simulated) -> None:
     """Serve a rank whose death is a failure, which its agent notices whether or not other ranks do."""
     try:
         proxy.live()
@@ -190,21 +190,21 @@ def _noticing_death(proxy: Proxy, rank: RankProcess, hardware: Simulated) -> Non
 
 
 @contextmanager
-def _ranks(
+def _start_ranks(
     simulation: Simulation, options: Options, life: Callable[..., Life], shown: Sequence[int]
 ) -> Iterator[list[RankProcess]]:
     """Start the ranks for this block, in processes that have torch imported and its calls replaced."""
     terminal = os.dup(1)
     try:
         rank_life = life(simulation, debugged=shown[0], terminal=terminal)
-        with forked(simulation.machine.num_ranks, set(shown), rank_life, _adapted(simulation, options)) as ranks:
+        with forked(simulation.machine.num_ranks, set(shown), rank_life, _replace_calls(simulation, options)) as ranks:
             yield ranks
     finally:
         os.close(terminal)
 
 
 @contextmanager
-def _adapted(simulation: Simulation, options: Options) -> Iterator[None]:
+def _replace_calls(simulation: Simulation, options: Options) -> Iterator[None]:
     """Replace the calls of torch and other packages in this block, for the ranks that are forked in it."""
     compiles = isinstance(simulation.machine.compute, Measured)
     with torch_world.isolated(options.seed), patched(simulation.machine.num_ranks, compiles):
@@ -212,7 +212,7 @@ def _adapted(simulation: Simulation, options: Options) -> Iterator[None]:
 
 
 @contextmanager
-def _one_thread() -> Iterator[None]:
+def _use_one_thread() -> Iterator[None]:
     """Let torch compute in one thread in this block: others would not survive a fork, and take cores from ranks."""
     before = torch.get_num_threads()
     torch.set_num_threads(1)
@@ -222,7 +222,7 @@ def _one_thread() -> Iterator[None]:
         torch.set_num_threads(before)
 
 
-def _stop(ranks: Sequence[RankProcess], timeout_s: float) -> None:
+def _stop_ranks(ranks: Sequence[RankProcess], timeout_s: float) -> None:
     """End all ranks. If one has failed, they get SIGTERM first, and some host seconds to handle it."""
     if any(isinstance(rank.failure, WorkerFailed) for rank in ranks):
         give_up_s = time.monotonic() + timeout_s

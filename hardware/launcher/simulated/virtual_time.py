@@ -55,7 +55,7 @@ def has_virtual_time(path: str) -> bool:
     )  # of equal ones, real time wins
 
 
-def _caller_has(depth: int) -> bool:
+def _caller_has_virtual_time(depth: int) -> bool:
     """Return whether the caller reads virtual time, `depth` frames up; code without a file counts as its caller's."""
     frame = sys._getframe(depth)
     while frame.f_code.co_filename.startswith("<") and frame.f_back is not None:
@@ -139,14 +139,14 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
     ) -> None:
         make_timer(self, stmt, setup, now_s if timer is host_timer else timer, globals)
 
-    def in_rank() -> bool:
+    def has_clock() -> bool:
         return clock_of_process() is not None
 
     imported = _find_imported({name: getattr(time, name) for name in replacements})
     with (
-        replaced(time, replacements, lambda: in_rank() and _caller_has(3)),
-        replaced(timeit, {"default_timer": now_s}, in_rank),
-        replaced(timeit.Timer, {"__init__": init}, in_rank),
+        replaced(time, replacements, lambda: has_clock() and _caller_has_virtual_time(3)),
+        replaced(timeit, {"default_timer": now_s}, has_clock),
+        replaced(timeit.Timer, {"__init__": init}, has_clock),
         ExitStack() as patches,
     ):
         for module, local_name, name in imported:

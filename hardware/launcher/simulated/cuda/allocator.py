@@ -43,7 +43,7 @@ class Runtime:
 
     def cudaMemGetInfo(self, device: int) -> tuple[int, int]:
         """Return the bytes that no process has reserved, and all bytes."""
-        return self._driver.memory_bytes - _usage(self._driver, device).taken_bytes[0], self._driver.memory_bytes
+        return self._driver.memory_bytes - _get_usage(self._driver, device).taken_bytes[0], self._driver.memory_bytes
 
     def cudaProfilerStart(self) -> int:
         """Do nothing, as on a real GPU without Nsight."""
@@ -71,7 +71,7 @@ class FusedMemory:
             yield
         except RuntimeError as error:
             if match := _HOST_LACKS.search(str(error)):  # a GPU may never hold this result
-                raise _beyond_the_host(int(match[1])) from None
+                raise _make_host_memory_error(int(match[1])) from None
             raise
         finally:
             self._native.twinclock_fuse(-1)
@@ -104,11 +104,11 @@ def shortage(native: ctypes.CDLL, words: str) -> Exception | None:
     cached_bytes = usage.reserved_bytes.current - usage.all.allocated_bytes.current
     free_bytes = torch.cuda.mem_get_info(device)[0] + cached_bytes
     if size_bytes <= min(free_bytes, usage.limit_bytes - usage.all.allocated_bytes.current):
-        return _beyond_the_host(size_bytes)
+        return _make_host_memory_error(size_bytes)
     return torch.OutOfMemoryError(native.twinclock_out_of_memory(size_bytes, device).decode())
 
 
-def _beyond_the_host(size_bytes: int) -> UserError:
+def _make_host_memory_error(size_bytes: int) -> UserError:
     return UserError(
         f"this machine cannot allocate {size_bytes / 2**30:.3g} GiB for the values of a tensor on a simulated GPU: "
         "predict the script with --fake, where large tensors take none of its memory"
@@ -129,28 +129,28 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
             driver.native.twinclock_empty_cache(device)
 
     def reset_peaks(device: int) -> None:
-        for stat in _all_stats(_usage(driver, device)):
+        for stat in _list_stats(_get_usage(driver, device)):
             stat.peak = stat.current
 
     def reset_totals(device: int) -> None:
-        usage = _usage(driver, device)
+        usage = _get_usage(driver, device)
         usage.num_ooms = 0
-        for stat in _all_stats(usage):
+        for stat in _list_stats(usage):
             stat.allocated = stat.freed = 0
 
     def limit(fraction: float, device: int) -> None:
-        _usage(driver, device).limit_bytes = min(int(fraction * driver.memory_bytes), driver.memory_bytes)
+        _get_usage(driver, device).limit_bytes = min(int(fraction * driver.memory_bytes), driver.memory_bytes)
 
     shared_functions = {name: getattr(torch.cuda, cuda_name) for name, cuda_name in _ACCELERATOR.items()}
     shared_functions["empty_host_cache"] = lambda: None  # pinned memory is not cached
     return {
-        "_C._cuda_memoryStats": lambda device: _stats(_usage(driver, device)),
+        "_C._cuda_memoryStats": lambda device: _build_memory_stats(_get_usage(driver, device)),
         "_C._cuda_resetPeakMemoryStats": reset_peaks,
         "_C._cuda_resetAccumulatedMemoryStats": reset_totals,
         "_C._cuda_emptyCache": empty_cache,
         "_C._cuda_setMemoryFraction": limit,
-        "_C._cuda_getMemoryFraction": lambda device: _usage(driver, device).limit_bytes / driver.memory_bytes,
-        "_C._cuda_memorySnapshot": lambda pool: {"segments": _segments(driver), "device_traces": []},
+        "_C._cuda_getMemoryFraction": lambda device: _get_usage(driver, device).limit_bytes / driver.memory_bytes,
+        "_C._cuda_memorySnapshot": lambda pool: {"segments": _list_segments(driver), "device_traces": []},
         "_C._cuda_getAllocatorBackend": lambda: "native",
         "_C._cuda_cudaCachingAllocator_is_enabled": lambda: True,
         "_C._cuda_cudaCachingAllocator_enable": lambda value: value or refused(*_UNCACHED)(),
@@ -168,36 +168,36 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
 _UNCACHED = "allocating without the caching allocator", "leave it enabled"
 
 
-def _usage(driver: Driver, device: int) -> Usage:
+def _get_usage(driver: Driver, device: int) -> Usage:
     torch.cuda.init()
     if not 0 <= device < len(driver.visible()):
         raise RuntimeError(f"Invalid device argument {device}: this rank sees {len(driver.visible())} GPUs")
     return driver.usage(device)
 
 
-def _all_stats(usage: Usage) -> list[Stat]:
+def _list_stats(usage: Usage) -> list[Stat]:
     return [
         usage.reserved_bytes,
         *(getattr(getattr(usage, pool), kind) for pool in _POOLS for kind, *_ in Pool._fields_),
     ]
 
 
-def _stats(usage: Usage) -> dict[str, Any]:
-    def entry(stat: Stat) -> dict[str, int]:
+def _build_memory_stats(usage: Usage) -> dict[str, Any]:
+    def describe(stat: Stat) -> dict[str, int]:
         return {"current": stat.current, "peak": stat.peak, "allocated": stat.allocated, "freed": stat.freed}
 
     stats: dict[str, Any] = {
-        kind: {pool: entry(getattr(getattr(usage, pool), counted)) for pool in _POOLS}
+        kind: {pool: describe(getattr(getattr(usage, pool), counted)) for pool in _POOLS}
         for kind, counted in _COUNTED_AS.items()
     }
-    stats["reserved_bytes"]["all"] = entry(usage.reserved_bytes)
-    stats |= {kind: {pool: entry(Stat()) for pool in _POOLS} for kind in ("inactive_split", "inactive_split_bytes")}
-    stats |= {kind: entry(Stat()) for kind in ("oversize_allocations", "oversize_segments")}
+    stats["reserved_bytes"]["all"] = describe(usage.reserved_bytes)
+    stats |= {kind: {pool: describe(Stat()) for pool in _POOLS} for kind in ("inactive_split", "inactive_split_bytes")}
+    stats |= {kind: describe(Stat()) for kind in ("oversize_allocations", "oversize_segments")}
     stats |= dict.fromkeys(("num_alloc_retries", "num_sync_all_streams", "num_device_alloc", "num_device_free"), 0)
     return stats | {"num_ooms": usage.num_ooms, "max_split_size": -1}
 
 
-def _segments(driver: Driver) -> list[dict[str, Any]]:
+def _list_segments(driver: Driver) -> list[dict[str, Any]]:
     count = sum(usage.all.allocation.current for usage in driver.used())
     rows = (ctypes.c_int64 * 4 * count)()
     segments = []

@@ -111,7 +111,7 @@ class Driver:
             return self._visible
         if VISIBLE not in os.environ:
             return list(range(self.num_gpus))
-        listed = [self._named(word.strip()) for word in os.environ[VISIBLE].split(",")]
+        listed = [self._parse_gpu(word.strip()) for word in os.environ[VISIBLE].split(",")]
         gpus = list(takewhile(lambda gpu: 0 <= gpu < self.num_gpus, listed))
         return gpus if len(set(gpus)) == len(gpus) else []
 
@@ -134,7 +134,7 @@ class Driver:
         """Return the usage of each GPU on which the process has had tensors."""
         return [usage for usage in map(self.usage, range(len(self._visible or ()))) if usage.most_bytes]
 
-    def _named(self, word: str) -> int:
+    def _parse_gpu(self, word: str) -> int:
         if word.isdecimal():
             return int(word)
         gpus = [gpu for gpu in range(self.num_gpus) if word and f"GPU-{self.uuid(gpu)}".startswith(word)]
