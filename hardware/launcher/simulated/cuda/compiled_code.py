@@ -23,7 +23,7 @@ def refuse() -> None:
 
 
 def _refuse_cuda_sources(module: Any) -> None:
-    def checked(build: Any) -> Any:
+    def wrap_build(build: Any) -> Any:
         def call(*arguments: Any, **options: Any) -> Any:
             bound = inspect.signature(build).bind(*arguments, **options).arguments
             files = [sources] if isinstance(sources := bound.get("sources", ()), str) else sources
@@ -34,15 +34,15 @@ def _refuse_cuda_sources(module: Any) -> None:
 
         return call
 
-    patch(module, "load", checked(module.load))
-    patch(module, "load_inline", checked(module.load_inline))
+    patch(module, "load", wrap_build(module.load))
+    patch(module, "load_inline", wrap_build(module.load_inline))
 
 
 def _refuse_optimizers(module: Any) -> None:
     """Refuse those for the host too: they call none of torch's operators, so they would take no virtual time."""
     load = module.OpBuilder.load
 
-    def checked(builder: Any, *arguments: Any, **options: Any) -> Any:
+    def load_or_refuse(builder: Any, *arguments: Any, **options: Any) -> Any:
         if not (match := _OPTIMIZERS.fullmatch(builder.name)):
             return load(builder, *arguments, **options)
         instead = "pass an optimizer of torch.optim to deepspeed.initialize"
@@ -52,4 +52,4 @@ def _refuse_optimizers(module: Any) -> None:
             instead += ', and set "zero_force_ds_cpu_optimizer": false'
         refused(f"DeepSpeed's compiled optimizer {builder.name}", instead)()
 
-    patch(module.OpBuilder, "load", checked)
+    patch(module.OpBuilder, "load", load_or_refuse)
