@@ -119,10 +119,10 @@ def random_numbers(driver: Driver, seed: int) -> Functions:
     """
 
     def make() -> None:
-        made = tuple(torch.Generator(torch.device("cuda", device)) for device in range(len(driver.visible())))
-        for device, generator in enumerate(made):
+        generators = tuple(torch.Generator(torch.device("cuda", device)) for device in range(len(driver.visible())))
+        for device, generator in enumerate(generators):
             driver.native.twinclock_adopt(generator.manual_seed((seed + device) % 2**64)._cdata)  # type: ignore[attr-defined]
-        patch(torch.cuda, "default_generators", made)
+        patch(torch.cuda, "default_generators", generators)
 
     return {"cuda._queued_calls": [(make, [])], "cuda._lazy_seed_tracker": type(torch.cuda._lazy_seed_tracker)()}
 
@@ -130,5 +130,5 @@ def random_numbers(driver: Driver, seed: int) -> Functions:
 def _ranges() -> SimpleNamespace:
     """Return NVTX's functions, which only count as long as Nsight is not there."""
     numbers = count(1)
-    nothing = dict.fromkeys(("rangePushA", "rangePop", "rangeEnd", "markA"), lambda *_: 0)
-    return SimpleNamespace(rangeStartA=lambda _: next(numbers), **nothing)
+    no_ops = dict.fromkeys(("rangePushA", "rangePop", "rangeEnd", "markA"), lambda *_: 0)
+    return SimpleNamespace(rangeStartA=lambda _: next(numbers), **no_ops)

@@ -40,10 +40,10 @@ def library() -> ctypes.CDLL:
     Raises:
         NoGpus: if there is no compiler, or it cannot build the library for this version of torch.
     """
-    found = _loaded()
-    if isinstance(found, NoGpus):
-        raise found
-    return found
+    loaded = _loaded()
+    if isinstance(loaded, NoGpus):
+        raise loaded
+    return loaded
 
 
 @cache
@@ -54,10 +54,10 @@ def _loaded() -> ctypes.CDLL | NoGpus:
         return NoGpus(f"the simulated GPU cannot be loaded into torch {torch.__version__} ({error}): {REMEDY}")
     except NoGpus as error:
         return error  # remembered, since a compiler takes long to fail
-    for name, (returned, *given) in _SIGNATURES.items():
+    for name, (result_type, *argument_types) in _SIGNATURES.items():
         function = getattr(native, f"twinclock_{name}")
-        function.restype = returned
-        function.argtypes = given
+        function.restype = result_type
+        function.argtypes = argument_types
     _hide_real_gpus()
     native.twinclock_load()
     kernels.register(native)
@@ -81,5 +81,5 @@ def _compiled() -> Path:
         ) from None
     except CompilerFailed as error:
         fix = "name another compiler in CXX" if is_tried() else REMEDY
-        what = f"the simulated GPU for torch {torch.__version__}"
-        raise NoGpus(f"{error.compiler} cannot compile {what} ({error.reason}): {fix}") from None
+        target = f"the simulated GPU for torch {torch.__version__}"
+        raise NoGpus(f"{error.compiler} cannot compile {target} ({error.reason}): {fix}") from None

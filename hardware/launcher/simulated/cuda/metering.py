@@ -119,8 +119,8 @@ class Costs(DispatchMode):
                     return self.meter.__torch_dispatch__(func, types, args, kwargs)
             return self.meter.__torch_dispatch__(func, types, args, kwargs)
         except (IndexError, RuntimeError) as error:
-            if self.use.value and (cudas := self.explain(func, error)) is not error:
-                raise cudas from None
+            if self.use.value and (cuda_error := self.explain(func, error)) is not error:
+                raise cuda_error from None
             raise
 
     def wait(self) -> None:
@@ -133,7 +133,7 @@ class Costs(DispatchMode):
 
     def launch(self, run_s: float, arguments: Iterable[Any]) -> None:
         """Charge a kernel that is none of torch's, and that reads the tensors among these arguments from memory."""
-        self.meter.end_kernel(*(each for each in arguments if isinstance(each, torch.Tensor)))
+        self.meter.end_kernel(*(argument for argument in arguments if isinstance(argument, torch.Tensor)))
         self._device.charge(self._launch_s, self._latency_s + run_s)
 
     def _made(self, made: Any) -> None:
@@ -153,7 +153,7 @@ class Costs(DispatchMode):
         if func.name() != "run_dtensor_rng_op":
             if func.name() not in _ONLY_CALLING:
                 self.meter.unpriced[func.name()] += 1
-            return func(*[charged(each) if callable(each) else each for each in args], **kwargs)
+            return func(*[charged(arg) if callable(arg) else arg for arg in args], **kwargs)
         shard_offset, whole_offset, operator, tensor, *others = args  # modes below this one may not know the operator
         generator = torch.cuda.default_generators[tensor.device.index]
         offset = generator.get_offset()
@@ -177,10 +177,23 @@ class Costs(DispatchMode):
         output = func(*args)
         query, key, value, _, blocks, call = args[:6]
         self.meter.end_kernel(query, key, value)
-        given: tuple = query, key, value
+        flash_args: tuple = query, key, value
         if func is flex.BACKWARD:
-            given = args[6], *given, args[6], args[7], None, None, query.size(2), key.size(2), 0.0, False, None, None
-        whole_s = self.roofline.operator_s(_FLASH[func], given, {}, tuple(output[:3]))
+            flash_args = (
+                args[6],
+                *flash_args,
+                args[6],
+                args[7],
+                None,
+                None,
+                query.size(2),
+                key.size(2),
+                0.0,
+                False,
+                None,
+                None,
+            )
+        whole_s = self.roofline.operator_s(_FLASH[func], flash_args, {}, tuple(output[:3]))
         density = flex.density(key, blocks, call) or 1.0  # a mask of fake tensors lists no blocks
         if any(map(block_masks.is_made_up, blocks[::2])):
             note(
@@ -195,14 +208,14 @@ class Costs(DispatchMode):
         """Copy between host and GPU. The host waits, unless the copy is non-blocking and the memory is pinned."""
         output = func(*args, **kwargs)
         source = args[1] if func is _COPY else args[0]
-        may_go_on = kwargs.get("non_blocking") or (func is _COPY and len(args) > 2 and args[2])
+        is_non_blocking = kwargs.get("non_blocking") or (func is _COPY and len(args) > 2 and args[2])
         if func is _CONVERT and source.is_cuda:
-            is_pinned = bool(may_go_on)  # torch pins what it makes for such a copy
+            is_pinned = bool(is_non_blocking)  # torch pins what it makes for such a copy
         else:
             is_pinned = (output if source.is_cuda else source).is_pinned()
         self.meter.end_kernel(source)
         self._transfer(source.nbytes, source.is_cuda, is_pinned)
-        if not may_go_on:
+        if not is_non_blocking:
             self.wait()
         elif not is_pinned and (source.is_cuda or source.nbytes > _STAGED_BYTES):
             self._device.wait_for_stream()  # the driver synchronizes, without torch knowing
@@ -218,11 +231,11 @@ class Costs(DispatchMode):
 
 def host(roofline: Roofline, gpu: Gpu) -> Roofline:
     """Return the costs of one core of the host, which takes as long to call an operator as to launch one."""
-    single = dict.fromkeys(("float8", "float16", "bfloat16", "float32"), gpu.host_flops_per_s)
+    rates = dict.fromkeys(("float8", "float16", "bfloat16", "float32"), gpu.host_flops_per_s)
     return Roofline(
         jitter="none",
         streams=False,
-        flops_per_s={**single, "float64": gpu.host_flops_per_s / 2},
+        flops_per_s={**rates, "float64": gpu.host_flops_per_s / 2},
         memory_bytes_per_s=gpu.host_memory_bytes_per_s,
         operator_overhead_s=roofline.operator_overhead_s,
         nonzero_s=None,
@@ -231,21 +244,21 @@ def host(roofline: Roofline, gpu: Gpu) -> Roofline:
 
 def _is_on_gpu(args: tuple, kwargs: Mapping[str, Any] | None) -> bool:
     """Return whether an operator runs on a GPU; one without tensors and device, such as a label of a trace, does."""
-    of_host = False
-    for each in args:
-        one = each[0] if isinstance(each, list | tuple) and each else each
-        if isinstance(one, torch.Tensor):
-            if one.is_cuda:
+    is_on_host = False
+    for arg in args:
+        leading = arg[0] if isinstance(arg, list | tuple) and arg else arg
+        if isinstance(leading, torch.Tensor):
+            if leading.is_cuda:
                 return True
-            of_host = True
+            is_on_host = True
     if kwargs:
         device = kwargs.get("device")
         if device is not None:
             return device.type == "cuda"
         if isinstance(out := kwargs.get("out"), torch.Tensor):
             return out.is_cuda
-        of_host = of_host or "dtype" in kwargs or "pin_memory" in kwargs  # makes a tensor
-    return not of_host
+        is_on_host = is_on_host or "dtype" in kwargs or "pin_memory" in kwargs  # makes a tensor
+    return not is_on_host
 
 
 def _crosses(func: Any, args: tuple, kwargs: Mapping[str, Any]) -> bool:

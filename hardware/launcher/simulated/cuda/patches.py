@@ -42,22 +42,22 @@ def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
         )
     if capability in _CUDNN_FIRST:
         order = torch._C._get_sdp_priority_order()
-        first = SDPBackend.CUDNN_ATTENTION.value
-        torch._C._set_sdp_priority_order([first, *(each for each in order if each != first)])
+        cudnn = SDPBackend.CUDNN_ATTENTION.value
+        torch._C._set_sdp_priority_order([cudnn, *(number for number in order if number != cudnn)])
 
 
 def as_on_cuda(native: ctypes.CDLL, operator: Any, error: Exception) -> Exception:
     """Return the exception that CUDA raises where the CPU's kernel has raised `error`; often it is the same one."""
     name = operator.overloadpacket.__name__
-    words = str(error)
-    if (lack := shortage(native, words)) is not None:
-        return lack
-    if "NestedTensorImpl doesn't support" in words:
+    message = str(error)
+    if (memory_error := shortage(native, message)) is not None:
+        return memory_error
+    if "NestedTensorImpl doesn't support" in message:
         return Refused("a strided nested tensor cannot lie on a simulated GPU: pass layout=torch.jagged, or pad")
-    if "from the 'SparseC" in words:
+    if "from the 'SparseC" in message:
         return Refused(f"{name}: sparse tensors cannot lie on a simulated GPU: keep them dense, or on the CPU")
-    if _INDEXING.match(name) and _ASSERTED.search(words) and not words.startswith("Dimension"):
-        return torch.AcceleratorError(f"CUDA error: device-side assert triggered (in {name}: {words})")
+    if _INDEXING.match(name) and _ASSERTED.search(message) and not message.startswith("Dimension"):
+        return torch.AcceleratorError(f"CUDA error: device-side assert triggered (in {name}: {message})")
     return error
 
 
@@ -66,7 +66,7 @@ def _can_use(backend: SDPBackend) -> Callable[..., bool]:
 
     def can_use(given: Any, debug: bool = False) -> bool:
         order = torch._C._get_sdp_priority_order()
-        torch._C._set_sdp_priority_order([backend.value, *(each for each in order if each != backend.value)])
+        torch._C._set_sdp_priority_order([backend.value, *(number for number in order if number != backend.value)])
         arguments = given.query, given.key, given.value, given.attn_mask, given.dropout, given.is_causal
         try:
             return given.query.is_cuda and _choice(*arguments, enable_gqa=given.enable_gqa) == backend.value
@@ -93,7 +93,7 @@ def tensor_types() -> None:
         def __call__(cls, *arguments: Any, device: Any = "cuda") -> torch.Tensor:
             if len(arguments) == 1 and isinstance(arguments[0], torch.Tensor):
                 return arguments[0].to(device, cls.dtype)
-            if all(isinstance(each, int | torch.Size) for each in arguments):
+            if all(isinstance(argument, int | torch.Size) for argument in arguments):
                 return torch.empty(*arguments or (0,), dtype=cls.dtype, device=device)
             return torch.tensor(arguments[0], dtype=cls.dtype, device=device)
 
@@ -107,8 +107,10 @@ def tensor_types() -> None:
         torch.set_default_device("cuda" if is_cuda else None)
 
     for name in _TYPES:
-        known = {"dtype": getattr(torch, f"{name}Tensor").dtype, "is_cuda": True, "layout": torch.strided}
-        patch(torch.cuda, f"{name}Tensor", Type(f"torch.cuda.{name}Tensor", (), known))  # Tensor.type reads the name
+        attributes = {"dtype": getattr(torch, f"{name}Tensor").dtype, "is_cuda": True, "layout": torch.strided}
+        patch(
+            torch.cuda, f"{name}Tensor", Type(f"torch.cuda.{name}Tensor", (), attributes)
+        )  # Tensor.type reads the name
     patch(torch, "set_default_tensor_type", set_default_type)
 
 
@@ -120,9 +122,9 @@ def _allocate_storages(native: ctypes.CDLL) -> None:
     def new(cls: type, *arguments: Any, device: Any = None, **options: Any) -> torch.UntypedStorage:
         if device is None or torch.device(device).type != "cuda":
             return storage_of_cpu(cls, *arguments, device=device, **options)
-        given = arguments[0] if arguments else 0
-        make = torch.empty if isinstance(given, int) else torch.tensor
-        return make(given, dtype=torch.uint8, device=device).untyped_storage()
+        size_or_values = arguments[0] if arguments else 0
+        make = torch.empty if isinstance(size_or_values, int) else torch.tensor
+        return make(size_or_values, dtype=torch.uint8, device=device).untyped_storage()
 
     def resize(storage: torch.UntypedStorage, size_bytes: int) -> torch.UntypedStorage:
         if storage.device.type != "cuda":
@@ -141,7 +143,7 @@ def _share_with_nobody() -> None:
 
     def unless_on_gpu(method: Callable[..., Any], what: str) -> Callable[..., Any]:
         refuse = refused(what, instead)
-        return lambda tensor, *given, **named: (refuse if tensor.is_cuda else method)(tensor, *given, **named)
+        return lambda tensor, *args, **kwargs: (refuse if tensor.is_cuda else method)(tensor, *args, **kwargs)
 
     patch(torch.Tensor, "__dlpack__", unless_on_gpu(torch.Tensor.__dlpack__, "dlpack"))
     interface = torch.Tensor.__cuda_array_interface__.fget

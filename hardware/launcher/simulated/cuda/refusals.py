@@ -66,24 +66,24 @@ def refused(what: str, instead: str) -> Callable[..., NoReturn]:
 
 def refuse_all() -> None:
     """Refuse the calls permanently. Classes stay what they are, since annotations and `isinstance` use them."""
-    refusing = {}
+    refusals_by_id = {}
     for instead, modules in _REFUSED.items():
         for path, names in modules.items():
             if find_spec(f"torch.{path}") is None:  # some modules are not in all versions
                 continue
             module = import_module(f"torch.{path}")
             for name in names.split() or getattr(module, "__all__", None) or _classes(module):
-                old = getattr(module, name, None)
-                new = refused(f"torch.{path}.{name}", instead)
-                if type(old) is type or type(old).__module__.startswith("pybind11"):
-                    patch(old, "__new__", staticmethod(new))
-                elif old is not None:  # some names are not in all versions
-                    refusing[id(old)] = new
-                    patch(module, name, new)
+                original = getattr(module, name, None)
+                refusal = refused(f"torch.{path}.{name}", instead)
+                if type(original) is type or type(original).__module__.startswith("pybind11"):
+                    patch(original, "__new__", staticmethod(refusal))
+                elif original is not None:  # some names are not in all versions
+                    refusals_by_id[id(original)] = refusal
+                    patch(module, name, refusal)
     for module in filter(None, (torch.cuda.memory, torch.cuda.graphs, sys.modules.get("torch.cuda.comm"))):
-        for name, old in vars(module).items():
-            if id(old) in refusing:
-                patch(module, name, refusing[id(old)])
+        for name, original in vars(module).items():
+            if id(original) in refusals_by_id:
+                patch(module, name, refusals_by_id[id(original)])
 
 
 def refuse_sparse_tensors() -> None:

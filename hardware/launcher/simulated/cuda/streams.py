@@ -150,9 +150,9 @@ class Event:
 
     def record(self, stream: Stream | None = None) -> None:
         """Record the end of the work that a stream, or the current one, has been given."""
-        given: Any = stream or torch.cuda.current_stream()
-        self.signal = given.mark()
-        self.device = given.device
+        recorded_on: Any = stream or torch.cuda.current_stream()
+        self.signal = recorded_on.mark()
+        self.device = recorded_on.device
         self.cuda_event = self.event_id = id(self)
 
     def wait(self, stream: Stream | None = None) -> None:
@@ -192,13 +192,13 @@ class CudaEvent(Event):
 
 def streams(device: RankAccelerator) -> dict[str, Any]:
     """Return the classes and functions about streams and events, by their path in torch."""
-    Stream.streams = known = Streams(device)
+    Stream.streams = rank_streams = Streams(device)
     return {
         **dict.fromkeys(("cuda.Stream", "cuda.streams.Stream"), Stream),
         **dict.fromkeys(("cuda.Event", "cuda.streams.Event"), CudaEvent),
-        "_C._cuda_getCurrentStream": lambda index: (known.current(), index, _CUDA),
+        "_C._cuda_getCurrentStream": lambda index: (rank_streams.current(), index, _CUDA),
         "_C._cuda_getDefaultStream": lambda index: (0, index, _CUDA),
-        "_C._cuda_setStream": known.choose,
+        "_C._cuda_setStream": rank_streams.choose,
         "_C._cuda_synchronize": device.synchronize,
         "cuda.graphs._cuda_isCurrentStreamCapturing": lambda: False,
     }

@@ -16,7 +16,9 @@ from hardware.launcher.simulated.fake.mode import backend_of
 from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, FakeTensorMode, _disable_current_modes, tree_leaves
 
-_NOT_THE_SCRIPTS = tuple(os.path.join(each, "") for each in (Path(torch.__file__).parent, Path(__file__).parents[3]))
+_NOT_THE_SCRIPTS = tuple(
+    os.path.join(folder, "") for folder in (Path(torch.__file__).parent, Path(__file__).parents[3])
+)
 _BALLAST = "_twinclock_ballast"  # of a fake storage: a storage of the same size on the GPU, which is never written
 _for_good = ExitStack()
 
@@ -54,9 +56,9 @@ def _dispatching(mode: Any, dispatch: Callable[..., Any]) -> Callable[..., Any]:
             with mode:  # the kernel calls the process group; the meta kernel would only make a result
                 return func.redispatch(backend_of(torch.device("cpu")), *args, **(kwargs or {}))
         result = dispatch(func, types, args, kwargs or {})
-        for each in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):
-            if isinstance(each, FakeTensor) and each.fake_device.type == "cuda" and each.layout is torch.strided:
-                _count(each)
+        for leaf in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):
+            if isinstance(leaf, FakeTensor) and leaf.fake_device.type == "cuda" and leaf.layout is torch.strided:
+                _count(leaf)
         return result
 
     return call

@@ -43,12 +43,12 @@ _kept = list[torch.library.Library]()  # kernels stay registered while this obje
 def register(native: ctypes.CDLL) -> None:
     """Register the kernels for CUDA's dispatch key."""
     aten = torch.library.Library("aten", "IMPL")
-    own = torch.library.Library("twinclock", "IMPL")
+    twinclock = torch.library.Library("twinclock", "IMPL")
     with warnings.catch_warnings(action="ignore"):  # about kernels that are replaced
-        for library, kernels in ((aten, _KERNELS), (own, flex.KERNELS | flash.KERNELS)):
+        for library, kernels in ((aten, _KERNELS), (twinclock, flex.KERNELS | flash.KERNELS)):
             for name, kernel in kernels.items():
                 library.impl(name, _fused(kernel, native), "CUDA")
-    _kept.extend((aten, own))
+    _kept.extend((aten, twinclock))
 
 
 def _fused(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any]:

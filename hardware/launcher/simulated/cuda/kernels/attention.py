@@ -88,10 +88,12 @@ def _sequences(tensors: tuple, starts: tuple, dropout: float, is_causal: bool, s
             "use scaled_dot_product_attention"
         )
     before, after = (-1 if (size := options.get(f"window_size_{side}")) is None else size for side in ("left", "right"))
-    for number, ends in enumerate(zip(*(pairwise(each.tolist()) for each in starts), strict=True)):
+    for number, ends in enumerate(zip(*(pairwise(offsets.tolist()) for offsets in starts), strict=True)):
         rows, columns = (slice(*pair) for pair in ends)
         if rows.start < rows.stop:
-            query, key, value = (_batch(it[part]) for it, part in zip(tensors, (rows, columns, columns), strict=True))
+            query, key, value = (
+                _batch(tensor[part]) for tensor, part in zip(tensors, (rows, columns, columns), strict=True)
+            )
             call = Attention(query, key, value, None, dropout, False, options.get("scale"), seed + number)
             yield rows, columns, call.within(before, 0 if is_causal else after)
 
@@ -121,8 +123,8 @@ def _packed_backward(
     grads = tuple(map(torch.zeros_like, (query, key, value)))
     seed = int(seeds[0]) if dropout else 0
     for rows, columns, call in _sequences((query, key, value), starts, dropout, is_causal, seed, options):
-        found = call.backward(_batch(grad[rows]), _batch(output[rows]), sums[None, :, rows])
-        for whole, part, values in zip(grads, (rows, columns, columns), found, strict=True):
+        sequence_grads = call.backward(_batch(grad[rows]), _batch(output[rows]), sums[None, :, rows])
+        for whole, part, values in zip(grads, (rows, columns, columns), sequence_grads, strict=True):
             _batch(whole[part])[:] = values
     return grads
 

@@ -18,13 +18,13 @@ def lstm_cell(
     """Return the next hidden state, the next cell and the gates, as the backward pass needs them."""
     note(_STEPWISE)
     gates = _with_bias(hidden_gates, hidden_bias) + _with_bias(input_gates, input_bias)
-    entry, forget, update, exit_ = gates.chunk(4, 1)
-    entry = entry.sigmoid()
+    input_gate, forget, update, output_gate = gates.chunk(4, 1)
+    input_gate = input_gate.sigmoid()
     forget = forget.sigmoid()
     update = update.tanh()
-    exit_ = exit_.sigmoid()
-    following = forget * cell + entry * update
-    return exit_ * following.tanh(), following, torch.cat([entry, forget, update, exit_], 1)
+    output_gate = output_gate.sigmoid()
+    next_cell = forget * cell + input_gate * update
+    return output_gate * next_cell.tanh(), next_cell, torch.cat([input_gate, forget, update, output_gate], 1)
 
 
 def lstm_cell_backward(
@@ -36,17 +36,17 @@ def lstm_cell_backward(
     has_bias: bool,
 ) -> tuple[Tensor | None, Tensor | None, Tensor | None]:
     """Return the gradients of the gates, the cell and the bias."""
-    entry, forget, update, exit_ = gates.chunk(4, 1)
+    input_gate, forget, update, output_gate = gates.chunk(4, 1)
     grad_hidden = torch.zeros_like(cell) if grad_hidden is None else grad_hidden
     grad_following = torch.zeros_like(cell) if grad_following is None else grad_following
-    shown = following.tanh()
-    grad_cell = grad_hidden * exit_ * (1 - shown**2) + grad_following
+    cell_tanh = following.tanh()
+    grad_cell = grad_hidden * output_gate * (1 - cell_tanh**2) + grad_following
     grad_gates = torch.cat(
         [
-            grad_cell * update * entry * (1 - entry),
+            grad_cell * update * input_gate * (1 - input_gate),
             grad_cell * cell * forget * (1 - forget),
-            grad_cell * entry * (1 - update**2),
-            grad_hidden * shown * exit_ * (1 - exit_),
+            grad_cell * input_gate * (1 - update**2),
+            grad_hidden * cell_tanh * output_gate * (1 - output_gate),
         ],
         1,
     )
@@ -74,7 +74,7 @@ def gru_cell_backward(
     grad_update = grad * (1 - keep) * (1 - update**2)
     grad_keep = grad * (hidden - update) * keep * (1 - keep)
     grad_reset = grad_update * from_hidden * reset * (1 - reset)
-    of_input = torch.cat([grad_reset, grad_keep, grad_update], 1)
-    of_hidden = torch.cat([grad_reset, grad_keep, grad_update * reset], 1)
-    biases = (of_input.sum(0), of_hidden.sum(0)) if has_bias else (None, None)
-    return of_input, of_hidden, grad * keep, *biases
+    grad_input = torch.cat([grad_reset, grad_keep, grad_update], 1)
+    grad_hidden = torch.cat([grad_reset, grad_keep, grad_update * reset], 1)
+    biases = (grad_input.sum(0), grad_hidden.sum(0)) if has_bias else (None, None)
+    return grad_input, grad_hidden, grad * keep, *biases

@@ -63,7 +63,7 @@ def _call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: i
     call = call.within(options.before, options.after)
     if (slopes := options.slopes) is None:
         return call
-    queries, keys = (torch.arange(-len(each), 0, device=key.device) for each in (query, key))
+    queries, keys = (torch.arange(-len(tensor), 0, device=key.device) for tensor in (query, key))
     bias = -(slopes if slopes.dim() == 1 else slopes[number])[:, None, None] * (queries[:, None] - keys).abs()
     return replace(call, bias=bias if call.bias is None else bias + call.bias)
 
@@ -103,7 +103,7 @@ def _results(query: Tensor, value: Tensor, version: int = 2) -> tuple[Tensor, Te
 
 
 def _write(call: Attention, rows: tuple, output: Tensor, sums: Tensor) -> None:
-    output[rows], sums.mT[rows] = (each[0].transpose(0, 1) for each in call.forward())
+    output[rows], sums.mT[rows] = (tensor[0].transpose(0, 1) for tensor in call.forward())
 
 
 def _forward(
@@ -123,7 +123,7 @@ def _forward_shapes(query: Tensor, key: Tensor, value: Tensor, *rest: object) ->
 
 
 def _grads(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, ...]:
-    return tuple(each.new_zeros(each.shape) for each in (query, key, value))
+    return tuple(tensor.new_zeros(tensor.shape) for tensor in (query, key, value))
 
 
 def _backward(
@@ -131,10 +131,10 @@ def _backward(
     key_lengths: Tensor | None, grad: Tensor, output: Tensor, sums: Tensor, seed: Tensor, *rest: *_Flat,
 ) -> tuple[Tensor, ...]:  # fmt: skip
     grads = _grads(query, key, value)
-    given = (query, key, value, starts, key_starts, key_lengths)
-    for rows, columns, call in _sequences(*given, Options(*rest), int(seed)):
-        found = call.backward(*(_heads_first(each[rows]) for each in (grad, output, sums.mT)))
-        for whole, part, values in zip(grads, (rows, columns, columns), found, strict=True):
+    inputs = (query, key, value, starts, key_starts, key_lengths)
+    for rows, columns, call in _sequences(*inputs, Options(*rest), int(seed)):
+        sequence_grads = call.backward(*(_heads_first(tensor[rows]) for tensor in (grad, output, sums.mT)))
+        for whole, part, values in zip(grads, (rows, columns, columns), sequence_grads, strict=True):
             whole[part] = values[0].transpose(0, 1)
     return grads
 
@@ -148,21 +148,23 @@ def _cached(
     page_size = keys.size(1)
     num_new = 0 if key is None else key.size(1)
     output, sums = _results(query, values, options.version)
-    room = page_size * (1 if pages is None else pages.size(1))
+    capacity = page_size * (1 if pages is None else pages.size(1))
     for sample in range(len(query)):
-        length = num_new + (room if lengths is None else int(lengths[sample]))
-        if length > room:
-            raise RuntimeError(f"the cache has room for {room} keys of a sequence, and cache_seqlens needs {length}")
-        at = torch.arange(length, device=query.device)
-        page = torch.full_like(at, sample) if pages is None else pages[sample, at // page_size].long()
+        length = num_new + (capacity if lengths is None else int(lengths[sample]))
+        if length > capacity:
+            raise RuntimeError(
+                f"the cache has room for {capacity} keys of a sequence, and cache_seqlens needs {length}"
+            )
+        positions = torch.arange(length, device=query.device)
+        page = torch.full_like(positions, sample) if pages is None else pages[sample, positions // page_size].long()
         if num_new:
             assert key is not None and value is not None, "k needs v"
-            new = page[-num_new:], at[-num_new:] % page_size
-            keys[new] = key[sample]
-            values[new] = value[sample]
+            new_slots = page[-num_new:], positions[-num_new:] % page_size
+            keys[new_slots] = key[sample]
+            values[new_slots] = value[sample]
         if (begin := _blind(query.size(1), length, options.after)) < query.size(1):
             rows = (sample, slice(begin, None))
-            columns = (page, at % page_size)
+            columns = (page, positions % page_size)
             _write(_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums)
     return output, sums
 
@@ -172,7 +174,7 @@ def _rotary(x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool, inverse: boo
     half = cos.size(-1)
     output = x.clone()
     pair = (slice(0, 2 * half, 2), slice(1, 2 * half, 2)) if interleaved else (slice(half), slice(half, 2 * half))
-    first, second = (x[..., each].float() for each in pair)
+    first, second = (x[..., part].float() for part in pair)
     sin = -sin if inverse else sin
     output[..., pair[0]] = first * cos - second * sin
     output[..., pair[1]] = first * sin + second * cos

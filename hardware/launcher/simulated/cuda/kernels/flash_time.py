@@ -30,9 +30,9 @@ def visible_pairs(num_queries: int, num_keys: int, before: int, after: int) -> i
     >>> visible_pairs(4, 4, -1, -1), visible_pairs(4, 4, -1, 0), visible_pairs(4, 4, 1, 0), visible_pairs(1, 9, -1, 0)
     (16, 10, 7, 9)
     """
-    own = np.arange(num_keys - num_queries, num_keys)
-    first = np.zeros_like(own) if before < 0 else np.maximum(own - before, 0)
-    end = num_keys if after < 0 else np.minimum(own + after + 1, num_keys)
+    positions = np.arange(num_keys - num_queries, num_keys)
+    first = np.zeros_like(positions) if before < 0 else np.maximum(positions - before, 0)
+    end = num_keys if after < 0 else np.minimum(positions + after + 1, num_keys)
     return int(np.maximum(end - first, 0).sum())
 
 
@@ -51,8 +51,8 @@ def _lengths(tensor: Tensor, starts: Tensor | None) -> list[int]:
     if starts is None:
         return [tensor.size(1)] * len(tensor)
     count = len(starts) - 1
-    found = _read(starts)
-    return [len(tensor) // count] * count if found is None else np.diff(found).tolist()
+    offsets = _read(starts)
+    return [len(tensor) // count] * count if offsets is None else np.diff(offsets).tolist()
 
 
 def _computing_s(
@@ -61,7 +61,7 @@ def _computing_s(
     """Return the seconds in which a pass computes, given the number of queries and of keys in each sequence."""
     options = flash.Options(*args[-len(flash.Options._fields) :])
     kernels = roofline.kernels
-    if not (counts := Counter(each for each in sizes if min(each) > 0)):
+    if not (counts := Counter(size for size in sizes if min(size) > 0)):
         return 0.0
     if options.version == 2 and kernels is not None and _SECOND_VERSION in kernels.attention_forward:
         roofline = replace(roofline, kernels=replace(kernels, attention=_SECOND_VERSION))
@@ -74,7 +74,7 @@ def _computing_s(
 
 
 def _moving_s(roofline: Roofline, *things: Any) -> float:
-    return sum(each.nbytes for each in things if isinstance(each, Tensor)) / roofline.memory_bytes_per_s
+    return sum(operand.nbytes for operand in things if isinstance(operand, Tensor)) / roofline.memory_bytes_per_s
 
 
 def _attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
@@ -87,13 +87,13 @@ def _attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
 def _cached_s(roofline: Roofline, args: tuple, results: tuple) -> float:
     """Return the seconds of attention over a cache, of which it reads only the keys in the window."""
     query, keys, cached_values, key, value, lengths, pages, _, _, before = args[:10]
-    room = keys.size(1) * (1 if pages is None else pages.size(1))
+    capacity = keys.size(1) * (1 if pages is None else pages.size(1))
     num_new = 0 if key is None else key.size(1)
-    filled = [min(room, each + num_new) for each in _read(lengths) or [room] * len(query)]
-    num_read = sum(each if before < 0 else min(each, before + query.size(1)) for each in filled)
-    read_bytes = num_read * sum(prod(each.shape[2:]) * each.itemsize for each in (keys, cached_values))
+    filled = [min(capacity, length + num_new) for length in _read(lengths) or [capacity] * len(query)]
+    num_read = sum(length if before < 0 else min(length, before + query.size(1)) for length in filled)
+    read_bytes = num_read * sum(prod(cache.shape[2:]) * cache.itemsize for cache in (keys, cached_values))
     moving_s = _moving_s(roofline, query, key, value, *results) + read_bytes / roofline.memory_bytes_per_s
-    sizes = ((query.size(1), each) for each in filled)
+    sizes = ((query.size(1), length) for length in filled)
     return max(_computing_s(roofline, query, cached_values, sizes, args, False), moving_s)
 
 

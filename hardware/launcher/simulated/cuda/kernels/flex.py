@@ -60,12 +60,14 @@ def flex_attention(
 ) -> tuple[Tensor, Tensor, Tensor]:  # fmt: skip
     """Return the output, and the log-sum-exp and the maximum of each query's scores in base 2, as torch's operator."""
     torch_private.require("flex_attention in a simulated script")
-    if torch.is_autocast_enabled(kind := query.device.type):
-        query, key, value = (each.to(torch.get_autocast_dtype(kind)) for each in (query, key, value))
+    if torch.is_autocast_enabled(device_type := query.device.type):
+        query, key, value = (tensor.to(torch.get_autocast_dtype(device_type)) for tensor in (query, key, value))
     captured = _apart(_captured, score_mod, query.device) if torch.is_grad_enabled() else []
     call = Call(score_mod, block_mask[-1], block_mask[-3:-1], scale, captured)
     _calls[id(call)] = call
-    return _Function.apply(call, [each for each in block_mask[2:6] if each is not None], query, key, value, *captured)
+    return _Function.apply(
+        call, [blocks for blocks in block_mask[2:6] if blocks is not None], query, key, value, *captured
+    )
 
 
 def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
@@ -106,7 +108,7 @@ class _Swapped(TorchFunctionMode):
     ) -> object:
         args, kwargs = tree_map_only(Tensor, self._seen, (args, kwargs or {}))
         results = func(*args, **kwargs)
-        self._made |= {id(each): each for each in tree_leaves(results)}
+        self._made |= {id(leaf): leaf for leaf in tree_leaves(results)}
         return results
 
     def _seen(self, tensor: Tensor) -> Tensor:
@@ -148,7 +150,7 @@ def _parts(
     height, width = call.block_size
     num_keys = key.size(2)
     listed = [_listed(blocks[at], blocks[at + 1], -(-num_keys // width)) for at in range(0, len(blocks), 2)]
-    partial, *full = (each.expand(*query.shape[:2], -1, -1) for each in listed)
+    partial, *full = (mask.expand(*query.shape[:2], -1, -1) for mask in listed)
     swaps = {id(old): new for old, new in zip(call.captured, captured, strict=True)}
     step = max(1, _SCORES // (query.size(1) * num_keys))
 
@@ -159,12 +161,12 @@ def _parts(
 
         def mask_mod(b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
             block = b + sample, h, (q + begin) // height, k // width
-            seen = partial[block] & call.mask_mod(b + sample, h, q + begin, k)
-            return seen | full[0][block] if full else seen
+            visible = partial[block] & call.mask_mod(b + sample, h, q + begin, k)
+            return visible | full[0][block] if full else visible
 
         index = (slice(sample, sample + 1), slice(None), slice(begin, begin + step))
-        own = min(sample, len(key) - 1)
-        tensors = query[index], key[own, None], value[own, None]
+        key_sample = min(sample, len(key) - 1)
+        tensors = query[index], key[key_sample, None], value[key_sample, None]
         return index, torch_private.math_attention(*tensors, score_mod, (mask_mod,), call.scale, {})
 
     return (part(sample, begin) for sample in range(len(query)) for begin in range(0, query.size(2), step))
@@ -190,16 +192,18 @@ def _forward(
 
 
 def _grads(query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], *rest: object) -> list[Tensor]:
-    return [torch.zeros_like(each) for each in (query, key, value, *captured)]
+    return [torch.zeros_like(tensor) for tensor in (query, key, value, *captured)]
 
 
 def _backward(
     query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: int,
     grad: Tensor, grad_sums: Tensor,
 ) -> list[Tensor]:  # fmt: skip
-    given = query, key, value, *captured
+    inputs = query, key, value, *captured
     wide = torch.promote_types(query.dtype, torch.float32)  # parts of the gradients are added up
-    leaves = [each.detach().to(wide if at < 3 else each.dtype).requires_grad_() for at, each in enumerate(given)]
+    leaves = [
+        tensor.detach().to(wide if index < 3 else tensor.dtype).requires_grad_() for index, tensor in enumerate(inputs)
+    ]
     for index, (output, sums, _) in _parts(leaves[0], leaves[1], leaves[2], leaves[3:], blocks, _calls[call]):
         torch.autograd.backward((output, sums), (grad[index].to(wide), grad_sums[index]), inputs=leaves)
     grads = _grads(query, key, value, captured)

@@ -44,9 +44,9 @@ class Attention:
             )
         output = query.new_empty(len(query), query.size(2), query.size(1), value.size(3)).transpose(1, 2)
         sums = query.new_empty(query.shape[:3], dtype=torch.float32)
-        for sample, (scores, kept) in enumerate(self._scores(key)):
+        for sample, (scores, factors) in enumerate(self._scores(key)):
             sums[sample] = scores.logsumexp(-1).nan_to_num(neginf=0.0)  # a query that sees nothing gets zeros
-            output[sample] = ((scores - sums[sample, ..., None]).exp() * kept) @ value[sample].float()
+            output[sample] = ((scores - sums[sample, ..., None]).exp() * factors) @ value[sample].float()
         return output, sums
 
     def backward(self, grad: Tensor, output: Tensor, sums: Tensor, for_bias: bool = False) -> tuple[Tensor, ...]:
@@ -60,24 +60,24 @@ class Attention:
                 grad, query, key, value, output, sums, 0.0, self.is_causal, **options
             )
         else:
-            grads = [torch.empty_like(each) for each in (query, key, value)]
+            grads = [torch.empty_like(tensor) for tensor in (query, key, value)]
             grads += [query.new_empty(*query.shape[:3], key.size(2))] if for_bias else []
-            for sample, (scores, kept) in enumerate(self._scores(key)):
+            for sample, (scores, factors) in enumerate(self._scores(key)):
                 weights = (scores - sums[sample, ..., None]).exp()
-                given = grad[sample].float()
-                along = (given * output[sample]).sum(-1, keepdim=True)
-                of_scores = weights * ((given @ value[sample].float().mT) * kept - along)
+                grad_output = grad[sample].float()
+                row_dots = (grad_output * output[sample]).sum(-1, keepdim=True)
+                grad_scores = weights * ((grad_output @ value[sample].float().mT) * factors - row_dots)
                 if self.softcap:
-                    of_scores *= 1 - (self._capped(query[sample], key[sample]) / self.softcap) ** 2
-                grads[0][sample] = self._scale() * of_scores @ key[sample].float()
-                grads[1][sample] = self._scale() * of_scores.mT @ query[sample].float()
-                grads[2][sample] = (weights * kept).mT @ given
+                    grad_scores *= 1 - (self._capped(query[sample], key[sample]) / self.softcap) ** 2
+                grads[0][sample] = self._scale() * grad_scores @ key[sample].float()
+                grads[1][sample] = self._scale() * grad_scores.mT @ query[sample].float()
+                grads[2][sample] = (weights * factors).mT @ grad_output
                 if for_bias:
-                    grads[3][sample] = of_scores
-        of_key, of_value = (each.unflatten(1, (self.key.size(1), -1)).sum(2) for each in grads[1:3])
-        of_key = torch.empty_like(self.key).copy_(of_key)
-        of_value = torch.empty_like(self.value).copy_(of_value)
-        return grads[0], of_key, of_value, *grads[3:]
+                    grads[3][sample] = grad_scores
+        grad_key, grad_value = (per_head.unflatten(1, (self.key.size(1), -1)).sum(2) for per_head in grads[1:3])
+        grad_key = torch.empty_like(self.key).copy_(grad_key)
+        grad_value = torch.empty_like(self.value).copy_(grad_value)
+        return grads[0], grad_key, grad_value, *grads[3:]
 
     def within(self, before: int, after: int) -> "Attention":
         """Return the call with FlashAttention's window: the last query is at the last key; -1 is no limit."""
@@ -85,10 +85,10 @@ class Attention:
         num_keys = self.key.size(2)
         if before < 0 and (after < 0 or (after == 0 and num_queries == num_keys)):
             return replace(self, is_causal=after == 0)
-        seen = self.query.new_ones(num_queries, num_keys, dtype=torch.bool)
-        seen = seen if after < 0 else seen.tril(num_keys - num_queries + after)
-        seen = seen if before < 0 else seen.triu(num_keys - num_queries - before)
-        return replace(self, is_causal=False, bias=self.query.new_zeros(seen.shape).masked_fill(~seen, -inf))
+        visible = self.query.new_ones(num_queries, num_keys, dtype=torch.bool)
+        visible = visible if after < 0 else visible.tril(num_keys - num_queries + after)
+        visible = visible if before < 0 else visible.triu(num_keys - num_queries - before)
+        return replace(self, is_causal=False, bias=self.query.new_zeros(visible.shape).masked_fill(~visible, -inf))
 
     def _fits_the_cpu(self) -> bool:
         return not self.dropout and not self.softcap and self.query.size(3) == self.value.size(3)
@@ -120,7 +120,7 @@ class Attention:
             if self.is_causal:
                 scores.masked_fill_(scores.new_ones(scores.shape[1:], dtype=torch.bool).triu(1), -inf)
             if 0 < self.dropout < 1:
-                kept = torch.empty_like(scores).bernoulli_(1 - self.dropout, generator=generator)
-                yield scores, kept / (1 - self.dropout)
+                keep_mask = torch.empty_like(scores).bernoulli_(1 - self.dropout, generator=generator)
+                yield scores, keep_mask / (1 - self.dropout)
             else:
                 yield scores, 1 - self.dropout

@@ -33,13 +33,13 @@ def batch_norm_gather_stats(
     """Return the mean and the inverse standard deviation of all ranks' batches, from those of each batch."""
     counts = counts.to(mean.dtype).view(-1, 1)
     total = counts.sum()
-    joint = (mean * counts).sum(0) / total
-    variance = ((inverse**-2 - eps + (mean - joint) ** 2) * counts).sum(0) / total
+    joint_mean = (mean * counts).sum(0) / total
+    variance = ((inverse**-2 - eps + (mean - joint_mean) ** 2) * counts).sum(0) / total
     if running_mean is not None:
-        running_mean.lerp_(joint.to(running_mean.dtype), momentum)
+        running_mean.lerp_(joint_mean.to(running_mean.dtype), momentum)
     if running_variance is not None:
         running_variance.lerp_((variance * total / (total - 1)).to(running_variance.dtype), momentum)
-    return joint, (variance + eps).rsqrt()
+    return joint_mean, (variance + eps).rsqrt()
 
 
 def batch_norm_apply(
@@ -111,8 +111,8 @@ def rms_norm_backward(
     grad = _widened(grad)
     normalised = _widened(batch) * inverse
     scaled = grad if weight is None else grad * weight
-    along = (scaled * normalised).mean(list(range(-len(shape), 0)), keepdim=True)
-    of_batch = ((scaled - normalised * along) * inverse).to(batch.dtype).contiguous() if wanted[0] else None
+    projection = (scaled * normalised).mean(list(range(-len(shape), 0)), keepdim=True)
+    grad_batch = ((scaled - normalised * projection) * inverse).to(batch.dtype).contiguous() if wanted[0] else None
     if weight is None or not wanted[1]:
-        return of_batch, None
-    return of_batch, (grad * normalised).sum_to_size(weight.shape).to(weight.dtype)
+        return grad_batch, None
+    return grad_batch, (grad * normalised).sum_to_size(weight.shape).to(weight.dtype)

@@ -12,10 +12,10 @@ def _with_out_dtype(product: Callable[..., Tensor]) -> Callable[..., Tensor]:
 
     def kernel(*arguments: Any, out: Tensor | None = None, **scales: Any) -> Tensor:
         *tensors, dtype = arguments
-        given = tensors[-1].dtype
-        if tensors[-2].dtype != given:
+        input_dtype = tensors[-1].dtype
+        if tensors[-2].dtype != input_dtype:
             raise RuntimeError("input dtypes must be the same")
-        if dtype != given and not (dtype == torch.float32 and given in (torch.float16, torch.bfloat16)):
+        if dtype != input_dtype and not (dtype == torch.float32 and input_dtype in (torch.float16, torch.bfloat16)):
             raise RuntimeError("out_dtype must be the same as input dtype or fp32 for fp16/bf16 inputs")
         result = product(*(tensor.to(dtype) for tensor in tensors), **scales)
         return result if out is None else out.resize_(result.shape).copy_(result)

@@ -20,8 +20,8 @@ def flash_attn_func(
     deterministic: bool = False, return_attn_probs: bool = False,
 ) -> Tensor | tuple[Tensor, ...]:
     """Return attention over tensors of the shape (batch, length, heads, features)."""
-    chosen = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
-    return _returned(*attend((q, k, v), chosen), dropout_p, return_attn_probs)
+    settings = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
+    return _returned(*attend((q, k, v), settings), dropout_p, return_attn_probs)
 
 
 def flash_attn_varlen_func(
@@ -32,8 +32,8 @@ def flash_attn_varlen_func(
 ) -> Tensor | tuple[Tensor, ...]:
     """Return attention within each of the sequences in tensors of the shape (tokens, heads, features)."""
     refuse_given("call flash_attn_with_kvcache", block_table=block_table)
-    chosen = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
-    return _returned(*attend((q, k, v), chosen, cu_seqlens_q, cu_seqlens_k), dropout_p, return_attn_probs)
+    settings = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
+    return _returned(*attend((q, k, v), settings, cu_seqlens_q, cu_seqlens_k), dropout_p, return_attn_probs)
 
 
 def flash_attn_with_kvcache(
@@ -47,8 +47,8 @@ def flash_attn_with_kvcache(
     """Append k and v to a cache, and return attention over it."""
     refuse_given("rotate q and k first, with apply_rotary_emb", rotary_cos=rotary_cos)
     refuse_given("begin each sequence at the start of its cache", cache_leftpad=cache_leftpad)
-    chosen = options(2, softmax_scale, causal, window_size, softcap, 0.0, alibi_slopes)
-    results = attend_to_cache(q, k_cache, v_cache, k, v, cache_seqlens, cache_batch_idx, block_table, chosen)
+    settings = options(2, softmax_scale, causal, window_size, softcap, 0.0, alibi_slopes)
+    results = attend_to_cache(q, k_cache, v_cache, k, v, cache_seqlens, cache_batch_idx, block_table, settings)
     return results if return_softmax_lse else results[0]
 
 

@@ -52,8 +52,8 @@ def flash_attn_varlen_func(
     """Return attention within each of the sequences in tensors of the shape (tokens, heads, features)."""
     refuse_given(_FLEX, qv=qv, attention_chunk=attention_chunk, s_aux=s_aux)
     refuse_given("pack only the queries that are used", seqused_q=seqused_q)
-    chosen = options(3, softmax_scale, causal, window_size, softcap)
-    results = attend((q, k, v), chosen, cu_seqlens_q, cu_seqlens_k, seqused_k)
+    settings = options(3, softmax_scale, causal, window_size, softcap)
+    results = attend((q, k, v), settings, cu_seqlens_q, cu_seqlens_k, seqused_k)
     return results if return_attn_probs else results[0]
 
 
@@ -75,6 +75,6 @@ def flash_attn_with_kvcache(
     refuse_given("begin each sequence at the start of its cache", cache_leftpad=cache_leftpad)
     refuse_given("pass equally many queries of each sequence", cu_seqlens_q=cu_seqlens_q)
     refuse_given("pass equally many keys of each sequence", cu_seqlens_k_new=cu_seqlens_k_new)
-    chosen = options(3, softmax_scale, causal, window_size, softcap)
-    results = attend_to_cache(q, k_cache, v_cache, k, v, cache_seqlens, cache_batch_idx, page_table, chosen)
+    settings = options(3, softmax_scale, causal, window_size, softcap)
+    results = attend_to_cache(q, k_cache, v_cache, k, v, cache_seqlens, cache_batch_idx, page_table, settings)
     return results if return_softmax_lse else results[0]

@@ -55,8 +55,8 @@ def layer_norm_fn(
     out_dtype: torch.dtype | None = None, out: Tensor | None = None, residual_out: Tensor | None = None,
 ) -> Tensor | tuple[Tensor, Tensor]:
     """Return the norm of `dropout(x) + residual`, and with `prenorm` also that sum."""
-    others = {"x1": x1, "weight1": weight1, "rowscale": rowscale, "out": out, "residual_out": residual_out}
-    refuse_given("use torch's layer_norm or rms_norm", **others, return_dropout_mask=return_dropout_mask)
+    unsupported = {"x1": x1, "weight1": weight1, "rowscale": rowscale, "out": out, "residual_out": residual_out}
+    refuse_given("use torch's layer_norm or rms_norm", **unsupported, return_dropout_mask=return_dropout_mask)
     note("flash_attn's layer_norm_fn was replaced by a stand-in, timed as torch's dropout, addition and fused norm")
     total = F.dropout(x, dropout_p) if dropout_p else x
     if residual is not None:
@@ -71,7 +71,7 @@ def layer_norm_fn(
             output = torch.ops.aten._fused_rms_norm(total, x.shape[-1:], weight, eps)[0]  # it takes mixed dtypes
             output = output if bias is None else output + bias
         else:
-            weight, bias = (each if each is None else each.to(total.dtype) for each in (weight, bias))
+            weight, bias = (tensor if tensor is None else tensor.to(total.dtype) for tensor in (weight, bias))
             output = F.layer_norm(total, x.shape[-1:], weight, bias, eps)
     output = output.to(out_dtype or x.dtype)
     return (output, total) if prenorm else output

@@ -40,10 +40,10 @@ def _gpus(host: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the fields of each GPU. Its memory is in MiB, and what all ranks have reserved counts as used."""
     counters = Path(host["counters"]).read_bytes()
     total = host["memory_bytes"] >> 20
-    used = [each >> 20 for each in struct.unpack_from(f"{len(host['uuids'])}q", counters, host["offset"])]
-    same = {"name": host["name"], "compute_cap": host["capability"], "driver_version": _DRIVER, "count": len(used)}
+    used = [used_bytes >> 20 for used_bytes in struct.unpack_from(f"{len(host['uuids'])}q", counters, host["offset"])]
+    common = {"name": host["name"], "compute_cap": host["capability"], "driver_version": _DRIVER, "count": len(used)}
     return [
-        {"index": index, "uuid": f"GPU-{uuid}", "memory.total": total, "memory.used": taken, **same}
+        {"index": index, "uuid": f"GPU-{uuid}", "memory.total": total, "memory.used": taken, **common}
         | {"memory.free": total - taken, "memory.reserved": 0}
         for index, (uuid, taken) in enumerate(zip(host["uuids"], used, strict=True))
     ]
@@ -76,20 +76,20 @@ def main() -> None:
     parser.add_argument("-i", "--id")
     parser.add_argument("--query-gpu")
     parser.add_argument("--format", default="csv")
-    asked = parser.parse_args()
+    options = parser.parse_args()
     gpus = _gpus(host)
-    if asked.id is not None:
-        gpus = [gpu for gpu in gpus if {str(gpu["index"]), gpu["uuid"]} & set(asked.id.split(","))]
+    if options.id is not None:
+        gpus = [gpu for gpu in gpus if {str(gpu["index"]), gpu["uuid"]} & set(options.id.split(","))]
     if not gpus:
         print("No devices were found")
         sys.exit(6)
-    if asked.list_gpus:
+    if options.list_gpus:
         lines = [f"GPU {gpu['index']}: {gpu['name']} (UUID: {gpu['uuid']})" for gpu in gpus]
-    elif asked.query_gpu:
-        fields = [_ALIASES.get(field, field) for field in asked.query_gpu.replace(" ", "").split(",")]
+    elif options.query_gpu:
+        fields = [_ALIASES.get(field, field) for field in options.query_gpu.replace(" ", "").split(",")]
         if unknown := [field for field in fields if field not in gpus[0] and not field.startswith(_SENSORS)]:
             parser.exit(2, f'Field "{unknown[0]}" is not simulated: ask for {", ".join(gpus[0])}\n')
-        lines = _table(gpus, fields, asked.format.replace(" ", "").split(","))
+        lines = _table(gpus, fields, options.format.replace(" ", "").split(","))
     else:
         lines = _listing(gpus, host["cuda"])
     print("\n".join(lines))

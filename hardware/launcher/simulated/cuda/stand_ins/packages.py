@@ -70,8 +70,8 @@ class _Finder(DistributionFinder):
             import_module("flash_attn.flash_attn_interface")
 
     def find_distributions(self, context: Any = None) -> Iterator[Distribution]:
-        wanted = getattr(context, "name", None)
-        return (_Installed(name) for name in _VERSIONS if not wanted or wanted.lower().replace("-", "_") == name)
+        requested = getattr(context, "name", None)
+        return (_Installed(name) for name in _VERSIONS if not requested or requested.lower().replace("-", "_") == name)
 
 
 def _is_the_scripts(name: str) -> bool:
@@ -107,12 +107,12 @@ def _has_kernel(repo_id: str, *arguments: Any, **options: Any) -> bool:
 
 
 def _get_kernel(repo_id: str, *arguments: Any, **options: Any) -> ModuleType:
-    if (found := _ON_THE_HUB.fullmatch(repo_id)) is None:
+    if (match := _ON_THE_HUB.fullmatch(repo_id)) is None:
         raise NoKernel(
             f"the Hub's kernel {repo_id} cannot run on a simulated GPU, which has stand-ins for FlashAttention-2 and "
             "-3 only: use torch's operators"
         )
     note(f"the Hub's kernel {repo_id} was not downloaded: the script got a stand-in")
     kernel = ModuleType(repo_id)
-    vars(kernel).update(_names(flash_3 if found[1] == "3" else flash_2), flash_attn_interface=kernel)
+    vars(kernel).update(_names(flash_3 if match[1] == "3" else flash_2), flash_attn_interface=kernel)
     return kernel

@@ -20,9 +20,9 @@ def unpad_input(
     hidden_states: Tensor, attention_mask: Tensor, unused_mask: Tensor | None = None
 ) -> tuple[Tensor, Tensor, Tensor, int, Tensor]:
     """Return the tokens in either mask, their indices, the starts of sequences, the longest length and used lengths."""
-    kept = attention_mask if unused_mask is None else attention_mask + unused_mask
-    lengths = kept.sum(-1, dtype=torch.int32)
-    indices = kept.flatten().nonzero().flatten()
+    mask = attention_mask if unused_mask is None else attention_mask + unused_mask
+    lengths = mask.sum(-1, dtype=torch.int32)
+    indices = mask.flatten().nonzero().flatten()
     starts = torch.nn.functional.pad(lengths.cumsum(0, dtype=torch.int32), (1, 0))
     tokens = index_first_axis(hidden_states.flatten(0, 1), indices)
     return tokens, indices, starts, int(lengths.max()), attention_mask.sum(-1, dtype=torch.int32)

@@ -134,7 +134,7 @@ class Builder(InterpreterBuilder):
     def create_extern_elementwise(
         self, library: str, path: str, symbol: str, arguments: Sequence[TensorHandle], dtype: Any, is_pure: bool
     ) -> TensorHandle:
-        result = libdevice.computed(symbol, [each.data for each in arguments])
+        result = libdevice.computed(symbol, [argument.data for argument in arguments])
         self.flops[ELEMENTWISE] += result.size
         return TensorHandle(result.astype(_held_as(dtype)), dtype.scalar)
 
@@ -147,21 +147,21 @@ class Builder(InterpreterBuilder):
     ) -> TensorHandle:  # fmt: skip
         dtype = pointers.get_element_ty()
         stored = _stored_as(dtype)
-        region, seen = self._touch(pointers, mask, writes=False)
-        rest = np.zeros(pointers.data.shape, stored) if other is None else _bits(other).view(stored)
+        region, active = self._touch(pointers, mask, writes=False)
+        fallback = np.zeros(pointers.data.shape, stored) if other is None else _bits(other).view(stored)
         if region.state == values.UNWRITTEN:
             made_up = values.stand_in(torch.float32 if dtype.is_floating() else torch.int64)
-            rest_values = _of_bits(rest, dtype).data
-            return TensorHandle(np.where(seen, made_up, rest_values).astype(rest_values.dtype), dtype)
+            fallback_values = _of_bits(fallback, dtype).data
+            return TensorHandle(np.where(active, made_up, fallback_values).astype(fallback_values.dtype), dtype)
         self.reads_integers |= not dtype.is_floating()
-        return _of_bits(interpreter._interpreter.load(pointers.data, seen, rest, stored), dtype)
+        return _of_bits(interpreter._interpreter.load(pointers.data, active, fallback, stored), dtype)
 
     def create_masked_store(
         self, pointers: TensorHandle, value: TensorHandle, mask: TensorHandle | np.ndarray, *arguments: object
     ) -> None:
-        _, seen = self._touch(pointers, mask, writes=True)
+        _, active = self._touch(pointers, mask, writes=True)
         if self.traffic.has_values:
-            interpreter._interpreter.store(pointers.data, _bits(value), seen)
+            interpreter._interpreter.store(pointers.data, _bits(value), active)
 
     def create_atomic_cas(
         self, pointers: TensorHandle, expected: TensorHandle, value: TensorHandle, *arguments: object
@@ -191,22 +191,26 @@ class Builder(InterpreterBuilder):
         name = value.dtype.scalar.name
         stored = _stored_as(value.dtype)
         while (places := np.flatnonzero(left)).size:
-            now = np.zeros(left.shape, bool)
-            now.flat[places[np.unique(pointers.data.ravel()[places], return_index=True)[1]]] = True
-            before = floats.from_bits(native.load(pointers.data, now, np.zeros(now.shape, stored), stored), name)
-            native.store(pointers.data, floats.to_bits(before + value.data, name), now)
-            old.data[now] = before[now]
-            left = left & ~now
+            this_round = np.zeros(left.shape, bool)
+            this_round.flat[places[np.unique(pointers.data.ravel()[places], return_index=True)[1]]] = True
+            before = floats.from_bits(
+                native.load(pointers.data, this_round, np.zeros(this_round.shape, stored), stored), name
+            )
+            native.store(pointers.data, floats.to_bits(before + value.data, name), this_round)
+            old.data[this_round] = before[this_round]
+            left = left & ~this_round
         return old
 
     def _touch(
         self, pointers: TensorHandle, mask: TensorHandle | np.ndarray, writes: bool
     ) -> tuple[Region, np.ndarray]:
         """Count an access, and refuse a loop that waits for a value: no other program runs meanwhile."""
-        seen = mask.data if isinstance(mask, TensorHandle) else mask  # that of a tensor descriptor is an array
-        place = hash((self.grid_idx, pointers.data.item())) if pointers.data.size == 1 else 0
-        self._polled, self._num_polls = place, self._num_polls + 1 if place and place == self._polled else 0
+        active = mask.data if isinstance(mask, TensorHandle) else mask  # that of a tensor descriptor is an array
+        access = hash((self.grid_idx, pointers.data.item())) if pointers.data.size == 1 else 0
+        self._polled, self._num_polls = access, self._num_polls + 1 if access and access == self._polled else 0
         if self._num_polls > _MOST_POLLS:
             refused("a Triton program that waits for another", "split the kernel into two launches")()
         size = _stored_as(pointers.get_element_ty()).itemsize
-        return self.traffic.touch(pointers.data, np.broadcast_to(seen, pointers.data.shape).astype(bool), size, writes)
+        return self.traffic.touch(
+            pointers.data, np.broadcast_to(active, pointers.data.shape).astype(bool), size, writes
+        )

@@ -74,8 +74,8 @@ def _tensors(thing: Any) -> Iterator[torch.Tensor]:
     elif isinstance(thing, TensorWrapper | TensorDescriptor):
         yield from _tensors(thing.base)
     elif isinstance(thing, tuple):
-        for each in thing:
-            yield from _tensors(each)
+        for member in thing:
+            yield from _tensors(member)
 
 
 def _check(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
@@ -122,14 +122,14 @@ def _described(thing: Any, traffic: Traffic) -> Any:
     """Return what the work of a launch may depend on. Floats, such as a learning rate, are taken not to change it."""
     if isinstance(thing, torch.Tensor):
         begin = thing.untyped_storage().data_ptr()
-        number, region = next(each for each in enumerate(traffic.regions) if each[1].begin == begin)
+        number, region = next(pair for pair in enumerate(traffic.regions) if pair[1].begin == begin)
         return thing.dtype, thing.shape, thing.stride(), number, region.state
     if isinstance(thing, TensorWrapper):
         return thing.dtype, _described(thing.base, traffic)
     if isinstance(thing, TensorDescriptor):
         return _described((thing.base, thing.shape, thing.strides, thing.block_shape), traffic)
     if isinstance(thing, tuple | list):
-        return tuple(_described(each, traffic) for each in thing)
+        return tuple(_described(member, traffic) for member in thing)
     return bool(thing) if isinstance(thing, float) else repr(thing)
 
 
@@ -148,13 +148,15 @@ def _converted(value: Any, annotation: Any) -> Any:
 def _sample(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
     """Yield the indices of programs that are spread over a grid."""
     done = 0
-    works = set[float]()
+    amounts = set[float]()
     for number in range(_MOST):
-        if number == _FEWEST and len(works) == 1:
+        if number == _FEWEST and len(amounts) == 1:
             return
         yield tuple(int((0.5 + number * step) % 1 * size) for step, size in zip(_STEPS, sizes, strict=True))
-        total = _builder.flops.total() + sum(each.read_bytes + each.written_bytes for each in _builder.traffic.regions)
-        works.add(total - done)
+        total = _builder.flops.total() + sum(
+            region.read_bytes + region.written_bytes for region in _builder.traffic.regions
+        )
+        amounts.add(total - done)
         done = total
 
 

@@ -40,7 +40,7 @@ def _change(costs: Costs, triton: Any) -> None:
     def replace_in(kind: Any) -> None:
         patch(kind, "run", run)
         patch(kind, "__get__", bind, may_be_missing=True)  # triton's functions are no descriptors
-        patch(kind, "__call__", lambda function, *given, **named: _grid(triton).call(function, given, named))
+        patch(kind, "__call__", lambda function, *args, **kwargs: _grid(triton).call(function, args, kwargs))
 
     replace_in(triton.JITFunction)
     after_import("triton.runtime.interpreter", lambda module: replace_in(module.InterpretedFunction))
@@ -52,7 +52,7 @@ def _change(costs: Costs, triton: Any) -> None:
 
 
 def _grid(triton: ModuleType) -> Any:
-    if not triton.__version__.startswith(tuple(f"{each}." for each in _VERSIONS)):
+    if not triton.__version__.startswith(tuple(f"{version}." for version in _VERSIONS)):
         refused(f"a kernel of triton {triton.__version__}", f"install triton {' or '.join(_VERSIONS)}")()
     from hardware.launcher.simulated.cuda.triton_kernels import grid  # noqa: PLC0415 - triton is optional
 
@@ -70,10 +70,10 @@ class _Device:
     """Stands for triton's `CudaUtils`, which needs NVIDIA's driver."""
 
     def get_device_properties(self, device: int) -> dict[str, int]:
-        found = torch.cuda.get_device_properties(device)
-        shared_bytes = 1024 * _SHARED_KIB.get((found.major, found.minor), 99)
-        same = {"max_num_regs": 2**16, "warpSize": 32}
-        return {"multiprocessor_count": found.multi_processor_count, "max_shared_mem": shared_bytes, **same}
+        properties = torch.cuda.get_device_properties(device)
+        shared_bytes = 1024 * _SHARED_KIB.get((properties.major, properties.minor), 99)
+        constants = {"max_num_regs": 2**16, "warpSize": 32}
+        return {"multiprocessor_count": properties.multi_processor_count, "max_shared_mem": shared_bytes, **constants}
 
 
 def _replace_driver(module: Any) -> None:
