@@ -77,7 +77,7 @@ def devices(driver: Driver, load: Callable[[], None]) -> Functions:
             set_device(device)
         return before
 
-    def properties(device: int) -> Properties:
+    def get_properties(device: int) -> Properties:
         return Properties(
             name=driver.gpu.name,
             uuid=driver.uuid(driver.visible()[device]),
@@ -97,10 +97,10 @@ def devices(driver: Driver, load: Callable[[], None]) -> Functions:
         "cuda._cached_device_count": None,
         "cuda._is_in_bad_fork": lambda: driver.is_loaded and driver.flag("is_forked").value,
         "cuda._device_count_nvml": lambda: len(driver.visible()) if driver.is_loaded else 0,
-        "cuda._get_device_properties": properties,
+        "cuda._get_device_properties": get_properties,
         "cuda._exchange_device": exchange_device,
         "cuda._maybe_exchange_device": exchange_device,
-        "cuda.nvtx._nvtx": _ranges(),
+        "cuda.nvtx._nvtx": _make_nvtx(),
         "_C._cuda_init": initialise,
         "_C._cuda_getDeviceCount": count_devices,
         "_C._cuda_getDevice": lambda: driver.native.twinclock_device(),
@@ -118,16 +118,19 @@ def random_numbers(driver: Driver, seed: int) -> Functions:
         seed: seeds the generators that the script does not seed; a real process would take a random seed.
     """
 
-    def make() -> None:
+    def make_generators() -> None:
         generators = tuple(torch.Generator(torch.device("cuda", device)) for device in range(len(driver.visible())))
         for device, generator in enumerate(generators):
             driver.native.twinclock_adopt(generator.manual_seed((seed + device) % 2**64)._cdata)  # type: ignore[attr-defined]
         patch(torch.cuda, "default_generators", generators)
 
-    return {"cuda._queued_calls": [(make, [])], "cuda._lazy_seed_tracker": type(torch.cuda._lazy_seed_tracker)()}
+    return {
+        "cuda._queued_calls": [(make_generators, [])],
+        "cuda._lazy_seed_tracker": type(torch.cuda._lazy_seed_tracker)(),
+    }
 
 
-def _ranges() -> SimpleNamespace:
+def _make_nvtx() -> SimpleNamespace:
     """Return NVTX's functions, which only count as long as Nsight is not there."""
     numbers = count(1)
     no_ops = dict.fromkeys(("rangePushA", "rangePop", "rangeEnd", "markA"), lambda *_: 0)

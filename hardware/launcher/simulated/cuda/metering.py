@@ -84,7 +84,7 @@ class Costs(DispatchMode):
         self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never, self._made))
         self.memory: FusedMemory | None = None
         self.regions = Regions(self.meter)
-        self._on_host: Any = host(roofline, gpu).watch(self._compute_on_host, _nothing, _never)
+        self._on_host: Any = host(roofline, gpu).watch(self._compute_on_host, _skip_wait, _never)
 
     @property
     def unpriced(self) -> Counter[str]:
@@ -93,7 +93,7 @@ class Costs(DispatchMode):
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if isinstance(func, HigherOrderOperator):
-            return self._higher_order(func, args, kwargs or {})
+            return self._call_higher_order(func, args, kwargs or {})
         if self.regions.edges:
             self.regions.update()
         if self.use.value and not _is_on_gpu(args, kwargs):
@@ -101,19 +101,19 @@ class Costs(DispatchMode):
         if types and any(map(wraps_others, types)):
             return NotImplemented  # a DTensor then calls operators on its parts
         try:
-            if self.use.value and (func is _COPY or func is _CONVERT) and _crosses(func, args, kwargs or {}):
+            if self.use.value and (func is _COPY or func is _CONVERT) and _crosses_link(func, args, kwargs or {}):
                 return self._copy(func, args, kwargs or {})
             if func is _LIFT and args[0].is_cuda:  # torch.tensor has just copied it, outside of dispatch modes
                 self._transfer(args[0].nbytes, to_host=False, is_pinned=False)
                 self.wait()
             elif func in _FLASH:
-                return self._flex_attention(func, args)
+                return self._call_flex_attention(func, args)
             elif func in flash_time.SECONDS:
                 output = func(*args)
                 self.launch(flash_time.SECONDS[func](self.roofline, args, output), args)
                 return output
             elif self.use.value and not types and func.namespace not in _TORCHS:
-                return self._custom(func, args, kwargs or {})
+                return self._call_custom(func, args, kwargs or {})
             elif self.meter.is_compiled and self.memory is not None and is_fusible(func):
                 with self.memory.deferring():
                     return self.meter.__torch_dispatch__(func, types, args, kwargs)
@@ -136,34 +136,34 @@ class Costs(DispatchMode):
         self.meter.end_kernel(*(argument for argument in arguments if isinstance(argument, torch.Tensor)))
         self._device.charge(self._launch_s, self._latency_s + run_s)
 
-    def _made(self, made: Any) -> None:
+    def _made(self, output: Any) -> None:
         if self.memory is not None:
-            self.memory.store(made)
+            self.memory.store(output)
 
-    def _higher_order(self, func: Any, args: tuple, kwargs: dict) -> Any:
+    def _call_higher_order(self, func: Any, args: tuple, kwargs: dict) -> Any:
         """Call an operator that takes functions, such as `torch.cond`, and charge the operators of these."""
 
-        def charged(function: Callable) -> Callable:
-            def call(*given: Any, **named: Any) -> Any:
+        def wrap_with_costs(function: Callable) -> Callable:
+            def call(*operands: Any, **options: Any) -> Any:
                 with self:
-                    return function(*given, **named)
+                    return function(*operands, **options)
 
             return call
 
         if func.name() != "run_dtensor_rng_op":
             if func.name() not in _ONLY_CALLING:
                 self.meter.unpriced[func.name()] += 1
-            return func(*[charged(arg) if callable(arg) else arg for arg in args], **kwargs)
+            return func(*[wrap_with_costs(arg) if callable(arg) else arg for arg in args], **kwargs)
         shard_offset, whole_offset, operator, tensor, *others = args  # modes below this one may not know the operator
         generator = torch.cuda.default_generators[tensor.device.index]
         offset = generator.get_offset()
         generator.set_offset(offset + shard_offset)
         try:
-            return charged(operator)(tensor, *others, **kwargs)
+            return wrap_with_costs(operator)(tensor, *others, **kwargs)
         finally:
             generator.set_offset(offset + whole_offset)
 
-    def _custom(self, func: Any, args: tuple, kwargs: dict) -> Any:
+    def _call_custom(self, func: Any, args: tuple, kwargs: dict) -> Any:
         """Charge an operator that a package has defined with `torch.library` for the operators that it calls."""
         issued_s = self._device.issued_s
         with self:
@@ -172,7 +172,7 @@ class Costs(DispatchMode):
             self.meter.unpriced[func.name()] += 1
         return output
 
-    def _flex_attention(self, func: Any, args: tuple) -> Any:
+    def _call_flex_attention(self, func: Any, args: tuple) -> Any:
         """Charge `flex_attention` as flash attention over the blocks that its mask leaves."""
         output = func(*args)
         query, key, value, _, blocks, call = args[:6]
@@ -261,7 +261,7 @@ def _is_on_gpu(args: tuple, kwargs: Mapping[str, Any] | None) -> bool:
     return not is_on_host
 
 
-def _crosses(func: Any, args: tuple, kwargs: Mapping[str, Any]) -> bool:
+def _crosses_link(func: Any, args: tuple, kwargs: Mapping[str, Any]) -> bool:
     """Return whether a copy goes from host to GPU or back."""
     if func is _COPY:
         return args[0].is_cuda != args[1].is_cuda and (args[0].is_cpu or args[1].is_cpu)
@@ -273,5 +273,5 @@ def _never() -> bool:
     return False
 
 
-def _nothing() -> None:
+def _skip_wait() -> None:
     """Do nothing: reading a CPU tensor needs no synchronization."""

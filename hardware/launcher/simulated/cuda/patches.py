@@ -27,7 +27,7 @@ _TYPES = ("BFloat16", "Bool", "Byte", "Char", "Double", "Float", "Half", "Int", 
 def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
     """Apply all patches, permanently."""
     _allocate_storages(native)
-    _share_with_nobody()
+    _refuse_sharing_addresses()
     patch(torch.Tensor, "record_stream", lambda tensor, stream: None)  # memory is free when the host has dropped it
     patch(torch.backends.cuda, "is_built", lambda: True)
     patch(dist, "is_nccl_available", lambda: True)
@@ -38,7 +38,9 @@ def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
     patch(torch.backends.cudnn, "version", lambda: None)
     for name in ("flash", "efficient", "cudnn"):
         patch(
-            torch.backends.cuda, f"can_use_{name}_attention", _can_use(getattr(SDPBackend, f"{name}_attention".upper()))
+            torch.backends.cuda,
+            f"can_use_{name}_attention",
+            _make_can_use(getattr(SDPBackend, f"{name}_attention".upper())),
         )
     if capability in _CUDNN_FIRST:
         order = torch._C._get_sdp_priority_order()
@@ -61,7 +63,7 @@ def as_on_cuda(native: ctypes.CDLL, operator: Any, error: Exception) -> Exceptio
     return error
 
 
-def _can_use(backend: SDPBackend) -> Callable[..., bool]:
+def _make_can_use(backend: SDPBackend) -> Callable[..., bool]:
     """Return a function that tells whether a kernel of attention is enabled, and takes some arguments."""
 
     def can_use(given: Any, debug: bool = False) -> bool:
@@ -69,14 +71,14 @@ def _can_use(backend: SDPBackend) -> Callable[..., bool]:
         torch._C._set_sdp_priority_order([backend.value, *(number for number in order if number != backend.value)])
         arguments = given.query, given.key, given.value, given.attn_mask, given.dropout, given.is_causal
         try:
-            return given.query.is_cuda and _choice(*arguments, enable_gqa=given.enable_gqa) == backend.value
+            return given.query.is_cuda and _choose_backend(*arguments, enable_gqa=given.enable_gqa) == backend.value
         finally:
             torch._C._set_sdp_priority_order(order)
 
     return can_use
 
 
-def _choice(*arguments: Any, enable_gqa: bool) -> int | None:
+def _choose_backend(*arguments: Any, enable_gqa: bool) -> int | None:
     try:
         return torch._fused_sdp_choice(*arguments, enable_gqa=enable_gqa)
     except RuntimeError:  # no kernel is available
@@ -137,14 +139,14 @@ def _allocate_storages(native: ctypes.CDLL) -> None:
     patch(torch.UntypedStorage, "resize_", resize)
 
 
-def _share_with_nobody() -> None:
+def _refuse_sharing_addresses() -> None:
     """Refuse to give addresses to other libraries, which would take them for those of a real GPU, and crash."""
     instead = "copy the tensor to the CPU first, with .cpu()"
 
-    def unless_on_gpu(method: Callable[..., Any], what: str) -> Callable[..., Any]:
+    def refuse_on_gpu(method: Callable[..., Any], what: str) -> Callable[..., Any]:
         refuse = refused(what, instead)
         return lambda tensor, *args, **kwargs: (refuse if tensor.is_cuda else method)(tensor, *args, **kwargs)
 
-    patch(torch.Tensor, "__dlpack__", unless_on_gpu(torch.Tensor.__dlpack__, "dlpack"))
+    patch(torch.Tensor, "__dlpack__", refuse_on_gpu(torch.Tensor.__dlpack__, "dlpack"))
     interface = torch.Tensor.__cuda_array_interface__.fget
-    patch(torch.Tensor, "__cuda_array_interface__", property(unless_on_gpu(interface, "the CUDA array interface")))
+    patch(torch.Tensor, "__cuda_array_interface__", property(refuse_on_gpu(interface, "the CUDA array interface")))

@@ -72,7 +72,7 @@ def refuse_all() -> None:
             if find_spec(f"torch.{path}") is None:  # some modules are not in all versions
                 continue
             module = import_module(f"torch.{path}")
-            for name in names.split() or getattr(module, "__all__", None) or _classes(module):
+            for name in names.split() or getattr(module, "__all__", None) or _list_classes(module):
                 original = getattr(module, name, None)
                 refusal = refused(f"torch.{path}.{name}", instead)
                 if type(original) is type or type(original).__module__.startswith("pybind11"):
@@ -99,5 +99,5 @@ def refuse_sparse_tensors() -> None:
     _kept.append(aten)
 
 
-def _classes(module: Any) -> list[str]:
+def _list_classes(module: Any) -> list[str]:
     return [name for name, value in vars(module).items() if isinstance(value, type)]

@@ -68,7 +68,7 @@ class Stream:
         if str(device) == "cpu":
             raise UserError("torch.Stream cannot be simulated: use torch.cpu.Stream() and torch.cpu.stream, or cuda")
         torch.cuda.init()
-        index = device_index if device is None else _index(device)
+        index = device_index if device is None else _get_device_index(device)
         self.device_index = torch.cuda.current_device() if index is None else index
         self.device_type = _CUDA
         self.device = torch.device("cuda", self.device_index)
@@ -210,5 +210,5 @@ def of_the_accelerator() -> dict[str, Any]:
     return functions | {"accelerator.synchronize": torch.cuda.synchronize, "Stream": Stream, "Event": Event}
 
 
-def _index(device: Any) -> int | None:
+def _get_device_index(device: Any) -> int | None:
     return device if isinstance(device, int) else torch.device(device).index

@@ -34,13 +34,13 @@ def watch() -> None:
     init = FakeTensorMode.__init__
 
     @wraps(init)
-    def made(mode: Any, *arguments: Any, **options: Any) -> None:
+    def init_and_adapt(mode: Any, *arguments: Any, **options: Any) -> None:
         init(mode, *arguments, **options)
         if not sys._getframe(1).f_code.co_filename.startswith(_NOT_THE_SCRIPTS):
             _adapt_torch()
-            mode.dispatch = _dispatching(mode, mode.dispatch)
+            mode.dispatch = _wrap_dispatch(mode, mode.dispatch)
 
-    patch(FakeTensorMode, "__init__", made)
+    patch(FakeTensorMode, "__init__", init_and_adapt)
 
 
 @cache
@@ -50,7 +50,7 @@ def _adapt_torch() -> None:
     _for_good.enter_context(torch_fakes.adapted())
 
 
-def _dispatching(mode: Any, dispatch: Callable[..., Any]) -> Callable[..., Any]:
+def _wrap_dispatch(mode: Any, dispatch: Callable[..., Any]) -> Callable[..., Any]:
     def call(func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if getattr(func, "namespace", "") == "_c10d_functional" and all(kind is FakeTensor for kind in types):
             with mode:  # the kernel calls the process group; the meta kernel would only make a result
@@ -58,13 +58,13 @@ def _dispatching(mode: Any, dispatch: Callable[..., Any]) -> Callable[..., Any]:
         result = dispatch(func, types, args, kwargs or {})
         for leaf in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):
             if isinstance(leaf, FakeTensor) and leaf.fake_device.type == "cuda" and leaf.layout is torch.strided:
-                _count(leaf)
+                _count_memory(leaf)
         return result
 
     return call
 
 
-def _count(tensor: Any) -> None:
+def _count_memory(tensor: Any) -> None:
     """Take as much of the GPU's memory as a fake tensor's storage has, for as long as that lives."""
     storage = tensor.untyped_storage()
     if not hasattr(storage, _BALLAST):
@@ -80,10 +80,10 @@ def _follow_resizes() -> None:
     reserve_nothing()
     resize = torch.UntypedStorage.resize_
 
-    def resized(storage: torch.UntypedStorage, size_bytes: int) -> Any:
+    def resize_with_ballast(storage: torch.UntypedStorage, size_bytes: int) -> Any:
         if (ballast := getattr(storage, _BALLAST, None)) is not None:
             resize(ballast, 0)  # so that nothing is copied
             resize(ballast, size_bytes)
         return resize(storage, size_bytes)
 
-    patch(torch.UntypedStorage, "resize_", resized)
+    patch(torch.UntypedStorage, "resize_", resize_with_ballast)

@@ -60,12 +60,12 @@ def _fused(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any
             results = kernel(*arguments, **options)
         finally:
             native.twinclock_fuse(-1)
-        return results if "out" in options else _copied(results)
+        return results if "out" in options else _clone_results(results)
 
     return call
 
 
-def _copied(results: Any) -> Any:
+def _clone_results(results: Any) -> Any:
     if isinstance(results, tuple | list):
-        return type(results)(map(_copied, results))
+        return type(results)(map(_clone_results, results))
     return results.clone() if isinstance(results, torch.Tensor) else results

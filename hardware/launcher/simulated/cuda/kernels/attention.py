@@ -24,7 +24,7 @@ def _drawn(query: Tensor, dropout: float) -> Tensor:
     return torch.randint(2**62, (), device=query.device) if dropout else query.new_zeros((), dtype=torch.int64)
 
 
-def _flash(
+def _flash_forward(
     query: Tensor, key: Tensor, value: Tensor, dropout: float = 0.0, is_causal: bool = False, debug: bool = False, *,
     scale: float | None = None,
 ) -> _Results:  # fmt: skip
@@ -42,7 +42,7 @@ def _flash_backward(
     return call.within(-1, 0 if is_causal else -1).backward(grad, output, sums)
 
 
-def _efficient(
+def _efficient_forward(
     query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, keeps_sums: bool, dropout: float = 0.0,
     is_causal: bool = False, *, scale: float | None = None,
 ) -> tuple[Tensor, ...]:  # fmt: skip
@@ -61,7 +61,7 @@ def _efficient_backward(
     return (*call.backward(grad, output, sums, wanted[3]), None)[:4]
 
 
-def _cudnn(
+def _cudnn_forward(
     query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, _: bool, dropout: float = 0.0,
     is_causal: bool = False, debug: bool = False, *, scale: float | None = None,
 ) -> _Results:  # fmt: skip
@@ -79,7 +79,9 @@ def _cudnn_backward(
     return call.backward(grad, output, sums)
 
 
-def _sequences(tensors: tuple, starts: tuple, dropout: float, is_causal: bool, seed: int, options: dict) -> Iterator:
+def _split_sequences(
+    tensors: tuple, starts: tuple, dropout: float, is_causal: bool, seed: int, options: dict
+) -> Iterator:
     """Yield the rows and the call of each sequence in packed tensors of the shape (tokens, heads, features)."""
     unknown = [name for name in ("seqused_k", "alibi_slopes", "block_table") if options.get(name) is not None]
     if unknown or starts[0] is None:
@@ -92,25 +94,27 @@ def _sequences(tensors: tuple, starts: tuple, dropout: float, is_causal: bool, s
         rows, columns = (slice(*pair) for pair in ends)
         if rows.start < rows.stop:
             query, key, value = (
-                _batch(tensor[part]) for tensor, part in zip(tensors, (rows, columns, columns), strict=True)
+                _view_as_batch(tensor[part]) for tensor, part in zip(tensors, (rows, columns, columns), strict=True)
             )
             call = Attention(query, key, value, None, dropout, False, options.get("scale"), seed + number)
             yield rows, columns, call.within(before, 0 if is_causal else after)
 
 
-def _batch(packed: Tensor) -> Tensor:
+def _view_as_batch(packed: Tensor) -> Tensor:
     return packed.transpose(0, 1)[None]
 
 
-def _packed(
+def _packed_forward(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None, _: int, __: int,
     dropout: float, is_causal: bool, debug: bool, **options: Any,
 ) -> tuple[Tensor, ...]:  # fmt: skip
     seed = _drawn(query, dropout)
     output = torch.zeros_like(query)
     sums = query.new_zeros(query.size(1), len(query), dtype=torch.float32)
-    for rows, _, call in _sequences((query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options):
-        _batch(output[rows])[:], sums[None, :, rows] = call.forward()
+    for rows, _, call in _split_sequences(
+        (query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options
+    ):
+        _view_as_batch(output[rows])[:], sums[None, :, rows] = call.forward()
     return output, sums, seed.repeat(2), seed, query.new_empty(0)
 
 
@@ -122,20 +126,20 @@ def _packed_backward(
     dropout, is_causal, seeds, _ = rest[4:]
     grads = tuple(map(torch.zeros_like, (query, key, value)))
     seed = int(seeds[0]) if dropout else 0
-    for rows, columns, call in _sequences((query, key, value), starts, dropout, is_causal, seed, options):
-        sequence_grads = call.backward(_batch(grad[rows]), _batch(output[rows]), sums[None, :, rows])
+    for rows, columns, call in _split_sequences((query, key, value), starts, dropout, is_causal, seed, options):
+        sequence_grads = call.backward(_view_as_batch(grad[rows]), _view_as_batch(output[rows]), sums[None, :, rows])
         for whole, part, values in zip(grads, (rows, columns, columns), sequence_grads, strict=True):
-            _batch(whole[part])[:] = values
+            _view_as_batch(whole[part])[:] = values
     return grads
 
 
 KERNELS: dict[str, Callable[..., Any]] = {
-    "_scaled_dot_product_flash_attention": _flash,
+    "_scaled_dot_product_flash_attention": _flash_forward,
     "_scaled_dot_product_flash_attention_backward": _flash_backward,
-    "_scaled_dot_product_efficient_attention": _efficient,
+    "_scaled_dot_product_efficient_attention": _efficient_forward,
     "_scaled_dot_product_efficient_attention_backward": _efficient_backward,
-    "_scaled_dot_product_cudnn_attention": _cudnn,
+    "_scaled_dot_product_cudnn_attention": _cudnn_forward,
     "_scaled_dot_product_cudnn_attention_backward": _cudnn_backward,
-    "_flash_attention_forward": _packed,
+    "_flash_attention_forward": _packed_forward,
     "_flash_attention_backward": _packed_backward,
 }

@@ -8,7 +8,7 @@ from hardware.launcher.simulated.timing.notes import note
 _STEPWISE = "nn.LSTM and nn.GRU were timed step by step, as without cuDNN, which makes them much faster on a GPU"
 
 
-def _with_bias(gates: Tensor, bias: Tensor | None) -> Tensor:
+def _add_bias(gates: Tensor, bias: Tensor | None) -> Tensor:
     return gates if bias is None else gates + bias
 
 
@@ -17,7 +17,7 @@ def lstm_cell(
 ) -> tuple[Tensor, Tensor, Tensor]:
     """Return the next hidden state, the next cell and the gates, as the backward pass needs them."""
     note(_STEPWISE)
-    gates = _with_bias(hidden_gates, hidden_bias) + _with_bias(input_gates, input_bias)
+    gates = _add_bias(hidden_gates, hidden_bias) + _add_bias(input_gates, input_bias)
     input_gate, forget, update, output_gate = gates.chunk(4, 1)
     input_gate = input_gate.sigmoid()
     forget = forget.sigmoid()
@@ -58,8 +58,8 @@ def gru_cell(
 ) -> tuple[Tensor, Tensor]:
     """Return the next hidden state, and what the backward pass needs."""
     note(_STEPWISE)
-    from_input = _with_bias(input_gates, input_bias).chunk(3, 1)
-    from_hidden = _with_bias(hidden_gates, hidden_bias).chunk(3, 1)
+    from_input = _add_bias(input_gates, input_bias).chunk(3, 1)
+    from_hidden = _add_bias(hidden_gates, hidden_bias).chunk(3, 1)
     reset = (from_hidden[0] + from_input[0]).sigmoid()
     keep = (from_hidden[1] + from_input[1]).sigmoid()
     update = (from_input[2] + from_hidden[2] * reset).tanh()

@@ -52,13 +52,13 @@ CACHED = torch.ops.twinclock.flash_attn_cached.default
 ROTARY = torch.ops.twinclock.rotary.default
 
 
-def _heads_first(sequence: Tensor) -> Tensor:
+def _put_heads_first(sequence: Tensor) -> Tensor:
     return sequence.transpose(0, 1)[None].float()
 
 
 def _call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: int, seed: int) -> Attention:
     """Return the call for one sequence, whose tensors have the shape (length, heads, features)."""
-    tensors = _heads_first(query), _heads_first(key), _heads_first(value)
+    tensors = _put_heads_first(query), _put_heads_first(key), _put_heads_first(value)
     call = Attention(*tensors, None, options.dropout, False, options.scale, seed + number, options.softcap)
     call = call.within(options.before, options.after)
     if (slopes := options.slopes) is None:
@@ -68,14 +68,14 @@ def _call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: i
     return replace(call, bias=bias if call.bias is None else bias + call.bias)
 
 
-def _blind(num_queries: int, num_keys: int, after: int) -> int:
+def _count_blind_queries(num_queries: int, num_keys: int, after: int) -> int:
     """Return how many queries at the start of a sequence see no key. Their output is 0."""
     if num_keys == 0:
         return num_queries
     return 0 if after < 0 else max(0, num_queries - num_keys - after)
 
 
-def _sequences(
+def _split_sequences(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
     key_lengths: Tensor | None, options: Options, seed: int,
 ) -> Iterator[tuple]:  # fmt: skip
@@ -88,21 +88,21 @@ def _sequences(
         bounds = [((), *pair) for pair in pairs]  # type: ignore[misc]
     for number, (sample, (begin, end), (first, last)) in enumerate(bounds):
         last = last if key_lengths is None else first + int(key_lengths[number])
-        begin += _blind(end - begin, last - first, options.after)
+        begin += _count_blind_queries(end - begin, last - first, options.after)
         rows = (*sample, slice(begin, end))
         columns = (*sample, slice(first, last))
         if begin < end:
             yield rows, columns, _call(query[rows], key[columns], value[columns], options, number, seed)
 
 
-def _results(query: Tensor, value: Tensor, version: int = 2) -> tuple[Tensor, Tensor]:
+def _allocate_results(query: Tensor, value: Tensor, version: int = 2) -> tuple[Tensor, Tensor]:
     """Return the output and the log-sum-exp of queries that see no key."""
     shape = (*query.shape[:-3], query.size(-2), query.size(-3))
     sums = query.new_full(shape, inf if version == 2 else -inf, dtype=torch.float32)
     return query.new_zeros(*query.shape[:-1], value.size(-1)), sums
 
 
-def _write(call: Attention, rows: tuple, output: Tensor, sums: Tensor) -> None:
+def _write_results(call: Attention, rows: tuple, output: Tensor, sums: Tensor) -> None:
     output[rows], sums.mT[rows] = (tensor[0].transpose(0, 1) for tensor in call.forward())
 
 
@@ -112,17 +112,17 @@ def _forward(
 ) -> tuple[Tensor, Tensor, Tensor]:  # fmt: skip
     options = Options(*rest)
     seed = torch.randint(2**62, (), device=query.device) if options.dropout else query.new_zeros((), dtype=torch.int64)
-    output, sums = _results(query, value, options.version)
-    for rows, _, call in _sequences(query, key, value, starts, key_starts, key_lengths, options, int(seed)):
-        _write(call, rows, output, sums)
+    output, sums = _allocate_results(query, value, options.version)
+    for rows, _, call in _split_sequences(query, key, value, starts, key_starts, key_lengths, options, int(seed)):
+        _write_results(call, rows, output, sums)
     return output, sums, seed
 
 
 def _forward_shapes(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, Tensor, Tensor]:
-    return *_results(query, value), query.new_empty((), dtype=torch.int64)
+    return *_allocate_results(query, value), query.new_empty((), dtype=torch.int64)
 
 
-def _grads(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, ...]:
+def _allocate_grads(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, ...]:
     return tuple(tensor.new_zeros(tensor.shape) for tensor in (query, key, value))
 
 
@@ -130,16 +130,16 @@ def _backward(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None,
     key_lengths: Tensor | None, grad: Tensor, output: Tensor, sums: Tensor, seed: Tensor, *rest: *_Flat,
 ) -> tuple[Tensor, ...]:  # fmt: skip
-    grads = _grads(query, key, value)
+    grads = _allocate_grads(query, key, value)
     inputs = (query, key, value, starts, key_starts, key_lengths)
-    for rows, columns, call in _sequences(*inputs, Options(*rest), int(seed)):
-        sequence_grads = call.backward(*(_heads_first(tensor[rows]) for tensor in (grad, output, sums.mT)))
+    for rows, columns, call in _split_sequences(*inputs, Options(*rest), int(seed)):
+        sequence_grads = call.backward(*(_put_heads_first(tensor[rows]) for tensor in (grad, output, sums.mT)))
         for whole, part, values in zip(grads, (rows, columns, columns), sequence_grads, strict=True):
             whole[part] = values[0].transpose(0, 1)
     return grads
 
 
-def _cached(
+def _attend_to_cache(
     query: Tensor, keys: Tensor, values: Tensor, key: Tensor | None, value: Tensor | None, lengths: Tensor | None,
     pages: Tensor | None, *rest: *_Flat,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
@@ -147,7 +147,7 @@ def _cached(
     options = Options(*rest)
     page_size = keys.size(1)
     num_new = 0 if key is None else key.size(1)
-    output, sums = _results(query, values, options.version)
+    output, sums = _allocate_results(query, values, options.version)
     capacity = page_size * (1 if pages is None else pages.size(1))
     for sample in range(len(query)):
         length = num_new + (capacity if lengths is None else int(lengths[sample]))
@@ -162,14 +162,14 @@ def _cached(
             new_slots = page[-num_new:], positions[-num_new:] % page_size
             keys[new_slots] = key[sample]
             values[new_slots] = value[sample]
-        if (begin := _blind(query.size(1), length, options.after)) < query.size(1):
+        if (begin := _count_blind_queries(query.size(1), length, options.after)) < query.size(1):
             rows = (sample, slice(begin, None))
             columns = (page, positions % page_size)
-            _write(_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums)
+            _write_results(_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums)
     return output, sums
 
 
-def _rotary(x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool, inverse: bool) -> Tensor:
+def _rotate(x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool, inverse: bool) -> Tensor:
     """Rotate pairs of the first features of x by angles that broadcast over it, or back."""
     half = cos.size(-1)
     output = x.clone()
@@ -184,10 +184,10 @@ def _rotary(x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool, inverse: boo
 KERNELS: dict[str, Callable[..., Any]] = {
     "flash_attn": _forward,
     "flash_attn_backward": _backward,
-    "flash_attn_cached": _cached,
-    "rotary": _rotary,
+    "flash_attn_cached": _attend_to_cache,
+    "rotary": _rotate,
 }
 _library.impl("flash_attn", _forward_shapes, "Meta")
-_library.impl("flash_attn_backward", _grads, "Meta")
-_library.impl("flash_attn_cached", lambda query, keys, values, *rest: _results(query, values), "Meta")
+_library.impl("flash_attn_backward", _allocate_grads, "Meta")
+_library.impl("flash_attn_cached", lambda query, keys, values, *rest: _allocate_results(query, values), "Meta")
 _library.impl("rotary", lambda x, *rest: torch.empty_like(x), "Meta")

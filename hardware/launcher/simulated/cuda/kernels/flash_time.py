@@ -36,7 +36,7 @@ def visible_pairs(num_queries: int, num_keys: int, before: int, after: int) -> i
     return int(np.maximum(end - first, 0).sum())
 
 
-def _read(tensor: Tensor | None) -> list[int] | None:
+def _read_values(tensor: Tensor | None) -> list[int] | None:
     """Return the values of a tensor at no cost; None if there is no tensor, or it is a fake tensor."""
     if tensor is None:
         return None
@@ -47,15 +47,15 @@ def _read(tensor: Tensor | None) -> list[int] | None:
         return tensor.tolist()
 
 
-def _lengths(tensor: Tensor, starts: Tensor | None) -> list[int]:
+def _list_lengths(tensor: Tensor, starts: Tensor | None) -> list[int]:
     if starts is None:
         return [tensor.size(1)] * len(tensor)
     count = len(starts) - 1
-    offsets = _read(starts)
+    offsets = _read_values(starts)
     return [len(tensor) // count] * count if offsets is None else np.diff(offsets).tolist()
 
 
-def _computing_s(
+def _time_computing_s(
     roofline: Roofline, query: Tensor, value: Tensor, sizes: Iterable[tuple[int, int]], args: tuple, is_backward: bool
 ) -> float:
     """Return the seconds in which a pass computes, given the number of queries and of keys in each sequence."""
@@ -73,33 +73,35 @@ def _computing_s(
     return roofline.attention_s(attention, roofline.reached(query.dtype, torch.ops.aten.mm))
 
 
-def _moving_s(roofline: Roofline, *things: Any) -> float:
-    return sum(operand.nbytes for operand in things if isinstance(operand, Tensor)) / roofline.memory_bytes_per_s
+def _time_moving_s(roofline: Roofline, *operands: Any) -> float:
+    return sum(operand.nbytes for operand in operands if isinstance(operand, Tensor)) / roofline.memory_bytes_per_s
 
 
-def _attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
+def _time_attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
     query, key, value, starts, key_starts, key_lengths = args[:6]
-    sizes = zip(_lengths(query, starts), _read(key_lengths) or _lengths(key, key_starts), strict=True)
+    sizes = zip(_list_lengths(query, starts), _read_values(key_lengths) or _list_lengths(key, key_starts), strict=True)
     is_backward = isinstance(args[6], Tensor)
-    return max(_computing_s(roofline, query, value, sizes, args, is_backward), _moving_s(roofline, *args, *results))
+    return max(
+        _time_computing_s(roofline, query, value, sizes, args, is_backward), _time_moving_s(roofline, *args, *results)
+    )
 
 
-def _cached_s(roofline: Roofline, args: tuple, results: tuple) -> float:
+def _time_cached_s(roofline: Roofline, args: tuple, results: tuple) -> float:
     """Return the seconds of attention over a cache, of which it reads only the keys in the window."""
     query, keys, cached_values, key, value, lengths, pages, _, _, before = args[:10]
     capacity = keys.size(1) * (1 if pages is None else pages.size(1))
     num_new = 0 if key is None else key.size(1)
-    filled = [min(capacity, length + num_new) for length in _read(lengths) or [capacity] * len(query)]
+    filled = [min(capacity, length + num_new) for length in _read_values(lengths) or [capacity] * len(query)]
     num_read = sum(length if before < 0 else min(length, before + query.size(1)) for length in filled)
     read_bytes = num_read * sum(prod(cache.shape[2:]) * cache.itemsize for cache in (keys, cached_values))
-    moving_s = _moving_s(roofline, query, key, value, *results) + read_bytes / roofline.memory_bytes_per_s
+    moving_s = _time_moving_s(roofline, query, key, value, *results) + read_bytes / roofline.memory_bytes_per_s
     sizes = ((query.size(1), length) for length in filled)
-    return max(_computing_s(roofline, query, cached_values, sizes, args, False), moving_s)
+    return max(_time_computing_s(roofline, query, cached_values, sizes, args, False), moving_s)
 
 
 SECONDS: dict[Any, Callable[[Roofline, tuple, Any], float]] = {
-    flash.FORWARD: _attention_s,
-    flash.BACKWARD: _attention_s,
-    flash.CACHED: _cached_s,
-    flash.ROTARY: lambda roofline, args, output: _moving_s(roofline, *args, output),
+    flash.FORWARD: _time_attention_s,
+    flash.BACKWARD: _time_attention_s,
+    flash.CACHED: _time_cached_s,
+    flash.ROTARY: lambda roofline, args, output: _time_moving_s(roofline, *args, output),
 }

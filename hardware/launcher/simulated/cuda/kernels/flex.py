@@ -62,7 +62,7 @@ def flex_attention(
     torch_private.require("flex_attention in a simulated script")
     if torch.is_autocast_enabled(device_type := query.device.type):
         query, key, value = (tensor.to(torch.get_autocast_dtype(device_type)) for tensor in (query, key, value))
-    captured = _apart(_captured, score_mod, query.device) if torch.is_grad_enabled() else []
+    captured = _call_in_thread(_find_captured, score_mod, query.device) if torch.is_grad_enabled() else []
     call = Call(score_mod, block_mask[-1], block_mask[-3:-1], scale, captured)
     _calls[id(call)] = call
     return _Function.apply(
@@ -73,7 +73,7 @@ def flex_attention(
 def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
     """Return the fraction of the scores that a call computes: it skips blocks that are masked as a whole."""
     columns = -(-key.size(2) // _calls[call].block_size[1])
-    computed = _apart(lambda: sum(counts.float().mean().item() for counts in blocks[::2]))
+    computed = _call_in_thread(lambda: sum(counts.float().mean().item() for counts in blocks[::2]))
     return min(1.0, computed / columns)
 
 
@@ -106,18 +106,18 @@ class _Swapped(TorchFunctionMode):
     def __torch_function__(
         self, func: Callable, types: Sequence[type], args: tuple = (), kwargs: dict[str, object] | None = None
     ) -> object:
-        args, kwargs = tree_map_only(Tensor, self._seen, (args, kwargs or {}))
+        args, kwargs = tree_map_only(Tensor, self._swap, (args, kwargs or {}))
         results = func(*args, **kwargs)
         self._made |= {id(leaf): leaf for leaf in tree_leaves(results)}
         return results
 
-    def _seen(self, tensor: Tensor) -> Tensor:
+    def _swap(self, tensor: Tensor) -> Tensor:
         if tensor.requires_grad and id(tensor) not in self._made:
             self.found[id(tensor)] = tensor
         return self._swaps.get(id(tensor), tensor)
 
 
-def _captured(score_mod: Callable, device: torch.device) -> list[Tensor]:
+def _find_captured(score_mod: Callable, device: torch.device) -> list[Tensor]:
     score = torch.zeros((), device=device)
     index = torch.zeros((), dtype=torch.int32, device=device)
     with _Swapped({}) as mode:
@@ -125,7 +125,7 @@ def _captured(score_mod: Callable, device: torch.device) -> list[Tensor]:
     return list(mode.found.values())
 
 
-def _apart(function: Callable, *arguments: Any) -> Any:
+def _call_in_thread(function: Callable, *arguments: Any) -> Any:
     """Call a function in a new thread, in which autograd and vmap work even inside a kernel, and nothing is charged."""
 
     def call() -> Any:
@@ -136,25 +136,25 @@ def _apart(function: Callable, *arguments: Any) -> Any:
         return thread.submit(call).result()
 
 
-def _listed(counts: Tensor, indices: Tensor, columns: int) -> Tensor:
+def _mark_listed_blocks(counts: Tensor, indices: Tensor, columns: int) -> Tensor:
     """Return whether each block is in its row's list, with the shape (batch, heads, rows, columns)."""
     is_used = torch.arange(indices.size(-1), device=counts.device) < counts[..., None]
     listed = is_used.new_zeros(*counts.shape, columns + 1)
     return listed.scatter_(-1, torch.where(is_used, indices.long(), columns), True)[..., :columns]
 
 
-def _parts(
+def _compute_parts(
     query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: Call
 ) -> Iterator[tuple[tuple, tuple[Tensor, ...]]]:
     """Yield the index of some queries of one sample, and the three results for them."""
     height, width = call.block_size
     num_keys = key.size(2)
-    listed = [_listed(blocks[at], blocks[at + 1], -(-num_keys // width)) for at in range(0, len(blocks), 2)]
+    listed = [_mark_listed_blocks(blocks[at], blocks[at + 1], -(-num_keys // width)) for at in range(0, len(blocks), 2)]
     partial, *full = (mask.expand(*query.shape[:2], -1, -1) for mask in listed)
     swaps = {id(old): new for old, new in zip(call.captured, captured, strict=True)}
     step = max(1, _SCORES // (query.size(1) * num_keys))
 
-    def part(sample: int, begin: int) -> tuple[tuple, tuple[Tensor, ...]]:
+    def compute_part(sample: int, begin: int) -> tuple[tuple, tuple[Tensor, ...]]:
         def score_mod(score: Tensor, b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
             with _Swapped(swaps):
                 return call.score_mod(score, b + sample, h, q + begin, k)
@@ -169,10 +169,10 @@ def _parts(
         tensors = query[index], key[key_sample, None], value[key_sample, None]
         return index, torch_private.math_attention(*tensors, score_mod, (mask_mod,), call.scale, {})
 
-    return (part(sample, begin) for sample in range(len(query)) for begin in range(0, query.size(2), step))
+    return (compute_part(sample, begin) for sample in range(len(query)) for begin in range(0, query.size(2), step))
 
 
-def _results(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, Tensor, Tensor]:
+def _allocate_results(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, Tensor, Tensor]:
     output = (
         torch.empty_like(query) if query.size(3) == value.size(3) else query.new_empty(*query.shape[:3], value.size(3))
     )
@@ -183,15 +183,17 @@ def _results(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[
 def _forward(
     query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: int
 ) -> tuple[Tensor, Tensor, Tensor]:
-    results = _results(query, key, value)
+    results = _allocate_results(query, key, value)
     with torch.no_grad():
-        for index, parts in _parts(query, key, value, captured, blocks, _calls[call]):
+        for index, parts in _compute_parts(query, key, value, captured, blocks, _calls[call]):
             for whole, part in zip(results, parts, strict=True):
                 whole[index] = part
     return results
 
 
-def _grads(query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], *rest: object) -> list[Tensor]:
+def _allocate_grads(
+    query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], *rest: object
+) -> list[Tensor]:
     return [torch.zeros_like(tensor) for tensor in (query, key, value, *captured)]
 
 
@@ -204,16 +206,16 @@ def _backward(
     leaves = [
         tensor.detach().to(wide if index < 3 else tensor.dtype).requires_grad_() for index, tensor in enumerate(inputs)
     ]
-    for index, (output, sums, _) in _parts(leaves[0], leaves[1], leaves[2], leaves[3:], blocks, _calls[call]):
+    for index, (output, sums, _) in _compute_parts(leaves[0], leaves[1], leaves[2], leaves[3:], blocks, _calls[call]):
         torch.autograd.backward((output, sums), (grad[index].to(wide), grad_sums[index]), inputs=leaves)
-    grads = _grads(query, key, value, captured)
+    grads = _allocate_grads(query, key, value, captured)
     return [whole if leaf.grad is None else whole.copy_(leaf.grad) for whole, leaf in zip(grads, leaves, strict=True)]
 
 
 KERNELS: dict[str, Callable[..., Any]] = {
-    "flex_attention": lambda *arguments: _apart(_forward, *arguments),
-    "flex_attention_backward": lambda *arguments: _apart(_backward, *arguments),
+    "flex_attention": lambda *arguments: _call_in_thread(_forward, *arguments),
+    "flex_attention_backward": lambda *arguments: _call_in_thread(_backward, *arguments),
 }
-for _name, _shapes in (("flex_attention", _results), ("flex_attention_backward", _grads)):
+for _name, _shapes in (("flex_attention", _allocate_results), ("flex_attention_backward", _allocate_grads)):
     _library.impl(_name, KERNELS[_name], "CPU")
     _library.impl(_name, _shapes, "Meta")

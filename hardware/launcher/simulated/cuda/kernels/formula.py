@@ -37,14 +37,14 @@ class Attention:
     def forward(self) -> tuple[Tensor, Tensor]:
         """Return the output, and the log-sum-exp of each query's scores."""
         query = self.query
-        key, value = self._for_each_head()
+        key, value = self._repeat_heads()
         if self._fits_the_cpu():
             return _aten._scaled_dot_product_flash_attention_for_cpu(
-                query, key, value, 0.0, self.is_causal, attn_mask=self._whole_bias(), scale=self.scale
+                query, key, value, 0.0, self.is_causal, attn_mask=self._expand_bias(), scale=self.scale
             )
         output = query.new_empty(len(query), query.size(2), query.size(1), value.size(3)).transpose(1, 2)
         sums = query.new_empty(query.shape[:3], dtype=torch.float32)
-        for sample, (scores, factors) in enumerate(self._scores(key)):
+        for sample, (scores, factors) in enumerate(self._iterate_scores(key)):
             sums[sample] = scores.logsumexp(-1).nan_to_num(neginf=0.0)  # a query that sees nothing gets zeros
             output[sample] = ((scores - sums[sample, ..., None]).exp() * factors) @ value[sample].float()
         return output, sums
@@ -52,23 +52,23 @@ class Attention:
     def backward(self, grad: Tensor, output: Tensor, sums: Tensor, for_bias: bool = False) -> tuple[Tensor, ...]:
         """Return the gradients of query, key and value, and that of the bias if it is wanted."""
         query = self.query
-        key, value = self._for_each_head()
+        key, value = self._repeat_heads()
         sums = sums.flatten(2)[..., : query.size(2)]
         if self._fits_the_cpu() and not for_bias:
-            options = {"attn_mask": self._whole_bias(), "scale": self.scale}
+            options = {"attn_mask": self._expand_bias(), "scale": self.scale}
             grads = _aten._scaled_dot_product_flash_attention_for_cpu_backward(
                 grad, query, key, value, output, sums, 0.0, self.is_causal, **options
             )
         else:
             grads = [torch.empty_like(tensor) for tensor in (query, key, value)]
             grads += [query.new_empty(*query.shape[:3], key.size(2))] if for_bias else []
-            for sample, (scores, factors) in enumerate(self._scores(key)):
+            for sample, (scores, factors) in enumerate(self._iterate_scores(key)):
                 weights = (scores - sums[sample, ..., None]).exp()
                 grad_output = grad[sample].float()
                 row_dots = (grad_output * output[sample]).sum(-1, keepdim=True)
                 grad_scores = weights * ((grad_output @ value[sample].float().mT) * factors - row_dots)
                 if self.softcap:
-                    grad_scores *= 1 - (self._capped(query[sample], key[sample]) / self.softcap) ** 2
+                    grad_scores *= 1 - (self._compute_scores(query[sample], key[sample]) / self.softcap) ** 2
                 grads[0][sample] = self._scale() * grad_scores @ key[sample].float()
                 grads[1][sample] = self._scale() * grad_scores.mT @ query[sample].float()
                 grads[2][sample] = (weights * factors).mT @ grad_output
@@ -96,25 +96,25 @@ class Attention:
     def _scale(self) -> float:
         return self.query.size(3) ** -0.5 if self.scale is None else self.scale
 
-    def _whole_bias(self) -> Tensor | None:
+    def _expand_bias(self) -> Tensor | None:
         return None if self.bias is None else self.bias.expand(*self.query.shape[:3], self.key.size(2))
 
-    def _for_each_head(self) -> tuple[Tensor, Tensor]:
+    def _repeat_heads(self) -> tuple[Tensor, Tensor]:
         group = self.query.size(1) // self.key.size(1)
         if group == 1:
             return self.key, self.value
         return self.key.repeat_interleave(group, 1), self.value.repeat_interleave(group, 1)
 
-    def _capped(self, query: Tensor, key: Tensor) -> Tensor:
+    def _compute_scores(self, query: Tensor, key: Tensor) -> Tensor:
         scores = self._scale() * query.float() @ key.float().mT
         return self.softcap * (scores / self.softcap).tanh() if self.softcap else scores
 
-    def _scores(self, key: Tensor) -> Iterator[tuple[Tensor, Tensor | float]]:
+    def _iterate_scores(self, key: Tensor) -> Iterator[tuple[Tensor, Tensor | float]]:
         """Yield the scores of each sample, and the factors by which dropout multiplies its weights."""
-        bias = self._whole_bias()
+        bias = self._expand_bias()
         generator = torch.Generator(key.device).manual_seed(self.seed)
         for sample, query in enumerate(self.query):
-            scores = self._capped(query, key[sample])
+            scores = self._compute_scores(query, key[sample])
             if bias is not None:
                 scores += bias[sample]
             if self.is_causal:

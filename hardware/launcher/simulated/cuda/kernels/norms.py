@@ -4,9 +4,9 @@ import torch
 from torch import Tensor
 
 
-def _over_channels(values: Tensor, like: Tensor) -> Tensor:
+def _per_channel(values: Tensor, batch: Tensor) -> Tensor:
     """Reshape per-channel values so that they broadcast over a batch of shape (N, C, ...)."""
-    return values.view([1, -1] + [1] * (like.dim() - 2))
+    return values.view([1, -1] + [1] * (batch.dim() - 2))
 
 
 def _all_but_channels(batch: Tensor) -> list[int]:
@@ -46,11 +46,11 @@ def batch_norm_apply(
     batch: Tensor, weight: Tensor | None, bias: Tensor | None, mean: Tensor, inverse: Tensor, eps: float
 ) -> Tensor:
     """Normalise a batch."""
-    output = (batch - _over_channels(mean, batch)) * _over_channels(inverse, batch)
+    output = (batch - _per_channel(mean, batch)) * _per_channel(inverse, batch)
     if weight is not None:
-        output = output * _over_channels(weight, batch)
+        output = output * _per_channel(weight, batch)
     if bias is not None:
-        output = output + _over_channels(bias, batch)
+        output = output + _per_channel(bias, batch)
     return output.to(batch.dtype)
 
 
@@ -66,7 +66,7 @@ def batch_norm_backward_reduce(
 ) -> tuple[Tensor, Tensor, Tensor, Tensor]:
     """Return this rank's sums of the gradient, alone and times the centred batch, and the weight's and the bias's."""
     total = grad.sum(_all_but_channels(batch), dtype=mean.dtype)
-    centred = batch - _over_channels(mean, batch)
+    centred = batch - _per_channel(mean, batch)
     weighted = (grad * centred).sum(_all_but_channels(batch), dtype=mean.dtype)
     dtype = mean.dtype if weight is None else weight.dtype
     return total, weighted, (weighted * inverse).to(dtype), total.to(dtype)
@@ -84,20 +84,20 @@ def batch_norm_backward(
 ) -> Tensor:
     """Return the gradient of the batch, given all ranks' sums."""
     count = counts.sum()
-    centred = batch - _over_channels(mean, batch)
-    slope = _over_channels(inverse**2 * weighted / count, batch)
+    centred = batch - _per_channel(mean, batch)
+    slope = _per_channel(inverse**2 * weighted / count, batch)
     scale = inverse if weight is None else inverse * weight
-    output = (grad - _over_channels(total / count, batch) - centred * slope) * _over_channels(scale, batch)
+    output = (grad - _per_channel(total / count, batch) - centred * slope) * _per_channel(scale, batch)
     return output.to(batch.dtype)
 
 
-def _widened(values: Tensor) -> Tensor:
+def _widen(values: Tensor) -> Tensor:
     return values.to(torch.promote_types(values.dtype, torch.float32))
 
 
 def rms_norm(batch: Tensor, shape: list[int], weight: Tensor | None, eps: float | None) -> tuple[Tensor, Tensor]:
     """Return the normalised batch, and the inverse of each row's root mean square."""
-    values = _widened(batch)
+    values = _widen(batch)
     eps = torch.finfo(values.dtype).eps if eps is None else eps
     inverse = (values.square().mean(list(range(-len(shape), 0)), keepdim=True) + eps).rsqrt()
     output = values * inverse if weight is None else values * inverse * weight
@@ -108,8 +108,8 @@ def rms_norm_backward(
     grad: Tensor, batch: Tensor, shape: list[int], inverse: Tensor, weight: Tensor | None, wanted: list[bool]
 ) -> tuple[Tensor | None, Tensor | None]:
     """Return the gradients of the batch and of the weight."""
-    grad = _widened(grad)
-    normalised = _widened(batch) * inverse
+    grad = _widen(grad)
+    normalised = _widen(batch) * inverse
     scaled = grad if weight is None else grad * weight
     projection = (scaled * normalised).mean(list(range(-len(shape), 0)), keepdim=True)
     grad_batch = ((scaled - normalised * projection) * inverse).to(batch.dtype).contiguous() if wanted[0] else None

@@ -7,7 +7,7 @@ import torch
 from torch import Tensor
 
 
-def _with_out_dtype(product: Callable[..., Tensor]) -> Callable[..., Tensor]:
+def _add_out_dtype(product: Callable[..., Tensor]) -> Callable[..., Tensor]:
     """Return a matmul whose last argument is the dtype of its result: that of its inputs, or float32 for halves."""
 
     def kernel(*arguments: Any, out: Tensor | None = None, **scales: Any) -> Tensor:
@@ -31,7 +31,7 @@ def histogram(values: Tensor, bins: int = 100, low: float = 0, high: float = 0) 
 
 KERNELS: dict[str, Callable[..., Any]] = {
     **{
-        f"{name}.{overload}": _with_out_dtype(getattr(torch, name))
+        f"{name}.{overload}": _add_out_dtype(getattr(torch, name))
         for name in ("mm", "bmm", "addmm", "baddbmm")
         for overload in ("dtype", "dtype_out")
     },

@@ -39,7 +39,7 @@ def attend(
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Return the output and the log-sum-exp of attention over query, key and value."""
     query, key, value = tensors
-    _check(query, key, value, chosen.version, 4 if starts is None else 3)
+    _check_tensors(query, key, value, chosen.version, 4 if starts is None else 3)
     _check_integers(cu_seqlens_q=starts, cu_seqlens_k=key_starts, seqused_k=key_lengths)
     return _Function.apply(query, key, value, starts, key_starts, key_lengths, chosen)
 
@@ -54,7 +54,7 @@ def attend_to_cache(
         entries: the entry of the cache for each sample.
         pages: the entries of a paged cache for each sample.
     """
-    _check(query, keys, values, chosen.version, 4)
+    _check_tensors(query, keys, values, chosen.version, 4)
     if isinstance(lengths, int):
         lengths = torch.full((len(query),), lengths, dtype=torch.int32, device=query.device)
     _check_integers(cache_seqlens=lengths, cache_batch_idx=entries, block_table=pages)
@@ -64,7 +64,7 @@ def attend_to_cache(
         return flash.CACHED(query, keys, values, key, value, lengths, pages, *chosen)
 
 
-def _check(query: Tensor, key: Tensor, value: Tensor, version: int, dims: int) -> None:
+def _check_tensors(query: Tensor, key: Tensor, value: Tensor, version: int, dims: int) -> None:
     """Raise the package's errors for tensors that its kernels do not take."""
     if version == 3 and query.dtype == torch.float8_e4m3fn:
         refused("FlashAttention-3 in float8", "pass bfloat16")()
@@ -92,8 +92,8 @@ def _check_integers(**tensors: Tensor | None) -> None:
 
 class _Function(torch.autograd.Function):
     @staticmethod
-    def forward(ctx: Any, *given: Tensor | flash.Options | None) -> tuple[Tensor, Tensor]:
-        *tensors, ctx.options = given
+    def forward(ctx: Any, *inputs: Tensor | flash.Options | None) -> tuple[Tensor, Tensor]:
+        *tensors, ctx.options = inputs
         output, sums, seed = flash.FORWARD(*tensors, *ctx.options)
         ctx.save_for_backward(*tensors, output, sums, seed)
         ctx.mark_non_differentiable(sums)

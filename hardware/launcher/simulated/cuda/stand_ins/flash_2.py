@@ -21,7 +21,7 @@ def flash_attn_func(
 ) -> Tensor | tuple[Tensor, ...]:
     """Return attention over tensors of the shape (batch, length, heads, features)."""
     settings = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
-    return _returned(*attend((q, k, v), settings), dropout_p, return_attn_probs)
+    return _select_results(*attend((q, k, v), settings), dropout_p, return_attn_probs)
 
 
 def flash_attn_varlen_func(
@@ -33,7 +33,7 @@ def flash_attn_varlen_func(
     """Return attention within each of the sequences in tensors of the shape (tokens, heads, features)."""
     refuse_given("call flash_attn_with_kvcache", block_table=block_table)
     settings = options(2, softmax_scale, causal, window_size, softcap, dropout_p, alibi_slopes)
-    return _returned(*attend((q, k, v), settings, cu_seqlens_q, cu_seqlens_k), dropout_p, return_attn_probs)
+    return _select_results(*attend((q, k, v), settings, cu_seqlens_q, cu_seqlens_k), dropout_p, return_attn_probs)
 
 
 def flash_attn_with_kvcache(
@@ -80,7 +80,7 @@ def flash_attn_varlen_kvpacked_func(
     return flash_attn_varlen_func(q, k, v, *arguments, **named)
 
 
-def _returned(output: Tensor, sums: Tensor, dropout: float, with_probabilities: bool) -> Tensor | tuple[Tensor, ...]:
+def _select_results(output: Tensor, sums: Tensor, dropout: float, with_probabilities: bool) -> Tensor | tuple[Tensor, ...]:
     """Return the results. Without dropout the package, too, returns an empty tensor for the probabilities."""
     refuse_given("leave it out, or set dropout_p=0", return_attn_probs=with_probabilities and dropout)
     return (output, sums, output.new_empty(0)) if with_probabilities else output

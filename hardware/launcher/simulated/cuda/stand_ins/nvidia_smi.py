@@ -36,7 +36,7 @@ class _Parser(argparse.ArgumentParser):
         self.exit(2, f"nvidia-smi: {message}: simulated GPUs have the listing, -L, and --query-gpu with --format=csv\n")
 
 
-def _gpus(host: dict[str, Any]) -> list[dict[str, Any]]:
+def _describe_gpus(host: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the fields of each GPU. Its memory is in MiB, and what all ranks have reserved counts as used."""
     counters = Path(host["counters"]).read_bytes()
     total = host["memory_bytes"] >> 20
@@ -49,7 +49,7 @@ def _gpus(host: dict[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
-def _listing(gpus: list[dict[str, Any]], cuda: str) -> list[str]:
+def _format_listing(gpus: list[dict[str, Any]], cuda: str) -> list[str]:
     head = f"NVIDIA-SMI {_DRIVER} (simulated by Twinclock)    Driver Version: {_DRIVER}    CUDA Version: {cuda}"
     rows = [("GPU", "Name", "Memory-Usage")]
     rows += [(gpu["index"], gpu["name"], f"{gpu['memory.used']}MiB / {gpu['memory.total']}MiB") for gpu in gpus]
@@ -58,13 +58,13 @@ def _listing(gpus: list[dict[str, Any]], cuda: str) -> list[str]:
     return [rule, f"| {head} |", rule, *(f"| {line} |" for line in lines), rule]
 
 
-def _table(gpus: list[dict[str, Any]], fields: list[str], style: list[str]) -> list[str]:
-    def cell(gpu: dict[str, Any], field: str) -> str:
+def _format_csv(gpus: list[dict[str, Any]], fields: list[str], style: list[str]) -> list[str]:
+    def format_cell(gpu: dict[str, Any], field: str) -> str:
         unit = " MiB" if field.startswith("memory.") and "nounits" not in style else ""
         return f"{gpu.get(field, _NOT_KNOWN)}{unit}"
 
     header = ", ".join(f"{field} [MiB]" if field.startswith("memory.") else field for field in fields)
-    rows = [", ".join(cell(gpu, field) for field in fields) for gpu in gpus]
+    rows = [", ".join(format_cell(gpu, field) for field in fields) for gpu in gpus]
     return rows if "noheader" in style else [header, *rows]
 
 
@@ -77,7 +77,7 @@ def main() -> None:
     parser.add_argument("--query-gpu")
     parser.add_argument("--format", default="csv")
     options = parser.parse_args()
-    gpus = _gpus(host)
+    gpus = _describe_gpus(host)
     if options.id is not None:
         gpus = [gpu for gpu in gpus if {str(gpu["index"]), gpu["uuid"]} & set(options.id.split(","))]
     if not gpus:
@@ -89,9 +89,9 @@ def main() -> None:
         fields = [_ALIASES.get(field, field) for field in options.query_gpu.replace(" ", "").split(",")]
         if unknown := [field for field in fields if field not in gpus[0] and not field.startswith(_SENSORS)]:
             parser.exit(2, f'Field "{unknown[0]}" is not simulated: ask for {", ".join(gpus[0])}\n')
-        lines = _table(gpus, fields, options.format.replace(" ", "").split(","))
+        lines = _format_csv(gpus, fields, options.format.replace(" ", "").split(","))
     else:
-        lines = _listing(gpus, host["cuda"])
+        lines = _format_listing(gpus, host["cuda"])
     print("\n".join(lines))
 
 

@@ -57,7 +57,7 @@ class _Finder(DistributionFinder):
     """Finds and loads the modules, and their distributions, from which libraries read versions."""
 
     def find_spec(self, name: str, *_: Any) -> ModuleSpec | None:
-        if name not in _MODULES or _is_the_scripts(name.partition(".")[0]):
+        if name not in _MODULES or _is_beside_script(name.partition(".")[0]):
             return None
         return ModuleSpec(name, self, origin="a stand-in of Twinclock", is_package=True)  # type: ignore[arg-type]
 
@@ -74,7 +74,7 @@ class _Finder(DistributionFinder):
         return (_Installed(name) for name in _VERSIONS if not requested or requested.lower().replace("-", "_") == name)
 
 
-def _is_the_scripts(name: str) -> bool:
+def _is_beside_script(name: str) -> bool:
     """Return whether the script has a file of this name beside it, such as an exercise's own `flash_attn.py`."""
     return Path(sys.path[0], f"{name}.py").exists()
 

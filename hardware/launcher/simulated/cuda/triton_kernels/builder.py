@@ -30,7 +30,7 @@ _INSTEAD = "use other operations of triton.language, or torch's operators"
 _stored_as = interpreter._get_np_dtype
 
 
-def _held_as(dtype: Any) -> np.dtype:
+def _get_held_dtype(dtype: Any) -> np.dtype:
     return np.dtype(np.float32) if dtype.scalar.name in NARROW else _stored_as(dtype)
 
 
@@ -41,11 +41,11 @@ def _round(handle: TensorHandle) -> None:
         handle.data = floats.rounded(handle.data, name)
 
 
-def _bits(handle: TensorHandle) -> np.ndarray:
+def _to_bits(handle: TensorHandle) -> np.ndarray:
     return floats.to_bits(handle.data, name) if (name := handle.dtype.scalar.name) in NARROW else handle.data
 
 
-def _of_bits(bits: np.ndarray, dtype: Any) -> TensorHandle:
+def _from_bits(bits: np.ndarray, dtype: Any) -> TensorHandle:
     return TensorHandle(floats.from_bits(bits, dtype.name) if dtype.name in NARROW else bits, dtype)
 
 
@@ -70,7 +70,7 @@ class Builder(InterpreterBuilder):
         """Let the interpreter use this builder, permanently."""
         patch(interpreter, "interpreter_builder", self)
         patch(interpreter.interpreter_semantic, "builder", self)
-        patch(interpreter, "_get_np_dtype", _held_as)
+        patch(interpreter, "_get_np_dtype", _get_held_dtype)
         patch(TensorHandle, "__post_init__", _round)
 
     def begin(self, traffic: Traffic) -> None:
@@ -86,7 +86,7 @@ class Builder(InterpreterBuilder):
         return TensorHandle(np.array([value]), tl.bfloat16)
 
     def cast_impl(self, source: TensorHandle, dtype: Any) -> TensorHandle:
-        return TensorHandle(source.data.astype(_held_as(dtype)), dtype.scalar)
+        return TensorHandle(source.data.astype(_get_held_dtype(dtype)), dtype.scalar)
 
     def create_fp_to_fp(self, source: TensorHandle, dtype: Any, rounding: Any) -> TensorHandle:
         if rounding == interpreter._ir.ROUNDING_MODE.RTZ:
@@ -94,7 +94,7 @@ class Builder(InterpreterBuilder):
         return self.cast_impl(source, dtype)
 
     def create_bitcast(self, source: TensorHandle, dtype: Any) -> TensorHandle:
-        return _of_bits(_bits(source).view(_stored_as(dtype)), dtype.scalar)
+        return _from_bits(_to_bits(source).view(_stored_as(dtype)), dtype.scalar)
 
     def create_int_to_ptr(self, source: TensorHandle, dtype: Any) -> TensorHandle:
         self.traffic.makes_pointers = True
@@ -136,7 +136,7 @@ class Builder(InterpreterBuilder):
     ) -> TensorHandle:
         result = libdevice.computed(symbol, [argument.data for argument in arguments])
         self.flops[ELEMENTWISE] += result.size
-        return TensorHandle(result.astype(_held_as(dtype)), dtype.scalar)
+        return TensorHandle(result.astype(_get_held_dtype(dtype)), dtype.scalar)
 
     def create_inline_asm(self, *arguments: object) -> None:
         refused("inline assembly in a Triton kernel", _INSTEAD)()
@@ -148,26 +148,26 @@ class Builder(InterpreterBuilder):
         dtype = pointers.get_element_ty()
         stored = _stored_as(dtype)
         region, active = self._touch(pointers, mask, writes=False)
-        fallback = np.zeros(pointers.data.shape, stored) if other is None else _bits(other).view(stored)
+        fallback = np.zeros(pointers.data.shape, stored) if other is None else _to_bits(other).view(stored)
         if region.state == values.UNWRITTEN:
             made_up = values.stand_in(torch.float32 if dtype.is_floating() else torch.int64)
-            fallback_values = _of_bits(fallback, dtype).data
+            fallback_values = _from_bits(fallback, dtype).data
             return TensorHandle(np.where(active, made_up, fallback_values).astype(fallback_values.dtype), dtype)
         self.reads_integers |= not dtype.is_floating()
-        return _of_bits(interpreter._interpreter.load(pointers.data, active, fallback, stored), dtype)
+        return _from_bits(interpreter._interpreter.load(pointers.data, active, fallback, stored), dtype)
 
     def create_masked_store(
         self, pointers: TensorHandle, value: TensorHandle, mask: TensorHandle | np.ndarray, *arguments: object
     ) -> None:
         _, active = self._touch(pointers, mask, writes=True)
         if self.traffic.has_values:
-            interpreter._interpreter.store(pointers.data, _bits(value), active)
+            interpreter._interpreter.store(pointers.data, _to_bits(value), active)
 
     def create_atomic_cas(
         self, pointers: TensorHandle, expected: TensorHandle, value: TensorHandle, *arguments: object
     ) -> TensorHandle:
         old = self.create_load(pointers, None, None, False)
-        self.create_masked_store(pointers, value, TensorHandle(_bits(old) == _bits(expected), tl.int1))
+        self.create_masked_store(pointers, value, TensorHandle(_to_bits(old) == _to_bits(expected), tl.int1))
         return old
 
     def create_atomic_rmw(
@@ -184,21 +184,21 @@ class Builder(InterpreterBuilder):
         return self._add_atomically(pointers, value, mask.data.copy(), old)
 
     def _add_atomically(
-        self, pointers: TensorHandle, value: TensorHandle, left: np.ndarray, old: TensorHandle
+        self, pointers: TensorHandle, value: TensorHandle, pending: np.ndarray, old: TensorHandle
     ) -> TensorHandle:
-        """Add in rounds, in each of which an address occurs once. `left` is the mask of what has yet to be added."""
+        """Add in rounds, in each of which an address occurs once. `pending` is the mask of what has yet to be added."""
         native = interpreter._interpreter
         name = value.dtype.scalar.name
         stored = _stored_as(value.dtype)
-        while (places := np.flatnonzero(left)).size:
-            this_round = np.zeros(left.shape, bool)
+        while (places := np.flatnonzero(pending)).size:
+            this_round = np.zeros(pending.shape, bool)
             this_round.flat[places[np.unique(pointers.data.ravel()[places], return_index=True)[1]]] = True
             before = floats.from_bits(
                 native.load(pointers.data, this_round, np.zeros(this_round.shape, stored), stored), name
             )
             native.store(pointers.data, floats.to_bits(before + value.data, name), this_round)
             old.data[this_round] = before[this_round]
-            left = left & ~this_round
+            pending = pending & ~this_round
         return old
 
     def _touch(

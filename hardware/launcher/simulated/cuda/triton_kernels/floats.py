@@ -8,7 +8,7 @@ _BITS = {1: torch.uint8, 2: torch.int16, 4: torch.int32}
 _TYPES = NARROW | {"fp16": torch.float16, "fp32": torch.float32}
 
 
-def _narrowed(values: np.ndarray, name: str) -> torch.Tensor:
+def _narrow(values: np.ndarray, name: str) -> torch.Tensor:
     """Round to the nearest even value. As on a GPU, float8 saturates."""
     dtype = _TYPES[name]
     wide = torch.from_numpy(np.array(values, np.float32))
@@ -17,7 +17,7 @@ def _narrowed(values: np.ndarray, name: str) -> torch.Tensor:
 
 def rounded(values: np.ndarray, name: str) -> np.ndarray:
     """Return the nearest values of a type."""
-    return _narrowed(values, name).float().numpy()
+    return _narrow(values, name).float().numpy()
 
 
 def truncated(values: np.ndarray, name: str) -> np.ndarray:
@@ -27,7 +27,7 @@ def truncated(values: np.ndarray, name: str) -> np.ndarray:
 
 def to_bits(values: np.ndarray, name: str) -> np.ndarray:
     """Return values as they lie in memory, as integers."""
-    return _narrowed(values, name).view(_BITS[_TYPES[name].itemsize]).numpy()
+    return _narrow(values, name).view(_BITS[_TYPES[name].itemsize]).numpy()
 
 
 def from_bits(bits: np.ndarray, name: str) -> np.ndarray:

@@ -59,8 +59,8 @@ def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[st
     bound = signature.bind(*given, **{name: named[name] for name in named if name in signature.parameters})
     bound.apply_defaults()
     sizes = (*map(int, grid(bound.arguments) if callable(grid) else grid), 1, 1)[:3]
-    tensors = list(_tensors(tuple(bound.arguments.values())))
-    _check(tensors, takes_cpu=isinstance(kernel, interpreter.InterpretedFunction))
+    tensors = list(_find_tensors(tuple(bound.arguments.values())))
+    _check_tensors(tensors, takes_cpu=isinstance(kernel, interpreter.InterpretedFunction))
     note(f"Triton's kernel {kernel.fn.__name__} was interpreted, and timed by its bytes and flops at full rates")
     if prod(sizes):
         with _disable_current_modes(), torch.device("cpu"), np.errstate(all="ignore"):
@@ -68,17 +68,17 @@ def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[st
         costs.launch(run_s, tensors)
 
 
-def _tensors(thing: Any) -> Iterator[torch.Tensor]:
-    if isinstance(thing, torch.Tensor):
-        yield thing
-    elif isinstance(thing, TensorWrapper | TensorDescriptor):
-        yield from _tensors(thing.base)
-    elif isinstance(thing, tuple):
-        for member in thing:
-            yield from _tensors(member)
+def _find_tensors(argument: Any) -> Iterator[torch.Tensor]:
+    if isinstance(argument, torch.Tensor):
+        yield argument
+    elif isinstance(argument, TensorWrapper | TensorDescriptor):
+        yield from _find_tensors(argument.base)
+    elif isinstance(argument, tuple):
+        for member in argument:
+            yield from _find_tensors(member)
 
 
-def _check(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
+def _check_tensors(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
     for tensor in tensors:
         if isinstance(tensor, FakeTensor):
             refused("a Triton kernel under FakeTensorMode", "launch the script with --fake instead")()
@@ -88,7 +88,7 @@ def _check(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
 
 def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes: tuple, traffic: Traffic) -> float:
     """Run the programs that are needed, and return the seconds of all."""
-    key = None if traffic.has_values else (function, sizes, _described(tuple(bound.arguments.values()), traffic))
+    key = None if traffic.has_values else (function, sizes, _make_key(tuple(bound.arguments.values()), traffic))
     if key is not None and key in _sampled:
         for region, written_bytes in zip(traffic.regions, _sampled[key].written_bytes, strict=True):
             region.written_bytes = written_bytes
@@ -99,14 +99,14 @@ def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes
     program = source.rewritten(function)
     count = 0
     parameters = bound.signature.parameters
-    arguments = {name: _converted(value, parameters[name].annotation) for name, value in bound.arguments.items()}
+    arguments = {name: _convert_argument(value, parameters[name].annotation) for name, value in bound.arguments.items()}
     runs_all = traffic.has_values or prod(sizes) <= _MOST
     try:
-        for index in product(*map(range, sizes)) if runs_all else _sample(sizes):
+        for index in product(*map(range, sizes)) if runs_all else _sample_programs(sizes):
             _builder.set_grid_idx(*index)
             program(**arguments)
             count += 1
-        run_s = _seconds(roofline, prod(sizes), prod(sizes) / count)
+        run_s = _time_launch_s(roofline, prod(sizes), prod(sizes) / count)
         for index in () if runs_all else ((0, 0, 0), tuple(size - 1 for size in sizes)):
             _builder.set_grid_idx(*index)  # the first or the last program may store a result that no other does
             program(**arguments)
@@ -118,22 +118,22 @@ def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes
     return run_s
 
 
-def _described(thing: Any, traffic: Traffic) -> Any:
+def _make_key(argument: Any, traffic: Traffic) -> Any:
     """Return what the work of a launch may depend on. Floats, such as a learning rate, are taken not to change it."""
-    if isinstance(thing, torch.Tensor):
-        begin = thing.untyped_storage().data_ptr()
+    if isinstance(argument, torch.Tensor):
+        begin = argument.untyped_storage().data_ptr()
         number, region = next(pair for pair in enumerate(traffic.regions) if pair[1].begin == begin)
-        return thing.dtype, thing.shape, thing.stride(), number, region.state
-    if isinstance(thing, TensorWrapper):
-        return thing.dtype, _described(thing.base, traffic)
-    if isinstance(thing, TensorDescriptor):
-        return _described((thing.base, thing.shape, thing.strides, thing.block_shape), traffic)
-    if isinstance(thing, tuple | list):
-        return tuple(_described(member, traffic) for member in thing)
-    return bool(thing) if isinstance(thing, float) else repr(thing)
+        return argument.dtype, argument.shape, argument.stride(), number, region.state
+    if isinstance(argument, TensorWrapper):
+        return argument.dtype, _make_key(argument.base, traffic)
+    if isinstance(argument, TensorDescriptor):
+        return _make_key((argument.base, argument.shape, argument.strides, argument.block_shape), traffic)
+    if isinstance(argument, tuple | list):
+        return tuple(_make_key(member, traffic) for member in argument)
+    return bool(argument) if isinstance(argument, float) else repr(argument)
 
 
-def _converted(value: Any, annotation: Any) -> Any:
+def _convert_argument(value: Any, annotation: Any) -> Any:
     """Return an argument as a program sees it: a number is a scalar of the annotated type, or of 32 bits."""
     if "constexpr" in str(annotation):
         return value
@@ -145,7 +145,7 @@ def _converted(value: Any, annotation: Any) -> Any:
     return interpreter._implicit_cvt(value)
 
 
-def _sample(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
+def _sample_programs(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
     """Yield the indices of programs that are spread over a grid."""
     done = 0
     amounts = set[float]()
@@ -160,7 +160,7 @@ def _sample(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
         done = total
 
 
-def _seconds(roofline: Roofline, num_programs: int, scale: float) -> float:
+def _time_launch_s(roofline: Roofline, num_programs: int, scale: float) -> float:
     """Return the time of `scale` times the counted work: that of its bytes, its matmuls or its other flops.
 
     A program computes on one multiprocessor, so a small grid leaves some idle.
@@ -169,12 +169,12 @@ def _seconds(roofline: Roofline, num_programs: int, scale: float) -> float:
     slowdown = scale * max(1.0, roofline.gpu.num_multiprocessors / num_programs)
     flops = dict(_builder.flops)
     elementwise_s = flops.pop(ELEMENTWISE, 0) / roofline.reached(torch.float32, None)
-    matmuls_s = sum(count / _matmul_rate(roofline, name) for name, count in flops.items())
+    matmuls_s = sum(count / _get_matmul_rate(roofline, name) for name, count in flops.items())
     moved_bytes = sum(region.moved_bytes(scale) for region in _builder.traffic.regions)
     return max(moved_bytes / roofline.memory_bytes_per_s, slowdown * matmuls_s, slowdown * elementwise_s)
 
 
-def _matmul_rate(roofline: Roofline, name: str) -> float:
+def _get_matmul_rate(roofline: Roofline, name: str) -> float:
     """Return a matmul's flops per second. A GPU without tf32 or float8 has the rate of the next wider type."""
     rates = roofline.flops_per_s
     wider = {"tf32": "float32", "float8": "float16", "bfloat16": "float32"}

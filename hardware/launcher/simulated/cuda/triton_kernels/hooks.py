@@ -20,18 +20,18 @@ _CLEARED_BYTES = 2**28  # what `do_bench` writes before each call, to clear the 
 
 def install(costs: Costs) -> None:
     """Change triton, permanently, as soon as it is imported."""
-    after_import("triton", partial(_change, costs))
+    after_import("triton", partial(_patch_triton, costs))
 
 
-def _change(costs: Costs, triton: Any) -> None:
+def _patch_triton(costs: Costs, triton: Any) -> None:
     if not hasattr(triton, "JITFunction"):  # a module of the script has this name
         return
 
     def run(
-        kernel: Any, *arguments: object, grid: tuple[int, ...] | Callable, warmup: bool, **named: object
+        kernel: Any, *arguments: object, grid: tuple[int, ...] | Callable, warmup: bool, **kwargs: object
     ) -> _Compiled:
         if not warmup:
-            _grid(triton).launch(costs, kernel, grid, arguments, named)
+            _import_grid(triton).launch(costs, kernel, grid, arguments, kwargs)
         return _Compiled()
 
     def bind(function: Any, owner: object, kind: type | None = None) -> Any:
@@ -40,18 +40,18 @@ def _change(costs: Costs, triton: Any) -> None:
     def replace_in(kind: Any) -> None:
         patch(kind, "run", run)
         patch(kind, "__get__", bind, may_be_missing=True)  # triton's functions are no descriptors
-        patch(kind, "__call__", lambda function, *args, **kwargs: _grid(triton).call(function, args, kwargs))
+        patch(kind, "__call__", lambda function, *args, **kwargs: _import_grid(triton).call(function, args, kwargs))
 
     replace_in(triton.JITFunction)
     after_import("triton.runtime.interpreter", lambda module: replace_in(module.InterpretedFunction))
     after_import("triton.backends.nvidia.driver", _replace_driver)
     tuner = triton.runtime.Autotuner
-    patch(tuner, "_bench", _equally_fast, may_be_missing=True)
+    patch(tuner, "_bench", _report_equal_times, may_be_missing=True)
     patch(tuner, "check_disk_cache", lambda tuner, key, configs, bench: bench(), may_be_missing=True)
     patch(triton.testing, "do_bench", partial(_bench, costs, triton.testing._summarize_statistics))
 
 
-def _grid(triton: ModuleType) -> Any:
+def _import_grid(triton: ModuleType) -> Any:
     if not triton.__version__.startswith(tuple(f"{version}." for version in _VERSIONS)):
         refused(f"a kernel of triton {triton.__version__}", f"install triton {' or '.join(_VERSIONS)}")()
     from hardware.launcher.simulated.cuda.triton_kernels import grid  # noqa: PLC0415 - triton is optional
@@ -81,7 +81,7 @@ def _replace_driver(module: Any) -> None:
     patch(module.CudaDriver, "is_active", staticmethod(lambda: True))
 
 
-def _equally_fast(*arguments: Any, **named: Any) -> list[float]:
+def _report_equal_times(*arguments: Any, **kwargs: Any) -> list[float]:
     note("triton.autotune measured nothing, and took the first configuration that it had not pruned")
     return [0.0] * 3
 
