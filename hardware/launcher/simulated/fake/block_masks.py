@@ -30,9 +30,9 @@ def sample(reads: Reads) -> None:
         mask = create(*arguments, **options)
         if values.state(mask.kv_num_blocks) != values.TRUE:
             reads.note(f"a block mask from {_GRID} x {_GRID} positions of each block")
-            given = inspect.signature(create).bind(*arguments, **options).arguments
+            bound = inspect.signature(create).bind(*arguments, **options).arguments
             with ThreadPoolExecutor(1) as thread:  # other threads compute with values, and at no cost
-                thread.submit(_list_blocks, mask, create, given).result()
+                thread.submit(_list_blocks, mask, create, bound).result()
         return mask
 
     patch(flex_attention, "create_block_mask", created)

@@ -44,7 +44,7 @@ class SkipsLargeOperators(DispatchMode):
         key: list[Any] = [func, torch.get_default_dtype(), *kwargs]
         tensors: list[torch.Tensor] = []
         describe((*args, *kwargs.values()), key, tensors)
-        device = kwargs.get("device") or next((each.device for each in tensors if not each.is_cpu), _CPU)
+        device = kwargs.get("device") or next((tensor.device for tensor in tensors if not tensor.is_cpu), _CPU)
         if func is _aten.copy_.default:
             device = args[0].device
         if device.type == "meta" or (tensors and tensors[0].is_meta and "_like" not in func.__name__):
@@ -56,10 +56,10 @@ class SkipsLargeOperators(DispatchMode):
         if torch.Tag.data_dependent_output in func.tags:
             return self._read(func, args, kwargs, worst)
         if func.__name__.startswith(("_foreach", "_fused")):  # optimizers' factors change with every step, and no shape
-            key = [each for each in key if type(each) is not float]
-        effect = self._effects.get(known := tuple(key), _UNSEEN)
+            key = [part for part in key if type(part) is not float]
+        effect = self._effects.get(cache_key := tuple(key), _UNSEEN)
         if effect is _UNSEEN:
-            effect = self._effects[known] = effect_of(func, args, kwargs)
+            effect = self._effects[cache_key] = effect_of(func, args, kwargs)
         if effect is None:
             return self._by_values(func, args, kwargs, tensors, worst)
         if effect.is_view:
@@ -92,9 +92,9 @@ class SkipsLargeOperators(DispatchMode):
             raise
         writes = effects(func)[0]
         written = [value for name, value in (*enumerate(args), *kwargs.items()) if name in writes]
-        for each in tree_leaves((result, written)):
-            if isinstance(each, torch.Tensor):
-                values.mark(each, STAND_IN)
+        for leaf in tree_leaves((result, written)):
+            if isinstance(leaf, torch.Tensor):
+                values.mark(leaf, STAND_IN)
         return result
 
     def _skip(self, func: Any, effect: Effect, tensors: list[torch.Tensor], device: torch.device, pins: bool) -> Any:
@@ -115,17 +115,17 @@ class SkipsLargeOperators(DispatchMode):
     def _read(self, func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
         """Run an operator that returns a number to Python, such as `item` or `equal`."""
         if worst != UNWRITTEN:
-            found = func(*args, **kwargs)
+            answer = func(*args, **kwargs)
         else:
-            found = values.stand_in(args[0].dtype) if func is _aten._local_scalar_dense.default else True
+            answer = values.stand_in(args[0].dtype) if func is _aten._local_scalar_dense.default else True
         if worst != TRUE:
-            self._reads.note(repr(found))
-        return found
+            self._reads.note(repr(answer))
+        return answer
 
     def _by_values(self, func: Any, args: tuple, kwargs: dict, tensors: list[torch.Tensor], worst: int) -> Any:
         """Run an operator whose shapes only values can tell, or that has no meta kernel, on stand-ins if need be."""
         if func is _aten.index.Tensor and any(map(_is_mask, args[1])):  # only the masks need values
-            indices = [part for each in args[1] for part in (self._positions(each) if _is_mask(each) else [each])]
+            indices = [part for index in args[1] for part in (self._positions(index) if _is_mask(index) else [index])]
             return self.__torch_dispatch__(func, (), (args[0], indices))
         if worst == UNWRITTEN:
             for tensor in tensors:
@@ -133,7 +133,7 @@ class SkipsLargeOperators(DispatchMode):
                     values.write_stand_in(tensor)
         result = self._computed(func, args, kwargs, worst)
         if worst != TRUE and torch.Tag.dynamic_output_shape in func.tags:
-            first = next(each for each in tree_leaves(result) if isinstance(each, torch.Tensor))
+            first = next(leaf for leaf in tree_leaves(result) if isinstance(leaf, torch.Tensor))
             self._reads.note(f"shape {list(first.shape)} from {func.overloadpacket.__name__}")
         return result
 
@@ -153,7 +153,7 @@ def _allocated(result: Any, tensors: list[torch.Tensor], device: torch.device, p
     if type(result) is Given:
         return tensors[result.position]
     if isinstance(result, list | tuple):
-        return type(result)([_allocated(each, tensors, device, pins) for each in result])
+        return type(result)([_allocated(member, tensors, device, pins) for member in result])
     return result
 
 
@@ -176,6 +176,6 @@ def _needs_no_values(func: Any) -> bool:
         return not hasattr(func, "_schema")
     if func.is_view or torch.Tag.inplace_view in func.tags or func.overloadpacket in (_aten.set_, _aten.record_stream):
         return True
-    returns = [str(each.type) for each in func._schema.returns]
-    is_question = bool(returns) and not any("Tensor" in each for each in returns) and not effects(func)[0]
+    returns = [str(returned.type) for returned in func._schema.returns]
+    is_question = bool(returns) and not any("Tensor" in type_name for type_name in returns) and not effects(func)[0]
     return func.namespace == "profiler" or (is_question and torch.Tag.data_dependent_output not in func.tags)

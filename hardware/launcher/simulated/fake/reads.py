@@ -21,7 +21,7 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.libraries import INSTALLED, STANDARD, shorten_path
 
-_UNNAMED = (*(os.path.join(each, "") for each in (Path(torch.__file__).parent, Path(__file__).parents[3])), "<")
+_UNNAMED = (*(os.path.join(folder, "") for folder in (Path(torch.__file__).parent, Path(__file__).parents[3])), "<")
 _SAVING = {  # module -> the functions in it that write tensors to files
     "safetensors.torch": ("save_file",),
     "torch.distributed.checkpoint": ("save", "async_save", "save_state_dict"),
@@ -91,8 +91,8 @@ def _place(frame: FrameType | None) -> str:
         if path.startswith(INSTALLED) and not path.startswith(_UNNAMED):
             library = library or f"{shorten_path(path)}:{frame.f_lineno}"
         elif not path.startswith((*_UNNAMED, STANDARD)):
-            own = f"{os.path.relpath(path)}:{frame.f_lineno}"
-            return f"{library}, called at {own}," if library else own
+            user_line = f"{os.path.relpath(path)}:{frame.f_lineno}"
+            return f"{library}, called at {user_line}," if library else user_line
         if frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") == "__main__":
             break  # the frames further out are the launcher's
         frame = frame.f_back
@@ -125,8 +125,8 @@ def _refusing(save: Callable[..., Any], always: bool = False) -> Callable[..., A
 
     @wraps(save)
     def guarded(*arguments: Any, **options: Any) -> Any:
-        given = (*arguments, *options.values())
-        if any(isinstance(each, io.BytesIO) for each in given) or not (always or _holds_made_up(given)):
+        passed = (*arguments, *options.values())
+        if any(isinstance(argument, io.BytesIO) for argument in passed) or not (always or _holds_made_up(passed)):
             return save(*arguments, **options)  # pickle, too, saves tensors into memory
         if isinstance(sys.exception(), Stopped):
             raise Stopped
@@ -141,5 +141,5 @@ def _refusing(save: Callable[..., Any], always: bool = False) -> Callable[..., A
 def _holds_made_up(things: tuple[Any, ...]) -> bool:
     with open(os.devnull, "wb") as nowhere:
         finder = _Finder(nowhere)
-        finder.dump([each for each in things if not isinstance(each, io.IOBase | ModuleType)])
+        finder.dump([saved for saved in things if not isinstance(saved, io.IOBase | ModuleType)])
     return finder.has_found

@@ -24,15 +24,15 @@ def spread(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], result
     """Spread the indices that one of `CHOICES` has returned, if its scores are made up; return whether they are."""
     scores = args[0]
     indices = result if isinstance(result, torch.Tensor) else result[1]
-    names = {each.name: each.default_value for each in operator._schema.arguments}
-    dim = (names | dict(zip(names, args, strict=False)) | dict(kwargs))["dim"]
+    defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
+    dim = (defaults | dict(zip(defaults, args, strict=False)) | dict(kwargs))["dim"]
     is_ordered = operator.overloadpacket is _aten.sort
     if not _are_scores(scores, is_ordered) or dim is None or not indices.numel() or not values.is_computed(indices):
         return False
     rows = indices.movedim(dim, -1) if indices.dim() == scores.dim() else indices.unsqueeze(-1)
-    chosen = rows.size(-1)
-    firsts = torch.arange(rows.numel() // chosen, device="cpu") * (1 if is_ordered else chosen)
-    rows.copy_((firsts[:, None] + torch.arange(chosen, device="cpu")).remainder_(scores.size(dim)).view(rows.shape))
+    num_chosen = rows.size(-1)
+    firsts = torch.arange(rows.numel() // num_chosen, device="cpu") * (1 if is_ordered else num_chosen)
+    rows.copy_((firsts[:, None] + torch.arange(num_chosen, device="cpu")).remainder_(scores.size(dim)).view(rows.shape))
     values.written(indices)
     return True
 
@@ -42,7 +42,7 @@ def prepare(operator: Any, args: Sequence[Any], tensors: Sequence[torch.Tensor])
     if operator.namespace == "twinclock" or not any(map(_is_derived, tensors)):  # attention derives no indices
         return False
     weights = args[3] if operator in _SCATTER and args[2].is_contiguous() else None  # the scores that were chosen
-    if not all(each is weights or _is_at_hand(each) for each in tensors):
+    if not all(tensor is weights or _is_at_hand(tensor) for tensor in tensors):
         return False
     for tensor in tensors:
         if values.constant(tensor) is not None:

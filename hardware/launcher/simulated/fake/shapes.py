@@ -49,16 +49,20 @@ class Effect:
 
 def describe(arguments: Iterable[Any], key: list[Any], tensors: list[torch.Tensor]) -> None:
     """Append all that decides the shapes of an operator's results to a key, and the tensors among its arguments."""
-    for each in arguments:
-        kind = type(each)
+    for argument in arguments:
+        kind = type(argument)
         if kind in _PLAIN:
-            key += (kind, each)
+            key += (kind, argument)
         elif kind is list or kind is tuple:
-            key.append(len(each))
-            describe(each, key, tensors)
-        elif isinstance(each, torch.Tensor):
-            tensors.append(each)
-            key += (each.dtype, each.shape, each.stride() if each.layout is torch.strided else each.layout)
+            key.append(len(argument))
+            describe(argument, key, tensors)
+        elif isinstance(argument, torch.Tensor):
+            tensors.append(argument)
+            key += (
+                argument.dtype,
+                argument.shape,
+                argument.stride() if argument.layout is torch.strided else argument.layout,
+            )
         else:
             key.append(kind)
 
@@ -69,30 +73,32 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     Raises:
         RuntimeError: if the arguments do not fit, as the operator itself would.
     """
-    if any(isinstance(each, torch.Tensor) and each.layout is not torch.strided for each in tree_leaves((args, kwargs))):
+    if any(isinstance(leaf, torch.Tensor) and leaf.layout is not torch.strided for leaf in tree_leaves((args, kwargs))):
         return None
-    on_meta, named = tree_map(_on_meta, (tuple(args), dict(kwargs)))
-    named.pop("pin_memory", None)
-    if "device" not in named and any(one.name == "device" and one.kwarg_only for one in operator._schema.arguments):
-        named["device"] = _META
-    given: list[torch.Tensor] = []
-    describe((*on_meta, *named.values()), [], given)
+    meta_args, meta_kwargs = tree_map(_on_meta, (tuple(args), dict(kwargs)))
+    meta_kwargs.pop("pin_memory", None)
+    if "device" not in meta_kwargs and any(
+        argument.name == "device" and argument.kwarg_only for argument in operator._schema.arguments
+    ):
+        meta_kwargs["device"] = _META
+    inputs: list[torch.Tensor] = []
+    describe((*meta_args, *meta_kwargs.values()), [], inputs)
     try:
-        result = operator(*on_meta, **named)
+        result = operator(*meta_args, **meta_kwargs)
     except NotImplementedError:
         return None
     except RuntimeError as error:
         if "meta" in str(error).lower():  # it reads a value
             return None
         raise
-    positions = {id(tensor): position for position, tensor in enumerate(given)}
-    made = [each for each in tree_leaves(result) if isinstance(each, torch.Tensor) and id(each) not in positions]
-    if any(each.layout is not torch.strided for each in made):
+    positions = {id(tensor): position for position, tensor in enumerate(inputs)}
+    created = [leaf for leaf in tree_leaves(result) if isinstance(leaf, torch.Tensor) and id(leaf) not in positions]
+    if any(tensor.layout is not torch.strided for tensor in created):
         return None
     writes = effects(operator)[0]
-    chosen = [value for name, value in (*enumerate(on_meta), *named.items()) if name in writes]
-    written = [each for each in tree_leaves(chosen) if isinstance(each, torch.Tensor)]
-    storages = {tensor.untyped_storage()._cdata for tensor in given}
+    written_args = [value for name, value in (*enumerate(meta_args), *meta_kwargs.items()) if name in writes]
+    written = [leaf for leaf in tree_leaves(written_args) if isinstance(leaf, torch.Tensor)]
+    storages = {tensor.untyped_storage()._cdata for tensor in inputs}
 
     def described(each: Any) -> Any:
         if isinstance(each, list | tuple):
@@ -103,10 +109,12 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
 
     return Effect(
         described(result),
-        {positions[id(each)]: _shape(each) for each in written},
-        is_small=all(map(values.is_computed, (*made, *written))),
-        most_bytes=max((each.nbytes for each in (*made, *written)), default=0),
-        is_view=bool(made) and not written and all(each.untyped_storage()._cdata in storages for each in made),
+        {positions[id(tensor)]: _shape(tensor) for tensor in written},
+        is_small=all(map(values.is_computed, (*created, *written))),
+        most_bytes=max((tensor.nbytes for tensor in (*created, *written)), default=0),
+        is_view=bool(created)
+        and not written
+        and all(tensor.untyped_storage()._cdata in storages for tensor in created),
     )
 
 

@@ -25,7 +25,7 @@ _NOTE_BYTES = 2**16  # at the beginning of the arena, for a note on how the rank
 _LENGTH_BYTES = 8
 _SMALLEST_BYTES = 64
 _KEPT = 10_000  # views of a rank's tensors that the launcher remembers
-_DTYPES = list(dict.fromkeys(it for it in vars(torch).values() if isinstance(it, torch.dtype)))
+_DTYPES = list(dict.fromkeys(member for member in vars(torch).values() if isinstance(member, torch.dtype)))
 _NUMBERS = {dtype: number for number, dtype in enumerate(_DTYPES)}
 
 # A tensor's offset (-1: no values), dtype and shape, and whether it holds placeholders; or a pickled sparse tensor.
@@ -89,9 +89,11 @@ class Arena:
     def copy(self, tensor: torch.Tensor, offset: int, into: bool) -> None:
         """Copy a tensor into the arena, or out of it, at no virtual time."""
         if tensor.is_contiguous() and not (tensor.is_conj() or tensor.is_neg()):
-            here = tensor.data_ptr()
-            there = self._address + offset
-            ctypes.memmove(*((there, here) if into else (here, there)), tensor.nbytes)
+            tensor_address = tensor.data_ptr()
+            arena_address = self._address + offset
+            ctypes.memmove(
+                *((arena_address, tensor_address) if into else (tensor_address, arena_address)), tensor.nbytes
+            )
             return
         with _disable_current_modes(), torch.no_grad():
             view = _view(self.memory, offset, tensor.dtype, tensor.shape)
@@ -178,19 +180,19 @@ class Views:
         """Return the tensor that a rank has described, in the shared memory."""
         if isinstance(spec, bytes):
             return pickle.loads(spec)
-        found = self._known.get(spec)
-        if found is None:
+        tensor = self._known.get(spec)
+        if tensor is None:
             if len(self._known) >= _KEPT:
                 self._known.clear()
             offset, number, shape, is_made_up = spec
             if offset < 0:
                 with FakeTensorMode():
-                    found = torch.empty(shape, dtype=_DTYPES[number])
+                    tensor = torch.empty(shape, dtype=_DTYPES[number])
             else:
-                found = _view(self._memory, offset, _DTYPES[number], shape)
-            setattr(found, MADE_UP, is_made_up)
-            self._known[spec] = found
-        return found
+                tensor = _view(self._memory, offset, _DTYPES[number], shape)
+            setattr(tensor, MADE_UP, is_made_up)
+            self._known[spec] = tensor
+        return tensor
 
     def close(self) -> None:
         """Drop all tensors, so that the memory can be freed."""

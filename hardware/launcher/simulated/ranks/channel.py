@@ -74,9 +74,9 @@ class RankChannel:
         matched = parcel.places(call.matched)
         inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)
         outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
-        described = call.operation, matched, inputs, outputs, call.gives, parcel.places(factor) or call.factor
+        description = call.operation, matched, inputs, outputs, call.gives, parcel.places(factor) or call.factor
         rest = number, rank, kind, payload_bytes, root, unequal
-        self._engine.tell("meet", part.ended.number, self._number, parcel.specs, described, _named(combine), rest)
+        self._engine.tell("meet", part.ended.number, self._number, parcel.specs, description, _named(combine), rest)
         return part
 
     def post(

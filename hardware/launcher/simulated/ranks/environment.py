@@ -18,32 +18,32 @@ def environments(hosts: np.ndarray, agent: Agent = _USUAL, restarts: Sequence[in
         agent: the settings of torchrun.
         restarts: the restarts that the agent of each host has counted, or those of one agent for all hosts.
     """
-    names = {host: index for index, host in enumerate(dict.fromkeys(hosts.tolist()))}
+    node_numbers = {host: index for index, host in enumerate(dict.fromkeys(hosts.tolist()))}
     unless_set = {"OMP_NUM_THREADS": "1", "TORCH_NCCL_ASYNC_ERROR_HANDLING": "1"}
     defaults = {name: value for name, value in unless_set.items() if name not in os.environ}
-    found = []
-    seen = dict.fromkeys(names, 0)
+    by_rank = []
+    next_local_rank = dict.fromkeys(node_numbers, 0)
     for rank, host in enumerate(hosts.tolist()):
         values = {
             "RANK": rank,
-            "LOCAL_RANK": seen[host],
+            "LOCAL_RANK": next_local_rank[host],
             "WORLD_SIZE": len(hosts),
             "LOCAL_WORLD_SIZE": int((hosts == host).sum()),
-            "GROUP_RANK": names[host],
-            "NODE_RANK": names[host],
-            "GROUP_WORLD_SIZE": len(names),
+            "GROUP_RANK": node_numbers[host],
+            "NODE_RANK": node_numbers[host],
+            "GROUP_WORLD_SIZE": len(node_numbers),
             "ROLE_NAME": agent.role,
             "ROLE_RANK": rank,
             "ROLE_WORLD_SIZE": len(hosts),
             "MASTER_ADDR": agent.master_addr,
             "MASTER_PORT": agent.master_port,
-            "TORCHELASTIC_RESTART_COUNT": restarts[names[host] % len(restarts)],
+            "TORCHELASTIC_RESTART_COUNT": restarts[node_numbers[host] % len(restarts)],
             "TORCHELASTIC_MAX_RESTARTS": agent.max_restarts,
             "TORCHELASTIC_RUN_ID": agent.run_id,
             "TORCHELASTIC_USE_AGENT_STORE": True,
         }
         if agent.virtual_local_rank:
-            values |= {"LOCAL_RANK": 0, "CUDA_VISIBLE_DEVICES": seen[host]}
-        found.append(defaults | {name: str(value) for name, value in values.items()})
-        seen[host] += 1
-    return found
+            values |= {"LOCAL_RANK": 0, "CUDA_VISIBLE_DEVICES": next_local_rank[host]}
+        by_rank.append(defaults | {name: str(value) for name, value in values.items()})
+        next_local_rank[host] += 1
+    return by_rank

@@ -17,7 +17,7 @@ def gather() -> None:
     madvise = ctypes.CDLL(None).madvise
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         addresses, rights, _, _, _, *name = line.split()
-        begin, end = (int(each, 16) for each in addresses.split(b"-"))
+        begin, end = (int(address, 16) for address in addresses.split(b"-"))
         if rights == b"rw-p" and name in ([], [b"[heap]"]):
             for page in range(-(-begin // _PAGE_BYTES), end // _PAGE_BYTES):  # one by one: a refusal ends a call
                 madvise(ctypes.c_void_p(page * _PAGE_BYTES), ctypes.c_size_t(_PAGE_BYTES), _MADV_COLLAPSE)

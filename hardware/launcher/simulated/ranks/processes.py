@@ -90,8 +90,8 @@ class RankProcess:
         with suppress(ProcessLookupError):
             os.kill(self.pid, _WHERE_ARE_YOU)
         while time.monotonic() < give_up_s:
-            if found := self._place(known_bytes):
-                return found
+            if code_place := self._place(known_bytes):
+                return code_place
             time.sleep(_ANSWER_S / 100)
         return None
 
@@ -148,14 +148,14 @@ class RankProcess:
 
     def _failure(self, ended: bool = False) -> TwinclockError | None:
         if note := read_note(self.memory):
-            told, self.failed_at_s = note
-            return failure_of(told)
-        result = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT | (0 if ended else os.WNOHANG))
-        if result is None or not result.si_status:
+            failure_note, self.failed_at_s = note
+            return failure_of(failure_note)
+        wait_info = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOWAIT | (0 if ended else os.WNOHANG))
+        if wait_info is None or not wait_info.si_status:
             return None
-        if result.si_code == os.CLD_EXITED:
-            return Exited(f"rank {self.rank} exited with status {result.si_status}", result.si_status)
-        self.killed_by, name = result.si_status, signal.Signals(result.si_status).name
+        if wait_info.si_code == os.CLD_EXITED:
+            return Exited(f"rank {self.rank} exited with status {wait_info.si_status}", wait_info.si_status)
+        self.killed_by, name = wait_info.si_status, signal.Signals(wait_info.si_status).name
         hint = "; the system does that where memory runs out: try --fake, or fewer ranks" if name == "SIGKILL" else ""
         return WorkerFailed(f"rank {self.rank} was killed by {name}{self._place(0) or hint}")
 
@@ -201,27 +201,27 @@ def forked(
 
 def _fork(rank: int, is_shown: bool, life: Life, elders: Sequence[RankProcess], guard: int) -> RankProcess:
     memory = shared_memory()
-    here, there = wire()
+    launcher_end, rank_end = wire()
     stacks = memory_file(f"rank{rank}")
     has_output = is_shown or rank == 0  # a parent passes on the output of its ranks
     outputs = [Output(rank, stream, is_shown) for stream in (sys.stdout, sys.stderr)] if has_output else []
     if pid := fork():
-        there.close()
+        rank_end.close()
         memory.madvise(mmap.MADV_DONTFORK)  # the other ranks do not need it
-        return RankProcess(rank, pid, here, memory, stacks, outputs)
+        return RankProcess(rank, pid, launcher_end, memory, stacks, outputs)
     try:
         adopt()
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         os.close(guard)
-        os.register_at_fork(after_in_child=there.close)
-        here.close()
-        for elder in elders:
-            elder.wire.close()  # else the launcher would not notice that the older rank ends
+        os.register_at_fork(after_in_child=rank_end.close)
+        launcher_end.close()
+        for earlier in elders:
+            earlier.wire.close()  # else the launcher would not notice that the older rank ends
         for number in (1, 2):
             os.dup2(outputs[number - 1].writer() if outputs else os.open(os.devnull, os.O_WRONLY), number)
         faulthandler.enable(stacks, all_threads=False)
         faulthandler.register(_WHERE_ARE_YOU, stacks, all_threads=False)
-        life(rank, there, memory)
+        life(rank, rank_end, memory)
     except BaseException as error:
         details = "".join(traceback.format_exception(error))
         leave_note(memory, (("failed", f"rank {rank} cannot be simulated: {error}", details[-10_000:], 0), 0.0))

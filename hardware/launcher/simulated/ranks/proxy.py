@@ -218,10 +218,10 @@ class Proxy:
         tensors = [self._views.tensor(spec) for spec in specs]
         operation, matched, inputs, written, gives, factor = described
         factor = tensors[factor[0]] if isinstance(factor, list) else factor
-        given = [tensors[place] for place in inputs]
-        got = [tensors[place] for place in written]
+        input_tensors = [tensors[place] for place in inputs]
+        output_tensors = [tensors[place] for place in written]
         collective, rank, kind, payload_bytes, root, unequal = rest
-        call = Call(operation, [tensors[place] for place in matched], given, got, gives, factor)
+        call = Call(operation, [tensors[place] for place in matched], input_tensors, output_tensors, gives, factor)
         part = self._channels[channel].meet(
             collective, rank, call, _combining(*combine), kind, payload_bytes, root, unequal
         )

@@ -78,7 +78,9 @@ class RankStore(dist.Store):
         if not passed:
             return self.ask("compare_set", key, _value(expected), _value(desired))
         if method == "list_keys":
-            return pickle.dumps([each.removeprefix(key) for each in self.list_keys() if each.startswith(key)])
+            return pickle.dumps(
+                [full_key.removeprefix(key) for full_key in self.list_keys() if full_key.startswith(key)]
+            )
         arguments, options = pickle.loads(_value(desired))
         return pickle.dumps(getattr(self, method)(key, *arguments, **options))
 
@@ -119,7 +121,7 @@ def _value(value: Any) -> bytes:
 
 
 def _asking(method: str, *checks: Callable) -> Callable[..., Any]:
-    return lambda store, *given: store.ask(method, *(check(it) for check, it in zip(checks, given, strict=True)))
+    return lambda store, *args: store.ask(method, *(check(arg) for check, arg in zip(checks, args, strict=True)))
 
 
 for _check, _names in ((_key,), "get delete_key queue_len"), ((_keys,), "check multi_get"), ((), "num_keys list_keys"):
@@ -136,8 +138,8 @@ def passed_on() -> dict[str, Callable[..., Any]]:
         def method(store: dist.PrefixStore, *arguments: Any, **options: Any) -> Any:
             if not isinstance(store._underlying_non_prefix_store, RankStore):  # type: ignore[attr-defined]
                 return own(store, *arguments, **options)
-            key, *others = arguments or (options.pop("key", ""),)
-            return pickle.loads(store.compare_set(f"{key}{_PASSED}{name}", "", pickle.dumps((others, options))))  # type: ignore[arg-type]
+            key, *more_args = arguments or (options.pop("key", ""),)
+            return pickle.loads(store.compare_set(f"{key}{_PASSED}{name}", "", pickle.dumps((more_args, options))))  # type: ignore[arg-type]
 
         return method
 
@@ -200,14 +202,14 @@ class TCPStore(RankStore):
 
 def _serve(servers: RankStore, port: int, multi_tenant: bool) -> str:
     """Take a port, and return the name of the server. A rank that takes its own port again has dropped the old one."""
-    me = f"host {os.environ['GROUP_RANK']}, rank {servers._engine.current.rank}"
-    server = f"{me}, number {len(_kept)}"
-    before = servers.compare_set(f"server of port {port}", "", server).decode()
-    if before.startswith(f"{me},"):
-        servers.set(f"server of port {port}", server := before if multi_tenant else server)
+    this_rank = f"host {os.environ['GROUP_RANK']}, rank {servers._engine.current.rank}"
+    server = f"{this_rank}, number {len(_kept)}"
+    holder = servers.compare_set(f"server of port {port}", "", server).decode()
+    if holder.startswith(f"{this_rank},"):
+        servers.set(f"server of port {port}", server := holder if multi_tenant else server)
         return server
-    host, rank, _ = before.split(", ")
-    if not me.startswith(f"{host},"):
+    host, rank, _ = holder.split(", ")
+    if not this_rank.startswith(f"{host},"):
         raise UserError(
             f"{rank} on another host already serves a TCPStore on port {port}, and simulated hosts have no addresses "
             "to tell two of them apart: give each host's store its own port"

@@ -58,12 +58,12 @@ def rewritten(function: FunctionType) -> Callable[..., Any]:
     for argument in definition.args.args:
         argument.annotation = None
     tree = ast.increment_lineno(ast.fix_missing_locations(_Rewriter().visit(tree)), first_line - 1)
-    known = function.__globals__ | dict(inspect.getclosurevars(function).nonlocals)
-    names = _BUILTINS | {name: _interpreted(value) for name, value in known.items()}
-    made: dict[str, Any] = {}
-    exec(compile(tree, function.__code__.co_filename, "exec"), names, made)
-    made[definition.name].__defaults__ = function.__defaults__
-    return made[definition.name]
+    visible_names = function.__globals__ | dict(inspect.getclosurevars(function).nonlocals)
+    names = _BUILTINS | {name: _interpreted(value) for name, value in visible_names.items()}
+    defined: dict[str, Any] = {}
+    exec(compile(tree, function.__code__.co_filename, "exec"), names, defined)
+    defined[definition.name].__defaults__ = function.__defaults__
+    return defined[definition.name]
 
 
 def _call(name: str, *arguments: ast.expr) -> ast.Call:
@@ -76,9 +76,9 @@ class _Rewriter(ast.NodeTransformer):
         return node
 
     def visit_BoolOp(self, node: ast.BoolOp) -> ast.AST:
-        nothing = ast.arguments([], [], None, [], [], None, [])
-        later = [ast.Lambda(nothing, self.visit(each)) for each in node.values]
-        return _call("logical", ast.Constant(isinstance(node.op, ast.Or)), *later)
+        no_arguments = ast.arguments([], [], None, [], [], None, [])
+        lazy_operands = [ast.Lambda(no_arguments, self.visit(operand)) for operand in node.values]
+        return _call("logical", ast.Constant(isinstance(node.op, ast.Or)), *lazy_operands)
 
     def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
         return _call("not", self.visit(node.operand)) if isinstance(node.op, ast.Not) else self.generic_visit(node)
@@ -102,12 +102,12 @@ def _logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
 
 def _range(arg1: Any, arg2: Any = None, step: Any = None, *hints: Any, **named_hints: Any) -> Iterator[Any]:
     bounds = *((0, arg1) if arg2 is None else (arg1, arg2)), 1 if step is None else step
-    dtype = reduce(semantic.integer_promote_impl, (semantic.to_tensor(each).dtype for each in bounds))
+    dtype = reduce(semantic.integer_promote_impl, (semantic.to_tensor(bound).dtype for bound in bounds))
     return (semantic.scalar_constant(index, dtype) for index in range(*bounds))
 
 
 def _extreme(of_constants: Callable, name: str, *operands: Any) -> Any:
-    has_tensors = any(isinstance(each, tl.tensor) for each in operands)
+    has_tensors = any(isinstance(operand, tl.tensor) for operand in operands)
     return reduce(getattr(tl, name), operands) if has_tensors else of_constants(*operands)
 
 

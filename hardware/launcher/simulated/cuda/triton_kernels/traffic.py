@@ -55,12 +55,12 @@ class Traffic:
     """
 
     def __init__(self, tensors: Iterable[torch.Tensor]) -> None:
-        found: dict[int, Region] = {}
+        by_address: dict[int, Region] = {}
         for tensor in tensors:
             begin = (storage := tensor.untyped_storage()).data_ptr()
-            region = found.setdefault(begin, Region(tensor, begin, begin + storage.nbytes()))
+            region = by_address.setdefault(begin, Region(tensor, begin, begin + storage.nbytes()))
             region.given_bytes = max(region.given_bytes, min(tensor.nbytes, storage.nbytes()))
-        self.regions = [*found.values(), Region(None, 0, 2**64)]
+        self.regions = [*by_address.values(), Region(None, 0, 2**64)]
         self.makes_pointers = False
         self.has_values = all(region.state != values.UNWRITTEN for region in self.regions)
 
@@ -70,25 +70,25 @@ class Traffic:
         Raises:
             torch.AcceleratorError: if it writes outside all tensors.
         """
-        chosen = addresses[mask]
+        active = addresses[mask]
         elsewhere = self.regions[-1]
-        if not chosen.size:
+        if not active.size:
             return elsewhere, mask
-        lowest = int(chosen.min())
-        highest = int(chosen.max()) + size
-        region = next(each for each in self.regions if each.begin <= lowest and highest <= each.end)
+        lowest = int(active.min())
+        highest = int(active.max()) + size
+        region = next(region for region in self.regions if region.begin <= lowest and highest <= region.end)
         if region is elsewhere and not self.makes_pointers:
             return self._touch_inside(addresses, mask, size, writes)
         region.lowest, region.highest = min(region.lowest, lowest), max(region.highest, highest)
-        region.read_bytes += 0 if writes else chosen.size * size
-        region.written_bytes += chosen.size * size if writes else 0
+        region.read_bytes += 0 if writes else active.size * size
+        region.written_bytes += active.size * size if writes else 0
         return region, mask
 
     def _touch_inside(
         self, addresses: np.ndarray, mask: np.ndarray, size: int, writes: bool
     ) -> tuple[Region, np.ndarray]:
         """Count an access that spans several storages, or leaves them, which would crash this process."""
-        parts = [mask & (each.begin <= addresses) & (addresses + size <= each.end) for each in self.regions[:-1]]
+        parts = [mask & (region.begin <= addresses) & (addresses + size <= region.end) for region in self.regions[:-1]]
         inside = np.logical_or.reduce([np.zeros_like(mask), *parts])
         if self.has_values and (inside != mask).any():
             if writes:
@@ -98,11 +98,11 @@ class Traffic:
                 )
             note("a Triton kernel loaded from outside its tensors, and got zeros where a GPU gives any values")
         touched = [self.touch(addresses, part, size, writes)[0] for part in parts if part.any()]
-        return max(touched, key=lambda each: each.state, default=self.regions[-1]), inside
+        return max(touched, key=lambda region: region.state, default=self.regions[-1]), inside
 
     def mark_results(self) -> None:
         """Mark the tensors that the kernel has written as fake tensors, if it has read any."""
-        is_made_up = any(each.read_bytes and each.state != values.TRUE for each in self.regions)
+        is_made_up = any(region.read_bytes and region.state != values.TRUE for region in self.regions)
         for region in self.regions:
             if region.tensor is not None and region.written_bytes:
                 if not self.has_values:
