@@ -26,7 +26,7 @@ def sample(reads: Reads) -> None:
     create = flex_attention.create_block_mask
 
     @wraps(create)
-    def created(*arguments: Any, **options: Any) -> flex_attention.BlockMask:
+    def create_and_sample(*arguments: Any, **options: Any) -> flex_attention.BlockMask:
         mask = create(*arguments, **options)
         if values.state(mask.kv_num_blocks) != values.TRUE:
             reads.note(f"a block mask from {_GRID} x {_GRID} positions of each block")
@@ -35,7 +35,7 @@ def sample(reads: Reads) -> None:
                 thread.submit(_list_blocks, mask, create, bound).result()
         return mask
 
-    patch(flex_attention, "create_block_mask", created)
+    patch(flex_attention, "create_block_mask", create_and_sample)
 
 
 def is_made_up(listed: torch.Tensor) -> bool:
@@ -43,18 +43,18 @@ def is_made_up(listed: torch.Tensor) -> bool:
     return values.state(listed) != values.TRUE and not hasattr(listed.untyped_storage(), _SAMPLED)
 
 
-def _list_blocks(mask: flex_attention.BlockMask, create: Callable[..., Any], given: dict[str, Any]) -> None:
+def _list_blocks(mask: flex_attention.BlockMask, create: Callable[..., Any], arguments: dict[str, Any]) -> None:
     """Write the blocks of a smaller mask, whose blocks are the grids, into a mask."""
     device = mask.kv_num_blocks.device
-    rows, columns = (_grid(*sizes, device) for sizes in zip(mask.seq_lengths, mask.BLOCK_SIZE, strict=True))
+    rows, columns = (_choose_positions(*sizes, device) for sizes in zip(mask.seq_lengths, mask.BLOCK_SIZE, strict=True))
     smaller = {"Q_LEN": len(rows), "KV_LEN": len(columns), "BLOCK_SIZE": _GRID, "device": device, "_compile": False}
     smaller["mask_mod"] = lambda batch, head, query, key: mask.mask_mod(batch, head, rows[query], columns[key])
-    for name, listed in vars(create(**given | smaller)).items():
+    for name, listed in vars(create(**arguments | smaller)).items():
         if isinstance(listed, torch.Tensor):
             values.written(getattr(mask, name).data.copy_(listed))
             setattr(getattr(mask, name).untyped_storage(), _SAMPLED, True)
 
 
-def _grid(length: int, block: int, device: torch.device) -> torch.Tensor:
+def _choose_positions(length: int, block: int, device: torch.device) -> torch.Tensor:
     offsets = torch.arange(_GRID, device=device) * (block - 1) // (_GRID - 1)
     return (torch.arange(0, length, block, device=device)[:, None] + offsets).flatten().clamp(max=length - 1)

@@ -61,23 +61,23 @@ class SkipsLargeOperators(DispatchMode):
         if effect is _UNSEEN:
             effect = self._effects[cache_key] = effect_of(func, args, kwargs)
         if effect is None:
-            return self._by_values(func, args, kwargs, tensors, worst)
+            return self._run_on_values(func, args, kwargs, tensors, worst)
         if effect.is_view:
             return func(*args, **kwargs)
         if worst != UNWRITTEN and effect.is_small:
-            result = self._computed(func, args, kwargs, worst)
+            result = self._compute(func, args, kwargs, worst)
         elif worst != TRUE and effect.most_bytes <= routing.ROUTING_BYTES and routing.prepare(func, args, tensors):
-            result = self._computed(func, args, kwargs, STAND_IN)
+            result = self._compute(func, args, kwargs, STAND_IN)
         else:
             pins = bool(kwargs.get("pin_memory")) or func is _aten._pin_memory.default
             result = self._skip(func, effect, tensors, device, pins)
-            if type(effect.result) is Shape and (value := _constant_of(func, args)) is not None:
+            if type(effect.result) is Shape and (value := _find_constant(func, args)) is not None:
                 values.keep_constant(result, value)
         if func in routing.CHOICES and routing.spread(func, args, kwargs, result):
             self._reads.note(f"indices from {func.overloadpacket.__name__} that are evenly spread")
         return result
 
-    def _computed(self, func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
+    def _compute(self, func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
         """Run an operator; what it makes or writes from stand-ins is a stand-in too."""
         if worst == TRUE:
             return func(*args, **kwargs)
@@ -105,7 +105,7 @@ class SkipsLargeOperators(DispatchMode):
             if tensors[position].shape != shape.size:  # an argument `out`
                 tensors[position].resize_(shape.size)
             values.skipped(tensors[position])
-        result = _allocated(effect.result, tensors, device, pins)
+        result = _allocate(effect.result, tensors, device, pins)
         value = True if func.overloadpacket is _aten.all else None
         for tensor in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):
             if isinstance(tensor, torch.Tensor):
@@ -122,7 +122,7 @@ class SkipsLargeOperators(DispatchMode):
             self._reads.note(repr(answer))
         return answer
 
-    def _by_values(self, func: Any, args: tuple, kwargs: dict, tensors: list[torch.Tensor], worst: int) -> Any:
+    def _run_on_values(self, func: Any, args: tuple, kwargs: dict, tensors: list[torch.Tensor], worst: int) -> Any:
         """Run an operator whose shapes only values can tell, or that has no meta kernel, on stand-ins if need be."""
         if func is _aten.index.Tensor and any(map(_is_mask, args[1])):  # only the masks need values
             indices = [part for index in args[1] for part in (self._positions(index) if _is_mask(index) else [index])]
@@ -131,14 +131,14 @@ class SkipsLargeOperators(DispatchMode):
             for tensor in tensors:
                 if values.state(tensor) == UNWRITTEN:
                     values.write_stand_in(tensor)
-        result = self._computed(func, args, kwargs, worst)
+        result = self._compute(func, args, kwargs, worst)
         if worst != TRUE and torch.Tag.dynamic_output_shape in func.tags:
             first = next(leaf for leaf in tree_leaves(result) if isinstance(leaf, torch.Tensor))
             self._reads.note(f"shape {list(first.shape)} from {func.overloadpacket.__name__}")
         return result
 
     def _positions(self, mask: torch.Tensor) -> tuple[torch.Tensor, ...]:
-        return self._by_values(_aten.nonzero.default, (mask,), {}, [mask], values.state(mask)).unbind(1)
+        return self._run_on_values(_aten.nonzero.default, (mask,), {}, [mask], values.state(mask)).unbind(1)
 
 
 def backend_of(device: torch.device) -> Any:
@@ -146,18 +146,18 @@ def backend_of(device: torch.device) -> Any:
     return torch._C.DispatchKeySet(torch._C.DispatchKey.CUDA if device.type == "cuda" else torch._C.DispatchKey.CPU)
 
 
-def _allocated(result: Any, tensors: list[torch.Tensor], device: torch.device, pins: bool) -> Any:
+def _allocate(result: Any, tensors: list[torch.Tensor], device: torch.device, pins: bool) -> Any:
     """Return the result that an `Effect` describes, with new tensors that are not written."""
     if type(result) is Shape:
         return torch.empty_strided(result.size, result.stride, dtype=result.dtype, device=device, pin_memory=pins)
     if type(result) is Given:
         return tensors[result.position]
     if isinstance(result, list | tuple):
-        return type(result)([_allocated(member, tensors, device, pins) for member in result])
+        return type(result)([_allocate(member, tensors, device, pins) for member in result])
     return result
 
 
-def _constant_of(func: Any, args: tuple) -> Any:
+def _find_constant(func: Any, args: tuple) -> Any:
     """Return the value of all elements of an operator's result; None if they may differ."""
     name = func.overloadpacket.__name__
     if name in ("_to_copy", "clone"):

@@ -41,7 +41,7 @@ class Reads:
 
     def note(self, given: str) -> None:
         """Note that the calling code was given something made up."""
-        place = _place(sys._getframe())
+        place = _describe_caller(sys._getframe())
         first, count = self.found.get(place, (given, 0))
         self.found[place] = first, count + 1
         self._last = f"{place} was given {given}"
@@ -58,15 +58,15 @@ class Reads:
     def watch(self) -> None:
         """Replace, for good, the functions that read the memory of tensors without an operator."""
         tolist = torch.Tensor.tolist
-        from_host = self._reading(tolist)
+        from_host = self._wrap_read(tolist)
         patch(torch.Tensor, "tolist", lambda tensor: from_host(tensor.cpu()) if _is_made_up(tensor) else tolist(tensor))
-        patch(torch.Tensor, "numpy", self._reading(torch.Tensor.numpy))
-        patch(torch, "save", _refusing(torch.save))
+        patch(torch.Tensor, "numpy", self._wrap_read(torch.Tensor.numpy))
+        patch(torch, "save", _guard_save(torch.save))
         patch(torch.serialization, "save", torch.save)
         for module, names in _SAVING.items():
             after_import(module, partial(_refuse_saving, names=names))
 
-    def _reading(self, method: Callable[..., Any]) -> Callable[..., Any]:
+    def _wrap_read(self, method: Callable[..., Any]) -> Callable[..., Any]:
         def read(tensor: torch.Tensor, **options: Any) -> Any:
             if not _is_made_up(tensor) or (tensor.is_cuda and not options.get("force")):
                 return method(tensor, **options)
@@ -83,7 +83,7 @@ class Reads:
         return read
 
 
-def _place(frame: FrameType | None) -> str:
+def _describe_caller(frame: FrameType | None) -> str:
     """Return the innermost line of the user's code, and that of the library other than torch that it has called."""
     library = ""
     while frame is not None:
@@ -117,14 +117,14 @@ class _Finder(pickle.Pickler):
 
 def _refuse_saving(module: ModuleType, names: tuple[str, ...]) -> None:
     for name in vars(module).keys() & names:
-        patch(module, name, _refusing(getattr(module, name), always="checkpoint" in module.__name__))
+        patch(module, name, _guard_save(getattr(module, name), always="checkpoint" in module.__name__))
 
 
-def _refusing(save: Callable[..., Any], always: bool = False) -> Callable[..., Any]:
+def _guard_save(save: Callable[..., Any], always: bool = False) -> Callable[..., Any]:
     """Return a function that saves only true values: made-up ones could replace a real checkpoint."""
 
     @wraps(save)
-    def guarded(*arguments: Any, **options: Any) -> Any:
+    def save_or_refuse(*arguments: Any, **options: Any) -> Any:
         passed = (*arguments, *options.values())
         if any(isinstance(argument, io.BytesIO) for argument in passed) or not (always or _holds_made_up(passed)):
             return save(*arguments, **options)  # pickle, too, saves tensors into memory
@@ -135,11 +135,11 @@ def _refusing(save: Callable[..., Any], always: bool = False) -> Callable[..., A
             "script's checkpoints off, or stop it earlier with --steps"
         )
 
-    return guarded
+    return save_or_refuse
 
 
-def _holds_made_up(things: tuple[Any, ...]) -> bool:
+def _holds_made_up(objects: tuple[Any, ...]) -> bool:
     with open(os.devnull, "wb") as nowhere:
         finder = _Finder(nowhere)
-        finder.dump([saved for saved in things if not isinstance(saved, io.IOBase | ModuleType)])
+        finder.dump([saved for saved in objects if not isinstance(saved, io.IOBase | ModuleType)])
     return finder.has_found

@@ -75,7 +75,7 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     """
     if any(isinstance(leaf, torch.Tensor) and leaf.layout is not torch.strided for leaf in tree_leaves((args, kwargs))):
         return None
-    meta_args, meta_kwargs = tree_map(_on_meta, (tuple(args), dict(kwargs)))
+    meta_args, meta_kwargs = tree_map(_move_to_meta, (tuple(args), dict(kwargs)))
     meta_kwargs.pop("pin_memory", None)
     if "device" not in meta_kwargs and any(
         argument.name == "device" and argument.kwarg_only for argument in operator._schema.arguments
@@ -100,16 +100,16 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     written = [leaf for leaf in tree_leaves(written_args) if isinstance(leaf, torch.Tensor)]
     storages = {tensor.untyped_storage()._cdata for tensor in inputs}
 
-    def described(each: Any) -> Any:
-        if isinstance(each, list | tuple):
-            return (list if isinstance(each, list) else tuple)(map(described, each))
-        if not isinstance(each, torch.Tensor):
-            return each
-        return Given(positions[id(each)]) if id(each) in positions else _shape(each)
+    def describe_output(output: Any) -> Any:
+        if isinstance(output, list | tuple):
+            return (list if isinstance(output, list) else tuple)(map(describe_output, output))
+        if not isinstance(output, torch.Tensor):
+            return output
+        return Given(positions[id(output)]) if id(output) in positions else _get_shape(output)
 
     return Effect(
-        described(result),
-        {positions[id(tensor)]: _shape(tensor) for tensor in written},
+        describe_output(result),
+        {positions[id(tensor)]: _get_shape(tensor) for tensor in written},
         is_small=all(map(values.is_computed, (*created, *written))),
         most_bytes=max((tensor.nbytes for tensor in (*created, *written)), default=0),
         is_view=bool(created)
@@ -118,7 +118,7 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     )
 
 
-def _on_meta(argument: Any) -> Any:
+def _move_to_meta(argument: Any) -> Any:
     if isinstance(argument, torch.Tensor):
         return torch.empty_strided(argument.shape, argument.stride(), dtype=argument.dtype, device=_META)
     if isinstance(argument, torch.device):
@@ -126,5 +126,5 @@ def _on_meta(argument: Any) -> Any:
     return None if isinstance(argument, torch.Generator) else argument
 
 
-def _shape(tensor: torch.Tensor) -> Shape:
+def _get_shape(tensor: torch.Tensor) -> Shape:
     return Shape(tuple(tensor.shape), tensor.stride(), tensor.dtype)

@@ -72,7 +72,7 @@ class Arena:
 
     def take(self, size_bytes: int) -> int:
         """Return the offset of a free piece."""
-        piece_bytes = _piece_bytes(size_bytes)
+        piece_bytes = _round_up_bytes(size_bytes)
         if free := self._free[piece_bytes]:
             return free.pop()
         offset, self._end = self._end, self._end + piece_bytes
@@ -84,7 +84,7 @@ class Arena:
 
     def give_back(self, offset: int, size_bytes: int) -> None:
         """Free a piece."""
-        self._free[_piece_bytes(size_bytes)].append(offset)
+        self._free[_round_up_bytes(size_bytes)].append(offset)
 
     def copy(self, tensor: torch.Tensor, offset: int, into: bool) -> None:
         """Copy a tensor into the arena, or out of it, at no virtual time."""
@@ -96,7 +96,7 @@ class Arena:
             )
             return
         with _disable_current_modes(), torch.no_grad():
-            view = _view(self.memory, offset, tensor.dtype, tensor.shape)
+            view = _make_view(self.memory, offset, tensor.dtype, tensor.shape)
             view.copy_(tensor) if into else tensor.data.copy_(view)
 
 
@@ -126,7 +126,7 @@ class Parcel:
                 if id(tensor) not in self._places:
                     self._places[id(tensor)] = len(self._tensors)
                     self._tensors.append(tensor)
-                    self.specs.append(spec := self._spec(tensor))
+                    self.specs.append(spec := self._make_spec(tensor))
                     if tensors is given and isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes:
                         arena.copy(tensor, spec[0], into=True)
 
@@ -158,7 +158,7 @@ class Parcel:
                 self._arena.give_back(spec[0], tensor.nbytes)
         self._tensors.clear()
 
-    def _spec(self, tensor: torch.Tensor) -> Spec:
+    def _make_spec(self, tensor: torch.Tensor) -> Spec:
         if tensor.layout is not torch.strided:
             with _disable_current_modes():
                 return pickle.dumps(tensor.detach())
@@ -189,7 +189,7 @@ class Views:
                 with FakeTensorMode():
                     tensor = torch.empty(shape, dtype=_DTYPES[number])
             else:
-                tensor = _view(self._memory, offset, _DTYPES[number], shape)
+                tensor = _make_view(self._memory, offset, _DTYPES[number], shape)
             setattr(tensor, MADE_UP, is_made_up)
             self._known[spec] = tensor
         return tensor
@@ -199,7 +199,7 @@ class Views:
         self._known.clear()
 
 
-def _view(memory: mmap.mmap, offset: int, dtype: torch.dtype, shape: Sequence[int]) -> torch.Tensor:
+def _make_view(memory: mmap.mmap, offset: int, dtype: torch.dtype, shape: Sequence[int]) -> torch.Tensor:
     count = 1
     for length in shape:
         count *= length
@@ -208,5 +208,5 @@ def _view(memory: mmap.mmap, offset: int, dtype: torch.dtype, shape: Sequence[in
     return torch.frombuffer(memory, dtype=dtype, count=count, offset=offset).view(shape)
 
 
-def _piece_bytes(size_bytes: int) -> int:
+def _round_up_bytes(size_bytes: int) -> int:
     return max(_SMALLEST_BYTES, 1 << (size_bytes - 1).bit_length())

@@ -76,7 +76,9 @@ class RankChannel:
         outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
         description = call.operation, matched, inputs, outputs, call.gives, parcel.places(factor) or call.factor
         rest = number, rank, kind, payload_bytes, root, unequal
-        self._engine.tell("meet", part.ended.number, self._number, parcel.specs, description, _named(combine), rest)
+        self._engine.tell(
+            "meet", part.ended.number, self._number, parcel.specs, description, _name_combine(combine), rest
+        )
         return part
 
     def post(
@@ -111,7 +113,7 @@ class RankPost:
         return self.part.peer
 
 
-def _named(combine: Callable) -> tuple[str, str | None, int | None]:
+def _name_combine(combine: Callable) -> tuple[str, str | None, int | None]:
     """Return the name of a function of values.py, with the reduction and the root that it is given."""
     if not isinstance(combine, partial):
         return combine.__name__, None, None

@@ -71,7 +71,7 @@ class RankProcess:
         Args:
             ended: whether the rank is about to end, so that this waits for its end.
         """
-        failure = self._failure(ended)
+        failure = self._find_failure(ended)
         if failure is not None:
             self.failure = self.failure or failure
             raise self.failure
@@ -79,7 +79,7 @@ class RankProcess:
     def watch(self) -> None:
         """Raise the rank's failure if it is older than `_PATIENCE_S`: other ranks may keep it from having its turn."""
         if self._failed_s is None:
-            self._failed_s = None if self._failure() is None else time.monotonic()
+            self._failed_s = None if self._find_failure() is None else time.monotonic()
         elif time.monotonic() > self._failed_s + _PATIENCE_S:
             self.check()
 
@@ -146,7 +146,7 @@ class RankProcess:
         for output in self._outputs:
             output.show(last)
 
-    def _failure(self, ended: bool = False) -> TwinclockError | None:
+    def _find_failure(self, ended: bool = False) -> TwinclockError | None:
         if note := read_note(self.memory):
             failure_note, self.failed_at_s = note
             return failure_of(failure_note)
@@ -199,7 +199,7 @@ def forked(
                 process.close()
 
 
-def _fork(rank: int, is_shown: bool, life: Life, elders: Sequence[RankProcess], guard: int) -> RankProcess:
+def _fork(rank: int, is_shown: bool, life: Life, earlier_ranks: Sequence[RankProcess], guard: int) -> RankProcess:
     memory = shared_memory()
     launcher_end, rank_end = wire()
     stacks = memory_file(f"rank{rank}")
@@ -215,7 +215,7 @@ def _fork(rank: int, is_shown: bool, life: Life, elders: Sequence[RankProcess], 
         os.close(guard)
         os.register_at_fork(after_in_child=rank_end.close)
         launcher_end.close()
-        for earlier in elders:
+        for earlier in earlier_ranks:
             earlier.wire.close()  # else the launcher would not notice that the older rank ends
         for number in (1, 2):
             os.dup2(outputs[number - 1].writer() if outputs else os.open(os.devnull, os.O_WRONLY), number)

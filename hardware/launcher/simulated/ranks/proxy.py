@@ -197,8 +197,8 @@ class Proxy:
     def _on_logged(self, time_s: float, values: dict[str, float]) -> None:
         self.logged.append(Logged(time_s, len(self.steps), values))
 
-    def _on_told(self, told: dict[str, Any]) -> None:
-        self.told = told
+    def _on_told(self, results: dict[str, Any]) -> None:
+        self.told = results
 
     def _on_sleep(self, seconds: float) -> None:
         self._activity.now()
@@ -223,7 +223,7 @@ class Proxy:
         collective, rank, kind, payload_bytes, root, unequal = rest
         call = Call(operation, [tensors[place] for place in matched], input_tensors, output_tensors, gives, factor)
         part = self._channels[channel].meet(
-            collective, rank, call, _combining(*combine), kind, payload_bytes, root, unequal
+            collective, rank, call, _find_combine(*combine), kind, payload_bytes, root, unequal
         )
         sparse = {place: tensors[place] for place in written if isinstance(specs[place], bytes)}
         self._begun(number, part, lambda: root, sparse)
@@ -237,24 +237,24 @@ class Proxy:
     def _begun(
         self, number: int, part: Part, source: Callable[[], int | None], sparse: dict[int, torch.Tensor]
     ) -> None:
-        def moved() -> None:
+        def note_moved() -> None:
             written = {place: pickle.dumps(tensor) for place, tensor in sparse.items()}
             has_values = part.exchange is None or part.exchange.has_values
             is_made_up = part.exchange is not None and part.exchange.is_made_up
             self._moved.append((number, source(), written if has_values else None, is_made_up))
 
-        part.valued.then(moved)
+        part.valued.then(note_moved)
         part.ended.then(lambda: self._ended.append((number, part.ended.at_s)))
         self._signals[number] = part.ended
         self._parts[number] = part
 
     def _on_work(self, number: int, timeout_s: float, blocks: bool) -> None:
         part = self._parts.pop(number)
-        self._works[number] = self._device.work(part, (), _unasked, timeout_s, blocks), part
+        self._works[number] = self._device.work(part, (), _refuse_source, timeout_s, blocks), part
 
     def _on_host_work(self, number: int, timeout_s: float) -> None:
         part = self._parts.pop(number)
-        self._works[number] = self._device.host_work(part, (), _unasked, timeout_s), part
+        self._works[number] = self._device.host_work(part, (), _refuse_source, timeout_s), part
 
     def _on_wait(self, number: int, timeout_s: float) -> None:
         activity = self._activity
@@ -325,12 +325,12 @@ def _find_measured_span_s(proxies: Sequence[Proxy]) -> tuple[float, float]:
 
 
 @cache
-def _combining(name: str, by: str | None, root: int | None) -> Callable:
+def _find_combine(name: str, by: str | None, root: int | None) -> Callable:
     """Return the function of values.py that a rank has named."""
     options = {"by": None if by is None else _REDUCTIONS[by], "root": root}
     return partial(getattr(values, name), **{key: value for key, value in options.items() if value is not None})
 
 
-def _unasked() -> int:
+def _refuse_source() -> int:
     """Never called: the rank's process knows the source of a received tensor itself."""
     raise AssertionError

@@ -52,47 +52,47 @@ class RankStore(dist.Store):
 
     def set(self, key: str, value: str | bytes) -> None:
         """Write a value."""
-        self.ask("set", _key(key), _value(value))
+        self.ask("set", _check_key(key), _check_value(value))
 
     def append(self, key: str, value: str | bytes) -> None:
         """Append to a value."""
-        self.ask("append", _key(key), _value(value))
+        self.ask("append", _check_key(key), _check_value(value))
 
     def queue_push(self, key: str, value: str | bytes) -> None:
         """Append a value to a queue."""
-        self.ask("queue_push", _key(key), _value(value))
+        self.ask("queue_push", _check_key(key), _check_value(value))
 
     def queue_pop(self, key: str, block: bool = True) -> bytes:
         """Remove the first value of a queue, and return it."""
-        return self.ask("queue_pop", _key(key), bool(block))
+        return self.ask("queue_pop", _check_key(key), bool(block))
 
     def add(self, key: str, amount: int) -> int:
         """Add to a number, and return the sum."""
         if not hasattr(amount, "__index__"):
             raise TypeError(f"a store adds integers, got {amount!r}")
-        return self.ask("add", _key(key), int(amount))
+        return self.ask("add", _check_key(key), int(amount))
 
     def compare_set(self, key: str, expected: str | bytes, desired: str | bytes) -> bytes:
         """Write `desired` if the value is `expected`, and return the value afterwards."""
-        key, passed, method = _key(key).partition(_PASSED)
+        key, passed, method = _check_key(key).partition(_PASSED)
         if not passed:
-            return self.ask("compare_set", key, _value(expected), _value(desired))
+            return self.ask("compare_set", key, _check_value(expected), _check_value(desired))
         if method == "list_keys":
             return pickle.dumps(
                 [full_key.removeprefix(key) for full_key in self.list_keys() if full_key.startswith(key)]
             )
-        arguments, options = pickle.loads(_value(desired))
+        arguments, options = pickle.loads(_check_value(desired))
         return pickle.dumps(getattr(self, method)(key, *arguments, **options))
 
     def multi_set(self, keys: Sequence[str], values: Sequence[str | bytes]) -> None:
         """Write several values."""
         if len(keys) != len(values):
             raise RuntimeError("multiSet keys and values vectors must be of same size")
-        self.ask("multi_set", _keys(keys), [_value(value) for value in values])
+        self.ask("multi_set", _check_keys(keys), [_check_value(value) for value in values])
 
     def wait(self, keys: Sequence[str], timeout: timedelta | None = None) -> None:
         """Wait until all keys are there."""
-        self.ask("wait", _keys(keys), timeout=timeout)
+        self.ask("wait", _check_keys(keys), timeout=timeout)
 
     def has_extended_api(self) -> bool:
         """Return True: it has `append`, `multi_get` and `multi_set`."""
@@ -104,29 +104,33 @@ class RankStore(dist.Store):
         return self._engine.ask("store", "call", (self._space, method, arguments), timeout_s)
 
 
-def _key(key: Any) -> str:
-    return _value(key).decode()
+def _check_key(key: Any) -> str:
+    return _check_value(key).decode()
 
 
-def _keys(keys: Any) -> list[str]:
+def _check_keys(keys: Any) -> list[str]:
     if isinstance(keys, str | bytes):
         raise TypeError(f"the keys must be a list, got {keys!r}")
-    return [_key(key) for key in keys]
+    return [_check_key(key) for key in keys]
 
 
-def _value(value: Any) -> bytes:
+def _check_value(value: Any) -> bytes:
     if not isinstance(value, str | bytes | bytearray):
         raise TypeError(f"keys and values of a store are str or bytes, got {type(value).__name__}")
     return value.encode() if isinstance(value, str) else bytes(value)
 
 
-def _asking(method: str, *checks: Callable) -> Callable[..., Any]:
+def _make_method(method: str, *checks: Callable) -> Callable[..., Any]:
     return lambda store, *args: store.ask(method, *(check(arg) for check, arg in zip(checks, args, strict=True)))
 
 
-for _check, _names in ((_key,), "get delete_key queue_len"), ((_keys,), "check multi_get"), ((), "num_keys list_keys"):
+for _check, _names in (
+    ((_check_key,), "get delete_key queue_len"),
+    ((_check_keys,), "check multi_get"),
+    ((), "num_keys list_keys"),
+):
     for _name in _names.split():
-        setattr(RankStore, _name, _asking(_name, *_check))
+        setattr(RankStore, _name, _make_method(_name, *_check))
 for _alias, _name in {"deleteKey": "delete_key", "getNumKeys": "num_keys"}.items():  # as a PrefixStore calls them
     setattr(RankStore, _alias, getattr(RankStore, _name))
 
@@ -134,17 +138,18 @@ for _alias, _name in {"deleteKey": "delete_key", "getNumKeys": "num_keys"}.items
 def passed_on() -> dict[str, Callable[..., Any]]:
     """Return the methods of PrefixStore that do not reach a store in Python, so that they do by `compare_set`."""
 
-    def passing(name: str, own: Callable[..., Any]) -> Callable[..., Any]:
+    def wrap_method(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
         def method(store: dist.PrefixStore, *arguments: Any, **options: Any) -> Any:
             if not isinstance(store._underlying_non_prefix_store, RankStore):  # type: ignore[attr-defined]
-                return own(store, *arguments, **options)
+                return original(store, *arguments, **options)
             key, *more_args = arguments or (options.pop("key", ""),)
             return pickle.loads(store.compare_set(f"{key}{_PASSED}{name}", "", pickle.dumps((more_args, options))))  # type: ignore[arg-type]
 
         return method
 
     return {
-        name: passing(name, getattr(dist.Store, name)) for name in ("queue_push", "queue_pop", "queue_len", "list_keys")
+        name: wrap_method(name, getattr(dist.Store, name))
+        for name in ("queue_push", "queue_pop", "queue_len", "list_keys")
     }
 
 

@@ -29,21 +29,21 @@ def patch_language() -> None:
     patch(cuda, "gdc_wait", lambda: None)  # kernels run one after the other
     patch(cuda, "gdc_launch_dependents", lambda: None)
     for module in (cuda, cuda.libdevice, libdevice):
-        interpreted = {name: _interpreted(value) for name, value in vars(module).items()}
+        interpreted = {name: _bind_to_interpreter(value) for name, value in vars(module).items()}
         for name, value in interpreted.items():
             if value is not getattr(module, name):
                 patch(module, name, value)
 
 
-def _interpreted(thing: Any) -> Any:
+def _bind_to_interpreter(target: Any) -> Any:
     """Return what a name in a kernel stands for: a function of the language needs the interpreter."""
-    if not isinstance(thing, FunctionType):
-        return thing
-    if thing.__module__ == libdevice.__name__:  # an empty function, for which the compiler takes the GPU's
-        return _interpreted(getattr(cuda.libdevice, thing.__name__, None))
-    if thing.__module__ == f"{cuda.__name__}.gdc":
-        return getattr(cuda, thing.__name__)
-    return partial(thing, _semantic=semantic) if tl.core.is_builtin(thing) else thing
+    if not isinstance(target, FunctionType):
+        return target
+    if target.__module__ == libdevice.__name__:  # an empty function, for which the compiler takes the GPU's
+        return _bind_to_interpreter(getattr(cuda.libdevice, target.__name__, None))
+    if target.__module__ == f"{cuda.__name__}.gdc":
+        return getattr(cuda, target.__name__)
+    return partial(target, _semantic=semantic) if tl.core.is_builtin(target) else target
 
 
 @cache
@@ -59,7 +59,7 @@ def rewritten(function: FunctionType) -> Callable[..., Any]:
         argument.annotation = None
     tree = ast.increment_lineno(ast.fix_missing_locations(_Rewriter().visit(tree)), first_line - 1)
     visible_names = function.__globals__ | dict(inspect.getclosurevars(function).nonlocals)
-    names = _BUILTINS | {name: _interpreted(value) for name, value in visible_names.items()}
+    names = _BUILTINS | {name: _bind_to_interpreter(value) for name, value in visible_names.items()}
     defined: dict[str, Any] = {}
     exec(compile(tree, function.__code__.co_filename, "exec"), names, defined)
     defined[definition.name].__defaults__ = function.__defaults__
@@ -89,7 +89,7 @@ class _Rewriter(ast.NodeTransformer):
         return self.generic_visit(node)
 
 
-def _logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
+def _apply_logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
     """Return `and` or `or` of some operands. Only a constant keeps the later ones from being evaluated."""
     tensors = []
     for operand in operands:
@@ -100,22 +100,22 @@ def _logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
     return reduce(semantic.logical_or if is_or else semantic.logical_and, tensors) if tensors else value
 
 
-def _range(arg1: Any, arg2: Any = None, step: Any = None, *hints: Any, **named_hints: Any) -> Iterator[Any]:
+def _make_range(arg1: Any, arg2: Any = None, step: Any = None, *hints: Any, **named_hints: Any) -> Iterator[Any]:
     bounds = *((0, arg1) if arg2 is None else (arg1, arg2)), 1 if step is None else step
     dtype = reduce(semantic.integer_promote_impl, (semantic.to_tensor(bound).dtype for bound in bounds))
     return (semantic.scalar_constant(index, dtype) for index in range(*bounds))
 
 
-def _extreme(of_constants: Callable, name: str, *operands: Any) -> Any:
+def _find_extreme(builtin: Callable, name: str, *operands: Any) -> Any:
     has_tensors = any(isinstance(operand, tl.tensor) for operand in operands)
-    return reduce(getattr(tl, name), operands) if has_tensors else of_constants(*operands)
+    return reduce(getattr(tl, name), operands) if has_tensors else builtin(*operands)
 
 
 _BUILTINS: dict[str, Any] = {
     "_twinclock_assigned": lambda value: semantic.to_tensor(value, False),
-    "_twinclock_logical": _logical,
+    "_twinclock_logical": _apply_logical,
     "_twinclock_not": lambda value: value == 0 if isinstance(value, tl.tensor) else not value,
-    "_twinclock_range": _range,
-    "min": partial(_extreme, min, "minimum"),
-    "max": partial(_extreme, max, "maximum"),
+    "_twinclock_range": _make_range,
+    "min": partial(_find_extreme, min, "minimum"),
+    "max": partial(_find_extreme, max, "maximum"),
 }
