@@ -28,17 +28,17 @@ def save(figure: go.Figure, path: Path) -> None:
         UserError: without Kaleido, or without a browser that it can use.
     """
     export.save({path: figure})
-    drawn = path.read_text(encoding="utf-8")
-    start = drawn.index(">") + 1
+    svg = path.read_text(encoding="utf-8")
+    start = svg.index(">") + 1
     path.write_text(
-        f"{drawn[:start]}{BEGIN}{escape(figure.to_json(), quote=False)}{END}{drawn[start:]}\n", encoding="utf-8"
+        f"{svg[:start]}{BEGIN}{escape(figure.to_json(), quote=False)}{END}{svg[start:]}\n", encoding="utf-8"
     )
 
 
 def numbers(path: Path) -> dict[str, Any]:
     """Return the figure that a picture shows, as Plotly's JSON."""
-    _, _, rest = path.read_text(encoding="utf-8").partition(BEGIN)
-    return json.loads(unescape(rest.partition(END)[0]))
+    _, _, after_begin = path.read_text(encoding="utf-8").partition(BEGIN)
+    return json.loads(unescape(after_begin.partition(END)[0]))
 
 
 def publish(figure: go.Figure, title: str, words: str, path: Path, method: Sequence[str] = ()) -> list[Path]:
@@ -60,10 +60,10 @@ def publish(figure: go.Figure, title: str, words: str, path: Path, method: Seque
         body.append(f'<p style="{TEXT_STYLE}">{escape(paragraph)}</p>')
     fluid = go.Figure(figure)
     fluid.layout.width = None  # a figure without a width shrinks to fit the window
-    written = path.with_suffix(".html")
-    written.write_text(page(title, body, [fluid.to_json()]), encoding="utf-8")
+    html_path = path.with_suffix(".html")
+    html_path.write_text(page(title, body, [fluid.to_json()]), encoding="utf-8")
     try:
         save(figure, path.with_suffix(".svg"))
     except UserError:
-        return [written]
-    return [written, path.with_suffix(".svg")]
+        return [html_path]
+    return [html_path, path.with_suffix(".svg")]

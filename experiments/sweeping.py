@@ -101,12 +101,12 @@ class Case:
         torch.set_num_threads(1)
         setup, _ = check_setup(build_setup(composed([*FIXED, *self.overrides, *overrides], as_hydra=True)))
         outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(quiet=True)))
-        foreseen = isinstance(outcome.failure, Diverged) or "predicted/peak_memory_bytes_max" in outcome.summary
-        if outcome.failure is not None and not foreseen:
+        is_expected = isinstance(outcome.failure, Diverged) or "predicted/peak_memory_bytes_max" in outcome.summary
+        if outcome.failure is not None and not is_expected:
             raise outcome.failure
-        found = outcome.summary | {"run/status": outcome.status}
+        summary = outcome.summary | {"run/status": outcome.status}
         curves = {f"history/{key}": [_short(row[key]) for row in outcome.rows] for key in self.history}
-        return self.labels | {key: _short(found[key]) for key in (*KEYS, *self.keys) if key in found} | curves
+        return self.labels | {key: _short(summary[key]) for key in (*KEYS, *self.keys) if key in summary} | curves
 
 
 @dataclass(frozen=True)
@@ -146,27 +146,32 @@ class Experiment:
             UserError: if a setting is one that distinguishes the cases.
         """
         for setting in settings:
-            key, given, value = setting.partition("=")
-            if not given or key in self._varied():
-                rule = "is what this experiment varies: leave it out" if given else "is no setting: write key=value"
-                raise UserError(f"{key} {rule}" + (f", got {value}" if given else ""))
+            key, separator, value = setting.partition("=")
+            if not separator or key in self._varied():
+                rule = "is what this experiment varies: leave it out" if separator else "is no setting: write key=value"
+                raise UserError(f"{key} {rule}" + (f", got {value}" if separator else ""))
         cases = [replace(case, overrides=(*case.overrides, *settings)) for case in self.cases]
         return replace(self, cases=cases, folder=Path("runs", "experiments", self.folder.name))
 
     def _varied(self) -> set[str]:
         """Return the settings that differ between cases."""
-        chosen = [dict(each.split("=", 1) for each in case.overrides) for case in self.cases]
-        return {key for each in chosen for key in each if any(other.get(key) != each[key] for other in chosen)}
+        settings_by_case = [dict(override.split("=", 1) for override in case.overrides) for case in self.cases]
+        return {
+            key
+            for settings in settings_by_case
+            for key in settings
+            if any(other.get(key) != settings[key] for other in settings_by_case)
+        }
 
     def main(self, arguments: Sequence[str]) -> int:
         """Run the command; return the exit status."""
         parser = argparse.ArgumentParser(f"python -m experiments.{self.folder.name}", allow_abbrev=False)
         parser.add_argument("settings", nargs="*", metavar="key=value", help="a setting of every run")
         parser.add_argument("--draw", action="store_true", help="run nothing: draw results.jsonl again")
-        given = parser.parse_args(arguments)
+        options = parser.parse_args(arguments)
         try:
-            experiment = self.changed(given.settings) if given.settings else self
-            if not given.draw:
+            experiment = self.changed(options.settings) if options.settings else self
+            if not options.draw:
                 experiment.keep(run(experiment.cases))
             save(experiment.draw(experiment.rows()), experiment.picture)
         except MISTAKES as error:

@@ -19,22 +19,22 @@ def interface() -> str:
     listed = PUBLIC_API.read_text()
     lines = [".. py:currentmodule:: twinclock"]
     for name in twinclock.__all__:
-        value = getattr(twinclock, name)
-        if isinstance(value, type):
-            members = set(re.findall(rf"^{name}\.(\w+)", listed, re.M)) & vars(value).keys()
+        member_of_api = getattr(twinclock, name)
+        if isinstance(member_of_api, type):
+            members = set(re.findall(rf"^{name}\.(\w+)", listed, re.M)) & vars(member_of_api).keys()
             option = f"\n   :members: {', '.join(sorted(members))}" if members else ""
             lines.append(f".. autoclass:: twinclock.{name}{option}\n   :show-inheritance:")
             for attribute, member in re.findall(rf"^{name}\.(\w+)\.(\w+)", listed, re.M):
-                lines.append(_describe_nested(f"{name}.{attribute}.{member}", _find_class(value, attribute)))
-        elif inspect.isfunction(value):  # the other names are aliases of types, which the page explains
+                lines.append(_describe_nested(f"{name}.{attribute}.{member}", _find_class(member_of_api, attribute)))
+        elif inspect.isfunction(member_of_api):  # the other names are aliases of types, which the page explains
             lines.append(f".. autofunction:: twinclock.{name}")
     return "```{eval-rst}\n" + "\n\n".join(lines) + "\n```"
 
 
 def _find_class(owner: type, attribute: str) -> type:
     """Return the class of an attribute, from the line that creates it or from its annotation."""
-    made = re.search(rf"self\.{attribute} = ([A-Z]\w+)\(", inspect.getsource(owner.__init__))
-    return getattr(sys.modules[owner.__module__], made[1]) if made else get_type_hints(owner)[attribute]
+    creation = re.search(rf"self\.{attribute} = ([A-Z]\w+)\(", inspect.getsource(owner.__init__))
+    return getattr(sys.modules[owner.__module__], creation[1]) if creation else get_type_hints(owner)[attribute]
 
 
 def _describe_nested(path: str, cls: type) -> str:

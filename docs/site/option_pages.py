@@ -118,10 +118,10 @@ def _explain(group: str, name: str, page: str) -> list[str]:
 def _list_shown_settings(group: str, name: str) -> Rows:
     """Return an option's settings and its choices of parts. Of a part's settings, return those that it changes."""
     rows = dict(list_settings(group, name, group.replace("/", ".")))
-    for key, (chosen, _) in list(rows.items()):
+    for key, (option, _) in list(rows.items()):
         kind, _, place = key.partition("@")
-        if kind in GROUPS and chosen in list_files(kind):
-            for setting, (value, _) in list_settings(kind, chosen, place or kind.replace("/", ".")).items():
+        if kind in GROUPS and option in list_files(kind):
+            for setting, (value, _) in list_settings(kind, option, place or kind.replace("/", ".")).items():
                 if setting in rows and rows[setting][0] == value:
                     del rows[setting]
     return rows
@@ -139,8 +139,8 @@ def _describe_settings(group: str, name: str, page: str) -> list[str]:
     base = find_base(group, name)
     if base is None:
         return [*parts, tabulate_settings(rows, page)]
-    of_base = _list_shown_settings(group, base)
-    changed = {key: row for key, row in rows.items() if of_base.get(key) != row}
+    base_rows = _list_shown_settings(group, base)
+    changed = {key: row for key, row in rows.items() if base_rows.get(key) != row}
     inherited = {key: row for key, row in rows.items() if key not in changed}
     parts.append(tabulate_settings(changed, page))
     if inherited:

@@ -89,9 +89,9 @@ def measured(call: Call, operators: int) -> dict[str, float]:
         call()
     once_s, _ = _series(call, 1)
     calls = max(1, min(MAX_CALLS, int(SERIES_S / once_s)))
-    few = max(1, min(max(calls, MIN_ISSUED), MAX_QUEUED // operators))
-    ahead = [_series(call, few, asleep_s=2 * few * once_s + 1e-3) for _ in range(SERIES)]
-    device_s, host_s = (statistics.median(figures) for figures in zip(*ahead, strict=True))
+    queued_calls = max(1, min(max(calls, MIN_ISSUED), MAX_QUEUED // operators))
+    queued_series = [_series(call, queued_calls, asleep_s=2 * queued_calls * once_s + 1e-3) for _ in range(SERIES)]
+    device_s, host_s = (statistics.median(figures) for figures in zip(*queued_series, strict=True))
     elapsed_s = statistics.median(_series(call, calls)[0] for _ in range(SERIES))
     return {"device_s": device_s, "host_s": host_s, "elapsed_s": elapsed_s}
 
@@ -119,23 +119,23 @@ def compared(case: Case, roofline: Roofline, device: torch.device) -> dict[str, 
     """Return a row with the measured and the predicted figures of a case, and the signed errors."""
     torch.set_float32_matmul_precision("high" if case.tf32 else "highest")
     charged = charges(case, roofline)
-    found = measured(case.build(device), len(charged))
+    real = measured(case.build(device), len(charged))
     simulated = predicted(charged)
     torch.cuda.empty_cache()
     row: dict[str, object] = {"group": case.group, "case": case.name, "operators": len(charged)}
     for name in FIGURES:
-        row |= {name: _short(found[name]), f"predicted_{name}": _short(simulated[name])}
-        row[f"{name.removesuffix('_s')}_error"] = round(simulated[name] / found[name] - 1, 3)
+        row |= {name: _short(real[name]), f"predicted_{name}": _short(simulated[name])}
+        row[f"{name.removesuffix('_s')}_error"] = round(simulated[name] / real[name] - 1, 3)
     return row
 
 
 def errors(rows: list[dict], group: str) -> dict[str, float]:
     """Return the medians of the signed errors and of their absolute values, for a group of cases."""
-    found: dict[str, float] = {}
+    medians: dict[str, float] = {}
     for name in ("device_error", "host_error", "elapsed_error"):
         values = [row[name] for row in rows if row["group"] == group]
-        found |= {name: statistics.median(values), f"absolute_{name}": statistics.median(map(abs, values))}
-    return {name: round(value, 3) for name, value in found.items()}
+        medians |= {name: statistics.median(values), f"absolute_{name}": statistics.median(map(abs, values))}
+    return {name: round(value, 3) for name, value in medians.items()}
 
 
 def _short(seconds: float) -> float:
@@ -156,10 +156,10 @@ def _chosen(device_name: str) -> str:
         SystemExit: if there is none.
     """
     names = list(_files())
-    asked = sys.argv[1:] or [name for name in names if name in device_name.lower()]
-    if len(asked) != 1 or asked[0] not in names:
+    candidates = sys.argv[1:] or [name for name in names if name in device_name.lower()]
+    if len(candidates) != 1 or candidates[0] not in names:
         sys.exit(f"error: {device_name}: name the file that describes it, one of {', '.join(names)}")
-    return asked[0]
+    return candidates[0]
 
 
 def main() -> None:

@@ -167,14 +167,14 @@ def _softmax(rows: int, width: int, dtype: str, device: torch.device) -> Call:
 
 def _cross_entropy(rows: int, classes: int, device: torch.device) -> Call:
     scores = _normal(device, "fp32", rows, classes)
-    right = torch.randint(classes, (rows,), device=device)
-    return lambda: functional.cross_entropy(scores, right)
+    labels = torch.randint(classes, (rows,), device=device)
+    return lambda: functional.cross_entropy(scores, labels)
 
 
 def _embedding(words: int, vocabulary: int, width: int, device: torch.device) -> Call:
     table = _normal(device, "bf16", vocabulary, width)
-    chosen = torch.randint(vocabulary, (words,), device=device)
-    return lambda: functional.embedding(chosen, table)
+    tokens = torch.randint(vocabulary, (words,), device=device)
+    return lambda: functional.embedding(tokens, table)
 
 
 def _transpose(side: int, dtype: str, device: torch.device) -> Call:
@@ -237,8 +237,8 @@ def _layer(width: int, length: int, batch: int, dtype: str, backward: bool, devi
     inputs = _normal(device, dtype, batch, length, width).requires_grad_(backward)
     if not backward:
         return torch.no_grad()(lambda: layer(inputs))
-    slope = _normal(device, dtype, batch, length, width)
-    return lambda: layer(inputs).backward(slope)
+    gradient = _normal(device, dtype, batch, length, width)
+    return lambda: layer(inputs).backward(gradient)
 
 
 def _transformer_step(depth: int, width: int, length: int, batch: int, device: torch.device) -> Call:
@@ -263,17 +263,17 @@ class Layer(nn.Module):
     def __init__(self, width: int, device: torch.device, dtype: torch.dtype) -> None:
         super().__init__()
         self.heads = width // 64
-        made = partial(nn.Linear, bias=False, device=device, dtype=dtype)
+        make_linear = partial(nn.Linear, bias=False, device=device, dtype=dtype)
         self.norm, self.norm_inner = (nn.LayerNorm(width, device=device, dtype=dtype) for _ in range(2))
-        self.project = made(width, 3 * width)
-        self.out = made(width, width)
-        self.widen = made(width, 4 * width)
-        self.narrow = made(4 * width, width)
+        self.project = make_linear(width, 3 * width)
+        self.out = make_linear(width, width)
+        self.widen = make_linear(width, 4 * width)
+        self.narrow = make_linear(4 * width, width)
 
     def forward(self, inputs: Tensor) -> Tensor:
         """Return the layer's output, shape (batch, length, width) like the inputs."""
         split = (*inputs.shape[:2], self.heads, 64)
-        query, key, value = (each.view(split).transpose(1, 2) for each in self.project(self.norm(inputs)).chunk(3, -1))
+        query, key, value = (part.view(split).transpose(1, 2) for part in self.project(self.norm(inputs)).chunk(3, -1))
         attended = functional.scaled_dot_product_attention(query, key, value, is_causal=True)
         inputs = inputs + self.out(attended.transpose(1, 2).reshape(inputs.shape))
         return inputs + self.narrow(functional.gelu(self.widen(self.norm_inner(inputs))))

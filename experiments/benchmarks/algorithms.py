@@ -112,7 +112,7 @@ def harness_s(name: str, settings: tuple[str, ...], workers: int, hardware: str,
 
 def real() -> Figures:
     """Measure the samples per second through the harness and by hand, in turns, and the overhead of the harness."""
-    found: Figures = {}
+    figures: Figures = {}
     for name, (settings, workers) in TWO_PROCESSES.items():
         loop = name.partition("(")[0]
         servers = 2 - workers
@@ -121,14 +121,14 @@ def real() -> Figures:
             for _ in range(PAIRS + 1)
         ][1:]
         samples = STEPS * references.BATCH * workers
-        ratios = sorted(ours / by_hand - 1 for ours, by_hand in pairs)
-        found[name] = {
-            "samples_per_s": round(samples / statistics.median(ours for ours, _ in pairs)),
+        ratios = sorted(harness / by_hand - 1 for harness, by_hand in pairs)
+        figures[name] = {
+            "samples_per_s": round(samples / statistics.median(harness for harness, _ in pairs)),
             "by_hand_samples_per_s": round(samples / statistics.median(by_hand for _, by_hand in pairs)),
             "overhead": round(statistics.median(ratios), 3),
             "overhead_range": [round(ratios[0], 3), round(ratios[-1], 3)],
         }
-    return found
+    return figures
 
 
 def simulated() -> Figures:
@@ -136,12 +136,12 @@ def simulated() -> Figures:
     workers = 8
     steps = 60
     cluster = ("hardware/compute=fixed",)
-    own = references.Process(0, 1, 1000)
+    process = references.Process(0, 1, 1000)
 
     def bare_s() -> float:
         begin_s = time.perf_counter()
-        for _ in own.backward_passes():
-            own.descend()
+        for _ in process.backward_passes():
+            process.descend()
         return time.perf_counter() - begin_s
 
     rounds: list[dict[str, float]] = []
@@ -151,9 +151,9 @@ def simulated() -> Figures:
             algorithm = name.partition("(")[0]
             _, host_s = harness_s(algorithm, (*settings, *cluster), workers, "sim_ethernet", steps)
             rounds[-1][name] = host_s / (workers * steps) * 1000
-    found = {name: statistics.median(each[name] for each in rounds[1:]) for name in rounds[0]}
-    seconds = {name: round(value, 3) for name, value in found.items()}
-    return {"s_per_1000_steps": seconds, "over_bare": {n: round(v / found["bare"], 2) for n, v in found.items()}}
+    medians = {name: statistics.median(times_s[name] for times_s in rounds[1:]) for name in rounds[0]}
+    seconds = {name: round(value, 3) for name, value in medians.items()}
+    return {"s_per_1000_steps": seconds, "over_bare": {n: round(v / medians["bare"], 2) for n, v in medians.items()}}
 
 
 PARTS: dict[str, Callable[[], Figures]] = {part.__name__: part for part in (lines, real, simulated)}

@@ -48,11 +48,11 @@ _OF_ROWS |= {"distributed_optimizer", "pipeline_schedule", "pipeline_schedule.st
 
 def sweeps(rows: list[Row]) -> dict[str, list[Row]]:
     """Return the rows with a measured step by their sweep, without sweeps of a single row."""
-    found = defaultdict(list)
+    rows_by_sweep = defaultdict(list)
     for row in rows:
         if "step_s" in row and row.get("status", "ok") == "ok":
-            found[_sweep(row)].append(row)
-    return {name: own for name, own in found.items() if len(own) > 1}
+            rows_by_sweep[_sweep(row)].append(row)
+    return {name: sweep_rows for name, sweep_rows in rows_by_sweep.items() if len(sweep_rows) > 1}
 
 
 def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
@@ -66,7 +66,7 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
         print(_layout(row), row["step_s"], predicted[-1][0], file=sys.stderr)
     if not (fitting := [pair for pair in predicted if pair[0].fits]):
         return {"layouts": len(predicted), "loss": None}
-    standings = [Standing(found.step_s, found.free_frac) for found, _ in fitting]
+    standings = [Standing(prediction.step_s, prediction.free_frac) for prediction, _ in fitting]
     first = fitting[next(preferred(standings, min(fitting, key=lambda pair: pair[0].step_s)[0].error_frac))][1]
     best = min((row for _, row in predicted), key=_step_s)
     loss = round(_step_s(first) / _step_s(best) - 1, 4)
@@ -76,7 +76,7 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
 def planned_first(rows: list[Row], settings: list[str], top: int) -> dict[str, Any]:
     """Return the planner's first choice for a sweep, its status there, and its loss against the best row."""
     best = min((row for row in rows if "step_s" in row), key=_step_s)
-    shared = [each for each in settings_of(best) if key_of(each)[len("algorithm.") :] not in _OF_ROWS]
+    shared = [setting for setting in settings_of(best) if key_of(setting)[len("algorithm.") :] not in _OF_ROWS]
     question = asked([*shared, *settings], global_batch(best), None, None)
     if not (fitting := search(question, top, False, Progress(Console(stderr=True))).fitting):
         return {"status": "nothing fits", "loss": None, "best": _layout(best)}
@@ -114,20 +114,20 @@ def main() -> None:
     parser.add_argument("--plan", action="store_true", help="search all layouts, not only the measured ones")
     parser.add_argument("--top", type=int, default=5, help="that of `twinclock plan`")
     parser.add_argument("--most-gpus", type=int, default=sys.maxsize, help="only sweeps on at most this many GPUs")
-    given = parser.parse_intermixed_args()
+    options = parser.parse_intermixed_args()
     results = {}
-    filled = {column: value for column, _, value in (each.partition("=") for each in given.set)}
-    table = [filled | row for row in read_table(given.table)]
+    filled = {column: value for column, _, value in (pair.partition("=") for pair in options.set)}
+    table = [filled | row for row in read_table(options.table)]
     for name, rows in sweeps(table).items():
-        if (given.sweep and name not in given.sweep) or int(rows[0]["gpus"]) > given.most_gpus:
+        if (options.sweep and name not in options.sweep) or int(rows[0]["gpus"]) > options.most_gpus:
             continue
-        if given.plan:
-            results[name] = planned_first([row for row in table if _sweep(row) == name], given.settings, given.top)
+        if options.plan:
+            results[name] = planned_first([row for row in table if _sweep(row) == name], options.settings, options.top)
         else:
-            most_s = float("inf") if given.within is None else (1 + given.within) * min(map(_step_s, rows))
-            results[name] = ranked_first([row for row in rows if _step_s(row) <= most_s], given.settings)
+            most_s = float("inf") if options.within is None else (1 + options.within) * min(map(_step_s, rows))
+            results[name] = ranked_first([row for row in rows if _step_s(row) <= most_s], options.settings)
         print(name, results[name], file=sys.stderr)
-    print(json.dumps({"benchmark": "best_layouts", "within": given.within, **results}))
+    print(json.dumps({"benchmark": "best_layouts", "within": options.within, **results}))
 
 
 if __name__ == "__main__":

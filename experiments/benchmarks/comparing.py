@@ -43,16 +43,16 @@ def template(folder: Path) -> dict[str, Any]:
 
 def copy(run: dict[str, Any], folder: Path) -> None:
     """Write copies of the run that appear to be others."""
-    for place, (algorithm, (clock, (kind, counts, hardware)), seed) in enumerate(
+    for index, (algorithm, (clock, (kind, clock_kind, hardware)), seed) in enumerate(
         product(ALGORITHMS, CLOCKS.items(), range(SEEDS))
     ):
-        who = {"id": f"a{place:09d}", "name": f"{clock}-{algorithm}-cpu-w4-s{seed}", "kind": kind}
+        identity = {"id": f"a{index:09d}", "name": f"{clock}-{algorithm}-cpu-w4-s{seed}", "kind": kind}
         twins = {"pair_id": f"{algorithm} {seed}", "tags": [algorithm, hardware, "digits_mlp"]}
-        manifest = run["manifest"] | who | twins | {"clock": counts, "seed": seed}
-        summary = run["summary"] | {f"run/{key}": value for key, value in who.items()} | {"time/clock": counts}
-        time_s = (1 + place // SEEDS) * (1 + seed / 50)
+        manifest = run["manifest"] | identity | twins | {"clock": clock_kind, "seed": seed}
+        summary = run["summary"] | {f"run/{key}": value for key, value in identity.items()} | {"time/clock": clock_kind}
+        time_s = (1 + index // SEEDS) * (1 + seed / 50)
         summary |= {"target/value": 1.0, "target/reached": True, "target/time_s": time_s, "time/run_s": 2 * time_s}
-        directory = folder / f"{place}-{algorithm}"
+        directory = folder / f"{index}-{algorithm}"
         directory.mkdir(parents=True)
         (directory / "manifest.json").write_text(json.dumps(manifest, indent=2))
         (directory / "summary.json").write_text(json.dumps(summary, indent=2))
@@ -62,20 +62,20 @@ def copy(run: dict[str, Any], folder: Path) -> None:
 def copy_grid(run: dict[str, Any], folder: Path) -> None:
     """Write copies of the run that appear to be the 400 jobs of a sweep over four settings."""
     grid = product(ALGORITHMS, (2, 4, 8, 16, 32), (1e6, 1e7, 1e8, 1e9), (0.01, 0.03, 0.1, 0.3))
-    for place, (algorithm, workers, bandwidth, rate) in enumerate(grid):
+    for index, (algorithm, workers, bandwidth, rate) in enumerate(grid):
         manifest = deepcopy(run["manifest"])
-        manifest |= {"id": f"a{place:09d}", "name": f"sim-{algorithm}-cpu-w{workers}-s0", "pair_id": str(place)}
+        manifest |= {"id": f"a{index:09d}", "name": f"sim-{algorithm}-cpu-w{workers}-s0", "pair_id": str(index)}
         manifest |= {"tags": [algorithm, "sim_cpu", "digits_mlp"], "num_workers": workers, "suited": []}
         manifest["config"]["algorithm"]["learning_rate"] = rate
         manifest["config"]["hardware"]["network"]["bandwidth_bytes_per_s"] = bandwidth
-        time_s = (1 + place % 7 / 10) / workers
+        time_s = (1 + index % 7 / 10) / workers
         summary = run["summary"] | {"run/id": manifest["id"], "run/num_workers": workers, "time/run_s": 2 * time_s}
         summary |= {"target/value": 1.0, "target/reached": True, "target/decided": True, "target/time_s": time_s}
         rows = []
         for number in range(20):
             progress = {"progress/epoch": number, "progress/update": 10 * number, "time/run_s": number * time_s / 10}
             rows.append(json.dumps(json.loads(run["row"]) | progress | {"train/loss": 2 / (1 + number / 10)}))
-        directory = folder / str(place)
+        directory = folder / str(index)
         directory.mkdir(parents=True)
         (directory / "manifest.json").write_text(json.dumps(manifest, indent=2))
         (directory / "summary.json").write_text(json.dumps(summary, indent=2))
@@ -100,11 +100,11 @@ def main() -> None:
         copy(run, runs)
         copy_grid(run, Path(folder) / "grid")
         table = "-m", "harness.compare", str(runs)
-        found = {"python_s": seconds("-c", ""), "table_s": seconds(*table)}
-        found["report_s"] = seconds(*table, "--html", str(Path(folder) / "report.html"))
+        times_s = {"python_s": seconds("-c", ""), "table_s": seconds(*table)}
+        times_s["report_s"] = seconds(*table, "--html", str(Path(folder) / "report.html"))
         grid = "-m", "harness.compare", str(Path(folder) / "grid"), "--html", str(Path(folder) / "grid.html")
-        found["grid_report_s"] = seconds(*grid, repeats=3)
-    print(json.dumps({"benchmark": "comparing", **{name: round(value, 3) for name, value in found.items()}}))
+        times_s["grid_report_s"] = seconds(*grid, repeats=3)
+    print(json.dumps({"benchmark": "comparing", **{name: round(value, 3) for name, value in times_s.items()}}))
 
 
 if __name__ == "__main__":

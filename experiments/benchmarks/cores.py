@@ -46,17 +46,19 @@ def measure_real(folder: Path, repeats: int) -> dict[str, float]:
         case = manifest["tags"][0], manifest["num_workers"], manifest["config"]["hardware"]["transport"]
         epochs_s[case][manifest["seed"]] = json.loads(file.read_text())["perf/time_per_epoch_s"]
     sequential_s = epochs_s[REAL["sgd"]]
-    ratios = {name: [sequential_s[seed] / each for seed, each in epochs_s[case].items()] for name, case in REAL.items()}
-    return {name: round(statistics.median(each), 2) for name, each in ratios.items() if name != "sgd"}
+    ratios = {
+        name: [sequential_s[seed] / epoch_s for seed, epoch_s in epochs_s[case].items()] for name, case in REAL.items()
+    }
+    return {name: round(statistics.median(speedups), 2) for name, speedups in ratios.items() if name != "sgd"}
 
 
 def main() -> None:
     """Print one JSON line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--repeats", type=int, default=5)
-    given = parser.parse_args()
+    options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        print(json.dumps({"benchmark": "cores", **measure_real(Path(folder), given.repeats)}))
+        print(json.dumps({"benchmark": "cores", **measure_real(Path(folder), options.repeats)}))
 
 
 if __name__ == "__main__":

@@ -61,7 +61,7 @@ def plain(num_workers: int, steps: int, on_gpu: bool) -> float:
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
     loader = DataLoader(Images(), BATCH, shuffle=True, num_workers=num_workers, pin_memory=on_gpu)
     for step, batch in zip(range(1, steps + 1), loader, strict=False):
-        images, labels = (each.to(device, non_blocking=True) for each in batch)
+        images, labels = (tensor.to(device, non_blocking=True) for tensor in batch)
         optimizer.zero_grad()
         (loss := nn.functional.cross_entropy(model(images), labels)).backward()
         optimizer.step()
@@ -73,8 +73,8 @@ def plain(num_workers: int, steps: int, on_gpu: bool) -> float:
 
 def twinclock(num_workers: int, steps: int, on_gpu: bool) -> tuple[float, float]:
     """Return the samples per second of a run, and the fraction of its time in which it waited for data."""
-    named = {"model": f"{HERE}.network", "dataset": f"{HERE}.Images", "loss": "torch.nn.CrossEntropyLoss"}
-    words = ["problem=custom", *(f"problem.{key}={{_target_:{target}}}" for key, target in named.items())]
+    targets = {"model": f"{HERE}.network", "dataset": f"{HERE}.Images", "loss": "torch.nn.CrossEntropyLoss"}
+    words = ["problem=custom", *(f"problem.{key}={{_target_:{target}}}" for key, target in targets.items())]
     words += ["algorithm=sgd", f"algorithm.batch_size={BATCH}", "algorithm.learning_rate=0.01", "tracking=none"]
     words += [f"hardware={'gpus' if on_gpu else 'cpu'}", "hardware.num_workers=1", f"loader.num_workers={num_workers}"]
     words += [f"budget.steps={steps}", f"budget.observations={PARTS}", "problem.counting=never"]
@@ -94,16 +94,19 @@ def main() -> None:
     parser.add_argument("--steps", type=int, default=150)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--gpu", action="store_true")
-    given = parser.parse_args()
-    found = {}
-    for count in given.num_workers:
-        arguments = count, given.steps, given.gpu
-        rounds = [(twinclock(*arguments), plain(*arguments)) for _ in range(given.rounds)]
-        ours, data_frac = max(each[0] for each in rounds)
-        theirs = max(each[1] for each in rounds)
-        rates = {"twinclock_samples_per_s": round(ours), "dataloader_samples_per_s": round(theirs)}
-        found[f"num_workers={count}"] = rates | {"ratio": round(ours / theirs, 3), "data_frac": round(data_frac, 3)}
-    print(json.dumps(found))
+    options = parser.parse_args()
+    figures = {}
+    for count in options.num_workers:
+        arguments = count, options.steps, options.gpu
+        rounds = [(twinclock(*arguments), plain(*arguments)) for _ in range(options.rounds)]
+        run_rate, data_frac = max(pair[0] for pair in rounds)
+        plain_rate = max(pair[1] for pair in rounds)
+        rates = {"twinclock_samples_per_s": round(run_rate), "dataloader_samples_per_s": round(plain_rate)}
+        figures[f"num_workers={count}"] = rates | {
+            "ratio": round(run_rate / plain_rate, 3),
+            "data_frac": round(data_frac, 3),
+        }
+    print(json.dumps(figures))
 
 
 if __name__ == "__main__":

@@ -52,26 +52,31 @@ def compared(setup: Setup, case: tuple[float, float, float, float], seeds: int) 
     times_s = []
     info = describe_run(setup, {}, None)
     for seed in range(seeds):
-        own = replace(setup, settings=replace(setup.settings, seed=seed))
+        seeded = replace(setup, settings=replace(setup.settings, seed=seed))
         with tempfile.TemporaryDirectory() as folder:
-            outcome = execute_setup(own, info, "", Progress(Console(file=io.StringIO())), Curves(Record(Path(folder))))
+            outcome = execute_setup(
+                seeded, info, "", Progress(Console(file=io.StringIO())), Curves(Record(Path(folder)))
+            )
         if outcome.failure is not None:
             raise outcome.failure
         times_s.append(outcome.summary["time/run_s"])
     mean_s = statistics.fmean(times_s)
     error_s = statistics.stdev(times_s) / seeds**0.5
-    found = {"simulated": STEPS * work_s / mean_s, "exact": STEPS * work_s / expected_s}
-    return found | {"standard_error": found["simulated"] * error_s / mean_s, "errors": (expected_s - mean_s) / error_s}
+    goodputs = {"simulated": STEPS * work_s / mean_s, "exact": STEPS * work_s / expected_s}
+    return goodputs | {
+        "standard_error": goodputs["simulated"] * error_s / mean_s,
+        "errors": (expected_s - mean_s) / error_s,
+    }
 
 
 def main(seeds: int) -> None:
     """Print one JSON line."""
-    found = {}
+    figures = {}
     for case in CASES:
         setup = check_setup(build_setup(composed(overrides(*case), as_hydra=True)))[0]
         name = "T={},C={},R={},M={}".format(*case)
-        found[name] = {key: round(value, 4) for key, value in compared(setup, case, seeds).items()}
-    print(json.dumps({"benchmark": "goodput", "seeds": seeds, **found}))
+        figures[name] = {key: round(value, 4) for key, value in compared(setup, case, seeds).items()}
+    print(json.dumps({"benchmark": "goodput", "seeds": seeds, **figures}))
 
 
 if __name__ == "__main__":

@@ -45,8 +45,8 @@ _DTYPES = {"bf16": torch.bfloat16, "fp8": torch.float8_e4m3fn}
 @cache
 def machine(gpu: str, num_workers: int = 1) -> Any:
     """Return `hardware=sim_dgx` with these GPUs."""
-    chosen = ["hardware=sim_dgx", f"hardware/compute={gpu}", f"hardware.num_workers={num_workers}"]
-    return build(composed(chosen).hardware, "hardware")
+    settings = ["hardware=sim_dgx", f"hardware/compute={gpu}", f"hardware.num_workers={num_workers}"]
+    return build(composed(settings).hardware, "hardware")
 
 
 def matmul_s(row: Row) -> tuple[float, float]:
@@ -116,7 +116,7 @@ def compared(path: Path, gpu: str | None) -> dict[str, dict[str, float]]:
             kind += ["between hosts"] if int(row["gpus"]) > 8 else []
             kind.append(f"{'from' if int(row['bytes']) >= 2**22 else 'below'} 4 MiB")
         errors.setdefault(", ".join(kind), []).append(predicted_s / measured_s - 1)
-    return {name: errors_of(each) for name, each in errors.items()}
+    return {name: errors_of(kind_errors) for name, kind_errors in errors.items()}
 
 
 def main() -> None:

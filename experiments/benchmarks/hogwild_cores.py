@@ -80,11 +80,11 @@ def main() -> None:
     parser.add_argument("what", choices=["word2vec", "crowd"])
     parser.add_argument("overrides", nargs="*")
     parser.add_argument("--repeats", type=int, default=7)
-    given = parser.parse_intermixed_args()
-    if given.what == "word2vec" and find_spec("gensim") is None:
+    options = parser.parse_intermixed_args()
+    if options.what == "word2vec" and find_spec("gensim") is None:
         parser.error("word2vec is compared with gensim: run pip install gensim")
-    compare = compare_with_gensim if given.what == "word2vec" else compare_crowd
-    print(json.dumps({"benchmark": "hogwild_cores", given.what: short(compare(given.repeats, given.overrides))}))
+    compare = compare_with_gensim if options.what == "word2vec" else compare_crowd
+    print(json.dumps({"benchmark": "hogwild_cores", options.what: short(compare(options.repeats, options.overrides))}))
 
 
 if __name__ == "__main__":

@@ -113,11 +113,11 @@ def passes(rows: SparseRows, labels: torch.Tensor, folder: Path) -> dict[str, Pa
         model = SGDClassifier(**settings, shuffle=shuffle, fit_intercept=False, max_iter=1, tol=None)
         return lambda: model.fit(matrix, signs)
 
-    found = {"storage_order": ours(stored), "index_order": ours(index)}
-    found |= {"sklearn_unshuffled": sklearn(shuffle=False), "sklearn_default": sklearn(shuffle=True)}
-    if (c := in_c(rows, labels, folder)) is not None:
-        found |= {"c_storage_order": lambda: c(stored), "c_index_order": lambda: c(index)}
-    return found
+    by_name = {"storage_order": ours(stored), "index_order": ours(index)}
+    by_name |= {"sklearn_unshuffled": sklearn(shuffle=False), "sklearn_default": sklearn(shuffle=True)}
+    if (c_pass := in_c(rows, labels, folder)) is not None:
+        by_name |= {"c_storage_order": lambda: c_pass(stored), "c_index_order": lambda: c_pass(index)}
+    return by_name
 
 
 def main() -> None:
@@ -135,15 +135,15 @@ def main() -> None:
                 begin_s = time.perf_counter()
                 run()
                 seconds.setdefault(name, []).append(time.perf_counter() - begin_s)
-    each_ns = {name: 1e9 * statistics.median(times[1:]) / len(rows.values) for name, times in seconds.items()}
+    cost_ns = {name: 1e9 * statistics.median(times[1:]) / len(rows.values) for name, times in seconds.items()}
     ratios = {
-        "sklearn_unshuffled_over_storage_order": each_ns["sklearn_unshuffled"] / each_ns["storage_order"],
-        "sklearn_default_over_storage_order": each_ns["sklearn_default"] / each_ns["storage_order"],
+        "sklearn_unshuffled_over_storage_order": cost_ns["sklearn_unshuffled"] / cost_ns["storage_order"],
+        "sklearn_default_over_storage_order": cost_ns["sklearn_default"] / cost_ns["storage_order"],
     }
-    if "c_storage_order" in each_ns:
-        ratios["storage_order_over_c"] = each_ns["storage_order"] / each_ns["c_storage_order"]
-        ratios["index_order_over_c"] = each_ns["index_order"] / each_ns["c_index_order"]
-    figures = {"ns_per_nonzero": each_ns, "ratios": ratios}
+    if "c_storage_order" in cost_ns:
+        ratios["storage_order_over_c"] = cost_ns["storage_order"] / cost_ns["c_storage_order"]
+        ratios["index_order_over_c"] = cost_ns["index_order"] / cost_ns["c_index_order"]
+    figures = {"ns_per_nonzero": cost_ns, "ratios": ratios}
     rounded = {name: {key: round(value, 3) for key, value in group.items()} for name, group in figures.items()}
     print(json.dumps({"benchmark": "kernels", "nonzeros": len(rows.values), "rounds": ROUNDS, **rounded}))
 

@@ -30,13 +30,13 @@ RUN += " problem=transformer_8b problem.fake=false problem.dtype=float32 target.
 
 def peaks_below(pid: int) -> dict[int, int]:
     """Return the peak resident bytes so far of a process and of all its descendants."""
-    found = {}
+    peaks = {}
     with suppress(OSError, IndexError):  # it has ended
-        found[pid] = 1024 * int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+        peaks[pid] = 1024 * int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0])
         for children in Path(f"/proc/{pid}/task").glob("*/children"):
             for child in children.read_text().split():
-                found |= peaks_below(int(child))
-    return found
+                peaks |= peaks_below(int(child))
+    return peaks
 
 
 def watched(command: list[str], file: Path) -> tuple[int, float]:
@@ -76,22 +76,25 @@ def main() -> None:
     for name, default in (("workers", 8), ("layers", 16), ("repeats", 1)):
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("overrides", nargs="*")
-    given = parser.parse_args()
+    options = parser.parse_args()
     pairs = []
-    sizes = {"vocabulary": 32000, "layers": given.layers, "width": 1024, "hidden": 2816, "heads": 16, "context": 32}
-    for _ in range(given.repeats):
-        with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:
+    sizes = {"vocabulary": 32000, "layers": options.layers, "width": 1024, "hidden": 2816, "heads": 16, "context": 32}
+    for _ in range(options.repeats):
+        with tempfile.TemporaryDirectory() as plain_dir, tempfile.TemporaryDirectory() as run_dir:
             pairs.append(
-                (plain(given.workers, sizes, Path(one)), harness(given.workers, sizes, Path(other), given.overrides))
+                (
+                    plain(options.workers, sizes, Path(plain_dir)),
+                    harness(options.workers, sizes, Path(run_dir), options.overrides),
+                )
             )
-            model_bytes = sum(each.stat().st_size for each in Path(other, "run").glob("model*.safetensors"))
+            model_bytes = sum(file.stat().st_size for file in Path(run_dir, "run").glob("model*.safetensors"))
     figures = {
-        "plain_peak_bytes": statistics.median(theirs[0] for theirs, _ in pairs),
-        "peak_over_plain": round(statistics.median(ours[0] / theirs[0] for theirs, ours in pairs), 3),
-        "plain_first_step_s": round(statistics.median(theirs[1] for theirs, _ in pairs), 1),
-        "first_step_later_s": round(statistics.median(ours[1] - theirs[1] for theirs, ours in pairs), 1),
+        "plain_peak_bytes": statistics.median(script[0] for script, _ in pairs),
+        "peak_over_plain": round(statistics.median(run[0] / script[0] for script, run in pairs), 3),
+        "plain_first_step_s": round(statistics.median(script[1] for script, _ in pairs), 1),
+        "first_step_later_s": round(statistics.median(run[1] - script[1] for script, run in pairs), 1),
     }
-    print(json.dumps({"benchmark": "large_model", "model_bytes": model_bytes, **vars(given), **figures}))
+    print(json.dumps({"benchmark": "large_model", "model_bytes": model_bytes, **vars(options), **figures}))
 
 
 if __name__ == "__main__":

@@ -68,7 +68,7 @@ def build_passes(case: Case) -> Callable[[], object]:
     """Return a function that runs a layer forward and backward."""
     layer, arguments = case
     parameters = list(layer.parameters()) if isinstance(layer, nn.Module) else []
-    leaves = [each for each in dict.fromkeys([*arguments, *parameters]) if each.requires_grad]
+    leaves = [tensor for tensor in dict.fromkeys([*arguments, *parameters]) if tensor.requires_grad]
 
     def run_forward() -> torch.Tensor:
         output = layer(*arguments)
@@ -92,14 +92,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--compute", default="laptop_core")
     parser.add_argument("names", nargs="*", metavar="NAME", help="only the layers with one of these in their name")
-    given = parser.parse_args()
+    options = parser.parse_args()
     torch.set_num_threads(1)
     torch.manual_seed(0)
     keep_freed_memory()  # as real workers do
-    cases = {name: case for name, case in list_cases().items() if any(part in name for part in given.names or [""])}
+    cases = {name: case for name, case in list_cases().items() if any(part in name for part in options.names or [""])}
     layers = {name: build_passes(case) for name, case in cases.items()}
     times_s = time_calls(list_probes() | layers)
-    device = build_device(given.compute, times_s)
+    device = build_device(options.compute, times_s)
     ratios = {}
     unpriced = Counter[str]()
     for name, passes in layers.items():
@@ -107,8 +107,8 @@ def main() -> None:
         ratios[name] = round(times_s[name] / price_s, 2)
         unpriced += without_price
     factors = {name: max(ratio, 1 / ratio) for name, ratio in ratios.items()}
-    found = {
-        "compute": given.compute,
+    figures = {
+        "compute": options.compute,
         "flops_per_s": device.flops_per_s["float32"],
         "bytes_per_s": device.memory_bytes_per_s,
         "layers": len(ratios),
@@ -118,7 +118,7 @@ def main() -> None:
         "unpriced": sorted(unpriced),
         "real_over_price": ratios,
     }
-    print(json.dumps(found))
+    print(json.dumps(figures))
 
 
 if __name__ == "__main__":

@@ -48,8 +48,8 @@ class _Counted(Curves):
 
 def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
     """Return the seconds of an epoch, and the rows that came during the run."""
-    own = [f"budget.observations={points}", *(["target.resolution=null"] if points == 2 else [])]
-    setup = check_setup(build_setup(composed([*COMMON, *overrides, *own], as_hydra=True)))[0]
+    measuring = [f"budget.observations={points}", *(["target.resolution=null"] if points == 2 else [])]
+    setup = check_setup(build_setup(composed([*COMMON, *overrides, *measuring], as_hydra=True)))[0]
     curves = _Counted()
     outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())), curves)
     if outcome.failure is not None:
@@ -59,14 +59,17 @@ def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
 
 def main(pairs: int, names: Sequence[str]) -> None:
     """Print one JSON line."""
-    found = {}
+    figures = {}
     for name in names:
         overrides = CASES[name]
         runs = [{points: measured(overrides, points) for points in (40, 2)[:: (-1) ** pair]} for pair in range(pairs)]
-        ratios = sorted(each[40][0] / each[2][0] for each in runs)
-        found[name] = {"ratio": round(statistics.median(ratios), 4), "range": [round(ratios[at], 3) for at in (0, -1)]}
-        found[name]["live_rows"] = statistics.median(each[40][1] for each in runs)
-    print(json.dumps({"benchmark": "live", "pairs": pairs, **found}))
+        ratios = sorted(pair[40][0] / pair[2][0] for pair in runs)
+        figures[name] = {
+            "ratio": round(statistics.median(ratios), 4),
+            "range": [round(ratios[at], 3) for at in (0, -1)],
+        }
+        figures[name]["live_rows"] = statistics.median(pair[40][1] for pair in runs)
+    print(json.dumps({"benchmark": "live", "pairs": pairs, **figures}))
 
 
 if __name__ == "__main__":

@@ -89,17 +89,17 @@ def compare(path: Path) -> dict[str, float]:
         with tempfile.TemporaryDirectory(dir=path.parent, prefix=f"cache-{repeat}-") as cache:
             for loader in runs:
                 runs[loader].append(in_new_process(loader, path, Path(cache)))
-    found = {
-        f"{loader}_{name}": statistics.median(run[name] for run in each)
-        for loader, each in runs.items()
+    medians = {
+        f"{loader}_{name}": statistics.median(run[name] for run in loader_runs)
+        for loader, loader_runs in runs.items()
         for name in ("s", "mb")
     }
     ratios = {
-        "time_ratio": found["first_s"] / found["sklearn_s"],
-        "memory_ratio": found["first_mb"] / found["sklearn_mb"],
-        "again_to_first": found["again_s"] / found["first_s"],
+        "time_ratio": medians["first_s"] / medians["sklearn_s"],
+        "memory_ratio": medians["first_mb"] / medians["sklearn_mb"],
+        "again_to_first": medians["again_s"] / medians["first_s"],
     }
-    return {name: round(value, 3) for name, value in (found | ratios).items()}
+    return {name: round(value, 3) for name, value in (medians | ratios).items()}
 
 
 def main() -> None:

@@ -33,8 +33,11 @@ TOLERANCE = 0.1  # of the time that is not computing, within which a prediction 
 SITES = ("hardware=sim_sites", "hardware/compute=h100", "problem=transformer_8b", "problem.vocabulary=32000")
 TABLE = (
     *SITES,
-    *(f"problem.{each}" for each in ("layers=48", "hidden=11008", "key_value_heads=32", "context=5696")),  # 0.8 s
-    *(f"hardware.network.{each}" for each in ("devices_per_host=1", "bandwidth_bytes_per_s=1e12", "site_latency_s=0")),
+    *(f"problem.{setting}" for setting in ("layers=48", "hidden=11008", "key_value_heads=32", "context=5696")),  # 0.8 s
+    *(
+        f"hardware.network.{setting}"
+        for setting in ("devices_per_host=1", "bandwidth_bytes_per_s=1e12", "site_latency_s=0")
+    ),
     *("hardware.num_workers=2", "hardware.compute.memory_bytes=null", "hardware.protocol.device_share=0"),
     "algorithm/optimizer=sgd",
 )
@@ -49,7 +52,7 @@ METHODS = {  # the settings, and the published Gb/s
 }
 OPEN_DILOCO = (
     *SITES,
-    *(f"problem.{each}" for each in ("layers=22", "width=2048", "hidden=5632", "key_value_heads=4", "context=1024")),
+    *(f"problem.{size}" for size in ("layers=22", "width=2048", "hidden=5632", "key_value_heads=4", "context=1024")),
     *("algorithm=diloco", "algorithm/inner=fsdp", "algorithm.period=2"),
     f"hardware.network.site_bandwidth_bytes_per_s={0.127 * GIGABIT}",
 )
@@ -75,7 +78,7 @@ def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float
     >>> [round(each, 1) for each in needed(lambda bandwidth: 2 / bandwidth, 0.5)]
     [2.0, 8.0, 18.0, 38.0, 198.0]
     """
-    points = [(1 / each, waiting_at(each)) for each in (start, 1.5 * start)]
+    points = [(1 / bandwidth, waiting_at(bandwidth)) for bandwidth in (start, 1.5 * start)]
     for utilisation in UTILISATIONS:
         allowed = 1 / utilisation - 1
         while True:
@@ -89,14 +92,17 @@ def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float
 
 def main() -> None:
     """Print one JSON line."""
-    found: dict[str, Any] = {"benchmark": "low_communication"}
-    found["step_s"] = predicted("predicted/inner_step_s", *TABLE, *METHODS["DiLoCo"][0])
+    figures: dict[str, Any] = {"benchmark": "low_communication"}
+    figures["step_s"] = predicted("predicted/inner_step_s", *TABLE, *METHODS["DiLoCo"][0])
     for name, (settings, published) in METHODS.items():
-        ours = list(needed(partial(waiting, settings), published[0] / 2))
-        found[name] = {"gigabits_per_s": ours, "over_published": [a / b for a, b in zip(ours, published, strict=True)]}
+        bandwidths = list(needed(partial(waiting, settings), published[0] / 2))
+        figures[name] = {
+            "gigabits_per_s": bandwidths,
+            "over_published": [a / b for a, b in zip(bandwidths, published, strict=True)],
+        }
     exchange_s = predicted("predicted/exchange_s", *OPEN_DILOCO)
-    found["OpenDiLoCo"] = {"exchange_s": exchange_s, "error": exchange_s / MEASURED_S - 1}
-    print(json.dumps(short(found)))
+    figures["OpenDiLoCo"] = {"exchange_s": exchange_s, "error": exchange_s / MEASURED_S - 1}
+    print(json.dumps(short(figures)))
 
 
 if __name__ == "__main__":

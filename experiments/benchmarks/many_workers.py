@@ -148,18 +148,18 @@ def measure_steps(repeats: int) -> dict[str, float]:
     cases["mnist1d"] = train_simulated, build_parts("all_reduce", 8, "problem=mnist1d"), 8
     for name in ALGORITHMS:
         cases |= {f"{name}:{count}": (train_simulated, build_parts(name, count, *TINY), count) for count in WORKERS}
-    found = defaultdict(list)
+    figures = defaultdict(list)
     for _ in range(repeats):
         for name, (train, parts, round_steps) in cases.items():
             time_bare = partial(time_bare_step, parts["problem"], parts["algorithm"].batch_size)
             before_s = time_bare()
             step_s = time_step(parts["problem"], partial(train, parts), round_steps)
             bare_s = (before_s + time_bare()) / 2
-            found[name].append(step_s / bare_s)
+            figures[name].append(step_s / bare_s)
             if name != "mnist1d":
-                found["bare_step_us"].append(bare_s * 1e6)
-        found["federated_over_pfl"].append(found["federated"][-1] / found["pfl"][-1])
-    return {name: round(statistics.median(each), 2) for name, each in found.items()}
+                figures["bare_step_us"].append(bare_s * 1e6)
+        figures["federated_over_pfl"].append(figures["federated"][-1] / figures["pfl"][-1])
+    return {name: round(statistics.median(values), 2) for name, values in figures.items()}
 
 
 def time_command(algorithm: str, workers: int, folder: Path) -> float:
@@ -172,13 +172,13 @@ def time_command(algorithm: str, workers: int, folder: Path) -> float:
 
 def measure_start(repeats: int) -> dict[str, float]:
     """Return the time of each algorithm's command on 512 workers, over that on 8."""
-    found = {}
+    ratios = {}
     with tempfile.TemporaryDirectory() as folder:
         for name in ALGORITHMS:
             time_on = partial(time_command, name, folder=Path(folder))
             time_on(512)  # it fills the caches of compiled code
-            found[name] = round(statistics.median(time_on(512) / time_on(8) for _ in range(repeats)), 2)
-    return found
+            ratios[name] = round(statistics.median(time_on(512) / time_on(8) for _ in range(repeats)), 2)
+    return ratios
 
 
 def draw_steps(found: dict[str, float]) -> go.Figure:
@@ -204,12 +204,12 @@ def main() -> None:
     parser.add_argument("part", nargs="?", choices=parts, help="both, unless one is named")
     parser.add_argument("--repeats", type=int, default=5)
     parser.add_argument("--picture", type=Path, help="an SVG file for the figure of the steps")
-    given = parser.parse_args()
+    options = parser.parse_args()
     torch.set_num_threads(1)
-    figures = {name: parts[name](given.repeats) for name in ([given.part] if given.part else parts)}
+    figures = {name: parts[name](options.repeats) for name in ([options.part] if options.part else parts)}
     print(json.dumps({"benchmark": "many_workers", **figures}))
-    if given.picture and "steps" in figures:
-        pictures.save(draw_steps(figures["steps"]), given.picture)
+    if options.picture and "steps" in figures:
+        pictures.save(draw_steps(figures["steps"]), options.picture)
 
 
 if __name__ == "__main__":

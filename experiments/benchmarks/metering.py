@@ -97,11 +97,15 @@ def main() -> None:
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("script", nargs="?", default=DEFAULT)
     parser.add_argument("rest", nargs=argparse.REMAINDER, metavar="arguments")
-    given = parser.parse_args()
-    if given.folder is not None:
-        as_rank(given.folder, given)
+    arguments = parser.parse_args()
+    if arguments.folder is not None:
+        as_rank(arguments.folder, arguments)
     else:
-        print(json.dumps({"script": Path(given.script).name, "num_workers": given.num_workers, **measure(given)}))
+        print(
+            json.dumps(
+                {"script": Path(arguments.script).name, "num_workers": arguments.num_workers, **measure(arguments)}
+            )
+        )
 
 
 if __name__ == "__main__":

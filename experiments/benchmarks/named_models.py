@@ -5,8 +5,8 @@ from typing import Any
 
 def _dense(kind: str, layers: int, width: int, hidden: int, heads: int, kv_heads: int, tokens: int) -> dict[str, Any]:
     sizes = {"num_hidden_layers": layers, "hidden_size": width, "intermediate_size": hidden, "vocab_size": tokens}
-    heads_of = {"num_attention_heads": heads, "num_key_value_heads": kv_heads, "head_dim": width // heads}
-    return {"model_type": kind, "tie_word_embeddings": False, "max_position_embeddings": 2**20} | sizes | heads_of
+    attention = {"num_attention_heads": heads, "num_key_value_heads": kv_heads, "head_dim": width // heads}
+    return {"model_type": kind, "tie_word_embeddings": False, "max_position_embeddings": 2**20} | sizes | attention
 
 
 def _qwen3_moe(layers: int, width: int, heads: int, hidden: int) -> dict[str, Any]:
@@ -25,8 +25,8 @@ def _deepseek_v3(heads: int, tokens: int, experts: int, dense_layers: int, group
 
 
 def _gpt_oss(layers: int, experts: int) -> dict[str, Any]:
-    own = {"head_dim": 64, "num_local_experts": experts, "num_experts_per_tok": 4, "sliding_window": 128}
-    return _dense("gpt_oss", layers, 2880, 2880, 64, 8, 201088) | own
+    specifics = {"head_dim": 64, "num_local_experts": experts, "num_experts_per_tok": 4, "sliding_window": 128}
+    return _dense("gpt_oss", layers, 2880, 2880, 64, 8, 201088) | specifics
 
 
 CONFIGS = {
@@ -62,10 +62,10 @@ def causal_flops_per_token(config: dict[str, Any], context: int) -> float:
     148
     """
     width = config["hidden_size"]
-    size = config["head_dim"]
+    head_size = config["head_dim"]
     layers = config["num_hidden_layers"]
-    queries = size * config["num_attention_heads"]
-    keys = size * config["num_key_value_heads"]
+    queries = head_size * config["num_attention_heads"]
+    keys = head_size * config["num_key_value_heads"]
     hidden = config.get("num_experts_per_tok", 1) * config.get("moe_intermediate_size", config["intermediate_size"])
     weights = layers * width * (2 * queries + 2 * keys + 3 * hidden) + width * config["vocab_size"]
     return 6.0 * (weights + layers * queries * context)

@@ -65,7 +65,7 @@ def rows_of(path: Path) -> list[Row]:
             row.setdefault("ep", row["gpus"])
         has = {"float8": "8" in row.get("precision", ""), "context": int(row.get("cp", 1)) > 1}
         has["experts"] = int(row.get("ep", 1)) > 1 or "num_experts_per_tok" in (config_of(row.get("model", "")) or ())
-        row |= {name: "yes" if each else "no" for name, each in (has | {"any": any(has.values())}).items()}
+        row |= {name: "yes" if is_used else "no" for name, is_used in (has | {"any": any(has.values())}).items()}
         row["row"] = str(number)
     return rows
 
@@ -80,11 +80,11 @@ def compared(row: Row, settings: list[str]) -> Compared:
         flops = causal_flops_per_token(config, int(row["seq"])) * int(row["seq"]) * int(row["global_batch"])
         row["step_s"] = str(flops / int(row["gpus"]) / float(row["tflops_per_gpu"]) / 1e12)
     with TemporaryDirectory() as folder:
-        chosen = [*_problem(row, config, Path(folder)), *_hardware(row), *_algorithm(row)]
-        found = compared_with(row, [*chosen, *settings])
-        if not found.fits and "recompute" not in row and row["source"].endswith("Automodel"):
-            return compared_with(row, [*chosen, "algorithm.checkpointing=true", *settings])
-    return found
+        command = [*_problem(row, config, Path(folder)), *_hardware(row), *_algorithm(row)]
+        prediction = compared_with(row, [*command, *settings])
+        if not prediction.fits and "recompute" not in row and row["source"].endswith("Automodel"):
+            return compared_with(row, [*command, "algorithm.checkpointing=true", *settings])
+    return prediction
 
 
 def _check(row: Row) -> None:
@@ -95,8 +95,8 @@ def _check(row: Row) -> None:
     for words, reason in _NOT_MODELLED.items():
         if words in row.get("notes", ""):
             raise Unsupported(reason)
-    for column, known in {"source": list(_PRESETS), "gpu": list(_HARDWARE), "precision": list(_FLOAT8)}.items():
-        if row[column].lower() not in map(str.lower, known):
+    for column, supported in {"source": list(_PRESETS), "gpu": list(_HARDWARE), "precision": list(_FLOAT8)}.items():
+        if row[column].lower() not in map(str.lower, supported):
             raise Unsupported(f"{column} {row[column]}")
 
 
@@ -104,18 +104,18 @@ def _problem(row: Row, config: dict[str, Any], folder: Path) -> list[str]:
     """Return a built-in Llama where the framework has its own, and else the model of transformers."""
     if config["model_type"] == "llama" and row["task"] == "pretrain":
         sizes = {name: config[key] for name, key in _SIZES.items()} | {"samples": 2 * int(row["global_batch"])}
-        own = [f"{name}={size}" for name, size in sizes.items()]
-        return ["problem=transformer_8b", *(f"problem.{each}" for each in (*own, f"context={row['seq']}"))]
+        settings = [f"{name}={size}" for name, size in sizes.items()]
+        return ["problem=transformer_8b", *(f"problem.{setting}" for setting in (*settings, f"context={row['seq']}"))]
     (folder / "config.json").write_text(json.dumps(config))
-    own = [f"model={folder / 'config.json'}", "fake=true", "dtype=bfloat16", f"context={row['seq']}"]
-    own += ["lora_rank=16", f"lora_modules={_ADAPTED}"] if row["task"] == "lora" else []
-    return ["problem=huggingface", *(f"problem.{each}" for each in own)]
+    settings = [f"model={folder / 'config.json'}", "fake=true", "dtype=bfloat16", f"context={row['seq']}"]
+    settings += ["lora_rank=16", f"lora_modules={_ADAPTED}"] if row["task"] == "lora" else []
+    return ["problem=huggingface", *(f"problem.{setting}" for setting in settings)]
 
 
 def _hardware(row: Row) -> list[str]:
-    chosen = [f"hardware={_HARDWARE[row['gpu']]}", f"hardware/compute={row['gpu']}"]
+    settings = [f"hardware={_HARDWARE[row['gpu']]}", f"hardware/compute={row['gpu']}"]
     weaker = _H100_OF_500_W if "500 W" in row.get("notes", "") else {}
-    return [*chosen, f"hardware.num_workers={row['gpus']}", *(f"hardware.compute.{k}={v}" for k, v in weaker.items())]
+    return [*settings, f"hardware.num_workers={row['gpus']}", *(f"hardware.compute.{k}={v}" for k, v in weaker.items())]
 
 
 def _algorithm(row: Row) -> list[str]:
@@ -123,18 +123,20 @@ def _algorithm(row: Row) -> list[str]:
     is_titan = row["source"] == "pytorch/torchtitan"
     mesh = {axis: int(row.get(column, 1)) for axis, column in (("tensor", "tp"), ("pipeline", "pp"), ("context", "cp"))}
     samples = int(row["global_batch"]) * mesh["tensor"] * mesh["pipeline"] * mesh["context"] // int(row["gpus"])
-    passes = min(mesh["pipeline"], samples) if is_titan else max(1, samples // int(row.get("micro_batch", 1)))
+    micro_batches = min(mesh["pipeline"], samples) if is_titan else max(1, samples // int(row.get("micro_batch", 1)))
     stages = int(row.get("vp", 2 if "interleaved" in notes else 1)) if mesh["pipeline"] > 1 else 1
     recompute = row.get("recompute", "")  # recomputed norms and activations cost next to no time
-    kind = "true" if recompute == "full" else "selective" if recompute == "selective" or "moe" in recompute else "false"
-    own = [f"mesh.{axis}={size}" for axis, size in (mesh | {"expert": int(row.get("ep", 1))}).items()]
-    own += [f"batch_size={samples}", f"micro_batches={passes}", f"checkpointing={kind}"]
-    own += [f"shard_data={row.get('sharding') == 'fsdp'}", f"float8={_FLOAT8[row['precision'].lower()]}"]
-    own += (["tensor_overlap=all"] if "async TP" in notes else []) + (["fused=false"] if "eager" in notes else [])
-    own += ["expert_dispatch=per_expert"] if "A2A" in notes else []
-    own += [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
-    chosen = [*_PRESETS[row["source"]], *(["algorithm/pipeline_schedule=interleaved"] if stages > 1 else [])]
-    return chosen + [f"algorithm.{each}" for each in own]
+    checkpointing = (
+        "true" if recompute == "full" else "selective" if recompute == "selective" or "moe" in recompute else "false"
+    )
+    settings = [f"mesh.{axis}={size}" for axis, size in (mesh | {"expert": int(row.get("ep", 1))}).items()]
+    settings += [f"batch_size={samples}", f"micro_batches={micro_batches}", f"checkpointing={checkpointing}"]
+    settings += [f"shard_data={row.get('sharding') == 'fsdp'}", f"float8={_FLOAT8[row['precision'].lower()]}"]
+    settings += (["tensor_overlap=all"] if "async TP" in notes else []) + (["fused=false"] if "eager" in notes else [])
+    settings += ["expert_dispatch=per_expert"] if "A2A" in notes else []
+    settings += [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
+    choices = [*_PRESETS[row["source"]], *(["algorithm/pipeline_schedule=interleaved"] if stages > 1 else [])]
+    return choices + [f"algorithm.{setting}" for setting in settings]
 
 
 if __name__ == "__main__":

@@ -52,8 +52,10 @@ def setup(algorithm: str, hidden_sizes: list[int], steps: int) -> Setup:
     sizes = f"problem.hidden_sizes=[{','.join(map(str, hidden_sizes))}]"
     settings = [sizes, "problem.test_fraction=0.2", f"algorithm.batch_size={BATCH}", f"budget.observations={PARTS}"]
     epochs = steps * BATCH * WORKERS / (len(load_digits().target) * 4 // 5)
-    found = build_setup(composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True))
-    return check_setup(found)[0]
+    unchecked = build_setup(
+        composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True)
+    )
+    return check_setup(unchecked)[0]
 
 
 def program(algorithm: str, hidden_sizes: list[int], steps: int) -> Program:
@@ -75,9 +77,9 @@ def measure(steps: Mapping[str, int]) -> dict[str, dict[str, float]]:
     """Return medians over `PAIRS` pairs of each case, with so many steps for each size."""
     pairs: dict[str, list[tuple[float, float]]] = defaultdict(list)
     for _ in range(PAIRS):
-        for (algorithm, size), theirs_s in zip(CASES, script_s(steps), strict=True):
-            pairs[f"{algorithm}, {size}"].append((harness_s(algorithm, size, steps[size]), theirs_s))
-    return {case: _figures(each) for case, each in pairs.items()}
+        for (algorithm, size), script_step_s in zip(CASES, script_s(steps), strict=True):
+            pairs[f"{algorithm}, {size}"].append((harness_s(algorithm, size, steps[size]), script_step_s))
+    return {case: _figures(case_pairs) for case, case_pairs in pairs.items()}
 
 
 def _figures(pairs: list[tuple[float, float]]) -> dict[str, float]:
@@ -86,7 +88,7 @@ def _figures(pairs: list[tuple[float, float]]) -> dict[str, float]:
         "ratio": round(statistics.median(ratios), 3),
         "ratio_min": round(ratios[0], 3),
         "ratio_max": round(ratios[-1], 3),
-        "harness_us_per_step": round(1e6 * statistics.median(ours for ours, _ in pairs)),
+        "harness_us_per_step": round(1e6 * statistics.median(harness for harness, _ in pairs)),
         "script_us_per_step": round(1e6 * statistics.median(script for _, script in pairs)),
     }
 

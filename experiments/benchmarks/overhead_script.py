@@ -58,9 +58,9 @@ def main() -> None:
     """Train every case in turn. Rank 0 prints their seconds."""
     steps = dict(zip(SIZES, map(int, sys.argv[1:]), strict=True))
     dist.init_process_group("gloo")
-    found = [train(dist.get_rank(), algorithm, size, steps[size]) for algorithm, size in CASES]
+    steps_s = [train(dist.get_rank(), algorithm, size, steps[size]) for algorithm, size in CASES]
     if dist.get_rank() == 0:
-        print(json.dumps(found), flush=True)
+        print(json.dumps(steps_s), flush=True)
     dist.barrier()
     os._exit(0)  # torch's own end of DistributedDataParallel and gloo aborts now and then
 

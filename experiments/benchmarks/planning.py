@@ -55,7 +55,7 @@ def planned(plan: Plan, *more: str) -> dict[str, Any]:
         )
         wall_s = time.perf_counter() - begin_s
         entries = json.loads(path.read_text())
-    steps_s = [round(each["step_s"], 4) for each in entries[:5]]
+    steps_s = [round(layout["step_s"], 4) for layout in entries[:5]]
     return {"wall_s": round(wall_s, 1), "layouts": len(entries), "first_steps_s": steps_s}
 
 
@@ -64,12 +64,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"some of {', '.join(PLANS)}; by default all")
     parser.add_argument("--all", action="store_true", help="also simulate every layout that may fit")
-    given = parser.parse_args()
+    options = parser.parse_args()
     results = {}
-    if unknown := [name for name in given.names if name not in PLANS]:
+    if unknown := [name for name in options.names if name not in PLANS]:
         parser.error(f"NAME must be one of {', '.join(PLANS)}, got {unknown[0]}")
-    for name in given.names or PLANS:
-        results[name] = planned(PLANS[name]) | ({"all": planned(PLANS[name], "--all")} if given.all else {})
+    for name in options.names or PLANS:
+        results[name] = planned(PLANS[name]) | ({"all": planned(PLANS[name], "--all")} if options.all else {})
     print(json.dumps({"benchmark": "planning", **results}))
 
 

@@ -31,9 +31,9 @@ MESH = ("algorithm=parallel_3d", "algorithm.sequence_parallel=true", "algorithm/
 
 def mesh(model: str, gpus: int, pipeline: int, micro_batches: int) -> tuple[str, ...]:
     """Return the settings of a model in three dimensions, with micro-batches of one sample."""
-    own = {"mesh.tensor": 8, "mesh.pipeline": pipeline, "batch_size": micro_batches, "micro_batches": micro_batches}
+    layout = {"mesh.tensor": 8, "mesh.pipeline": pipeline, "batch_size": micro_batches, "micro_batches": micro_batches}
     sizes = f"problem=transformer_{model}", f"hardware.num_workers={gpus}", "algorithm.checkpointing=true"
-    return (*MESH, *sizes, *(f"algorithm.{key}={value}" for key, value in own.items()))
+    return (*MESH, *sizes, *(f"algorithm.{key}={value}" for key, value in layout.items()))
 
 
 CASES: dict[str, tuple[str, ...]] = {
@@ -60,16 +60,16 @@ def predicted(setup: Setup) -> dict[str, object]:
     begin_s = time.perf_counter()
     execution = setup.machine.execute(make_program(setup), lambda samples: None)
     host_s = round(time.perf_counter() - begin_s, 1)
-    found = {key.removeprefix("predicted/"): each for key, each in execution.metrics.items() if "predicted/" in key}
-    rounded = {key: float(f"{value:.4g}") if isinstance(value, float) else value for key, value in found.items()}
+    metrics = {key.removeprefix("predicted/"): value for key, value in execution.metrics.items() if "predicted/" in key}
+    rounded = {key: float(f"{value:.4g}") if isinstance(value, float) else value for key, value in metrics.items()}
     failure = {} if execution.failure is None else {"failure": str(execution.failure)}
     return {"host_s": host_s, **rounded, **failure}
 
 
 def main() -> None:
     """Print one JSON line."""
-    settings = [each for each in sys.argv[1:] if "=" in each]
-    names = [each for each in sys.argv[1:] if each not in settings] or list(CASES)
+    settings = [word for word in sys.argv[1:] if "=" in word]
+    names = [word for word in sys.argv[1:] if word not in settings] or list(CASES)
     for module in ("torch._dynamo", "torch.distributed.pipelining"):  # torch would import them during the first case
         import_module(module)
     results = {name: predicted(setup_of((*CASES[name], *settings))) for name in names}

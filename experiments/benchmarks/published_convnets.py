@@ -92,12 +92,12 @@ def summarize_steps(steps: list[Step]) -> dict[str, Any]:
         setup = tuple(cell for column, cell in step.row.items() if column not in ("family", "samples_per_s"))
         rivals[setup].append((step.measured_s, step.predicted_s))
     pairs = [pair for times in rivals.values() for pair in combinations(sorted(times), 2)]
-    kept = [faster[1] < slower[1] for faster, slower in pairs if slower[0] > _TIE * faster[0]]
-    found = {
-        kind: {**errors_of(each), "central_80": np.percentile(each, [10, 90]).round(2).tolist()}
-        for kind, each in errors.items()
+    is_kept = [faster[1] < slower[1] for faster, slower in pairs if slower[0] > _TIE * faster[0]]
+    figures = {
+        kind: {**errors_of(values), "central_80": np.percentile(values, [10, 90]).round(2).tolist()}
+        for kind, values in errors.items()
     }
-    return {**found, "rankings": len(kept), "rankings_kept": sum(kept)}
+    return {**figures, "rankings": len(is_kept), "rankings_kept": sum(is_kept)}
 
 
 def main() -> None:

@@ -55,20 +55,20 @@ class GptBlock(nn.Module):
     def __init__(self, problem: "Gpt", device: torch.device) -> None:
         super().__init__()
         width = problem.width
-        made = {"dtype": getattr(torch, problem.dtype), "device": device}
+        placement = {"dtype": getattr(torch, problem.dtype), "device": device}
         self.head_size = width // problem.heads
         self.dropout = problem.dropout
-        self.attention_norm = nn.LayerNorm(width, **made)
-        self.feed_forward_norm = nn.LayerNorm(width, **made)
-        self.qkv = nn.Linear(width, 3 * width, **made)
-        self.output = nn.Linear(width, width, **made)
-        self.up = nn.Linear(width, problem.hidden, **made)
-        self.down = nn.Linear(problem.hidden, width, **made)
+        self.attention_norm = nn.LayerNorm(width, **placement)
+        self.feed_forward_norm = nn.LayerNorm(width, **placement)
+        self.qkv = nn.Linear(width, 3 * width, **placement)
+        self.output = nn.Linear(width, width, **placement)
+        self.up = nn.Linear(width, problem.hidden, **placement)
+        self.down = nn.Linear(problem.hidden, width, **placement)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Map shape (samples, positions, width) to the same."""
         parts = self.qkv(self.attention_norm(x)).chunk(3, -1)
-        query, key, value = (each.unflatten(-1, (-1, self.head_size)).transpose(1, 2) for each in parts)
+        query, key, value = (part.unflatten(-1, (-1, self.head_size)).transpose(1, 2) for part in parts)
         mixed = scaled_dot_product_attention(query, key, value, dropout_p=self.dropout, is_causal=True)
         x = x + dropout(self.output(mixed.transpose(1, 2).flatten(2)), self.dropout)
         return x + dropout(self.down(gelu(self.up(self.feed_forward_norm(x)))), self.dropout)
@@ -109,5 +109,5 @@ class Gpt(Llama):
     def tensor_plan(self) -> Mapping[str, str]:
         block = {"qkv": "column_qkv", "output": "row", "up": "column", "down": "row"}
         block |= {"attention_norm": "sequence", "feed_forward_norm": "sequence"}
-        plan = {f"{layer}.{name}": how for layer in range(1, self.layers + 1) for name, how in block.items()}
+        plan = {f"{layer}.{name}": style for layer in range(1, self.layers + 1) for name, style in block.items()}
         return plan | {"0": "row", f"{self.layers + 1}.norm": "sequence", f"{self.layers + 1}.output": "column"}

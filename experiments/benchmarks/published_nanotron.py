@@ -22,7 +22,7 @@ from harness.problems.tokens.transformer_layers import Block
 
 def _joined(*parts: nn.Linear) -> nn.Linear:
     weight = parts[0].weight
-    rows = sum(each.out_features for each in parts)
+    rows = sum(part.out_features for part in parts)
     return nn.Linear(weight.size(1), rows, bias=False, dtype=weight.dtype, device=weight.device)
 
 
@@ -60,14 +60,16 @@ class NanotronBlock(nn.Module):
 
     def _attended(self, joined: Tensor) -> Tensor:
         heads = joined.unflatten(-1, (-1, self.head_size))
-        shared = heads.size(2) // (self.group + 2)
+        kv_heads = heads.size(2) // (self.group + 2)
         if self.group == 1:
-            query, key, value = heads.unflatten(2, (3, shared)).movedim(2, 0).contiguous()
+            query, key, value = heads.unflatten(2, (3, kv_heads)).movedim(2, 0).contiguous()
         else:
-            query, key, value = (each.contiguous() for each in heads.split([self.group * shared, shared, shared], 2))
+            query, key, value = (
+                part.contiguous() for part in heads.split([self.group * kv_heads, kv_heads, kv_heads], 2)
+            )
         key, value = torch.stack([key, value]).movedim(0, 2).contiguous().unbind(2)
-        given = _rotated(query, self.rotation), _rotated(key, self.rotation), value
-        query, key, value = (each.transpose(1, 2) for each in given)
+        rotated = _rotated(query, self.rotation), _rotated(key, self.rotation), value
+        query, key, value = (part.transpose(1, 2) for part in rotated)
         mixed = scaled_dot_product_attention(query, key, value, is_causal=True, enable_gqa=True)
         return mixed.transpose(1, 2).flatten(2)
 
@@ -80,11 +82,13 @@ class _CrossEntropy(torch.autograd.Function):
     def forward(ctx: Any, logits: Tensor, targets: Tensor, split: FeatureSplit | None) -> Tensor:
         top = logits.amax(1, keepdim=True)
         softmax = logits - (split.largest(top) if split else top)
-        found = softmax.gather(1, targets)
+        target_logits = softmax.gather(1, targets)
         total = softmax.exp_().sum(1, keepdim=True)
-        found, total = (split.sum(each) if split else each for each in (found, total))
+        target_logits, total = (
+            split.sum(partial_sum) if split else partial_sum for partial_sum in (target_logits, total)
+        )
         ctx.save_for_backward(softmax.div_(total))
-        return total.log() - found
+        return total.log() - target_logits
 
     @staticmethod
     @override
@@ -101,7 +105,7 @@ class NanotronLlama(Llama):
     @override
     def build_model(self, device: torch.device, seed: int) -> nn.Sequential:
         layers = super().build_model(device, seed)
-        return nn.Sequential(*(NanotronBlock(each) if isinstance(each, Block) else each for each in layers))
+        return nn.Sequential(*(NanotronBlock(layer) if isinstance(layer, Block) else layer for layer in layers))
 
     @override
     def objective(self, outputs: Any, targets: Tensor) -> Tensor:
@@ -115,7 +119,7 @@ class NanotronLlama(Llama):
     def tensor_plan(self) -> Mapping[str, str]:
         block = {"qkv": "column", "output": "row", "gate_up": "column", "down": "row"}
         block |= {"attention_norm": "sequence", "feed_forward_norm": "sequence"}
-        plan = {f"{layer}.{name}": how for layer in range(1, self.layers + 1) for name, how in block.items()}
+        plan = {f"{layer}.{name}": style for layer in range(1, self.layers + 1) for name, style in block.items()}
         return plan | {"0": "row", f"{self.layers + 1}.norm": "sequence", f"{self.layers + 1}.output": "column"}
 
 

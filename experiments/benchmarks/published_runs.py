@@ -44,31 +44,31 @@ def _problem(row: Row, framework: str) -> list[str]:
     width = int(row["width"])
     heads = int(row["heads"])
     tensor = int(row.get("tp", 1))
-    step = 1 if "hidden" in row else 64 if framework == "fsdp" else 128 * tensor  # frameworks pad GPT's vocabulary
+    multiple = 1 if "hidden" in row else 64 if framework == "fsdp" else 128 * tensor  # frameworks pad GPT's vocabulary
     sizes = {"layers": row["layers"], "width": width, "hidden": row.get("hidden", 4 * width), "heads": heads}
     sizes |= {"key_value_heads": row.get("kv_heads", heads), "context": row["seq"], "samples": 2 * global_batch(row)}
-    sizes |= {"vocabulary": -(-int(row.get("vocabulary", 50257)) // step) * step}
-    chosen = ["problem=transformer_8b", *(f"problem.{name}={size}" for name, size in sizes.items())]
+    sizes |= {"vocabulary": -(-int(row.get("vocabulary", 50257)) // multiple) * multiple}
+    settings = ["problem=transformer_8b", *(f"problem.{name}={size}" for name, size in sizes.items())]
     if "hidden" not in row:
         dropout = row.get("dropout", 0.0 if framework == "fsdp" else 0.1)
-        return [*chosen, f"problem._target_={_MODELS}.Gpt", f"+problem.dropout={dropout}"]
+        return [*settings, f"problem._target_={_MODELS}.Gpt", f"+problem.dropout={dropout}"]
     is_tied = row.get("tied", "0").lower() in _TRUE
     if framework == "nanotron" and row.get("llama") != "ordinary":
-        return [*chosen, f"problem._target_={_NANOTRON}.{'Tied' if is_tied else ''}NanotronLlama"]
+        return [*settings, f"problem._target_={_NANOTRON}.{'Tied' if is_tied else ''}NanotronLlama"]
     if is_tied:
-        return [*chosen, f"problem._target_={_MODELS}.TiedLlama"]
+        return [*settings, f"problem._target_={_MODELS}.TiedLlama"]
     lacks_kernel = "RMS" not in row.get("kernel", "RMS")
-    return chosen + ([f"problem._target_={_MODELS}.LlamaWithoutNormKernel"] if lacks_kernel else [])
+    return settings + ([f"problem._target_={_MODELS}.LlamaWithoutNormKernel"] if lacks_kernel else [])
 
 
 def _hardware(row: Row, framework: str) -> list[str]:
     gpu = row.get("gpu", "a100").lower()
     gpu = _GPUS.get(gpu, gpu)
     card_bytes_per_s = float(row.get("host_gbps", _HOST_GBPS.get(gpu, 3200))) * 1e9 / 8 / 8
-    chosen = ["hardware=sim_dgx", f"hardware/compute={gpu}", f"hardware.num_workers={row['gpus']}"]
+    settings = ["hardware=sim_dgx", f"hardware/compute={gpu}", f"hardware.num_workers={row['gpus']}"]
     attention = row.get("attention") or _attention(row, framework, gpu)
-    chosen += [f"hardware.compute.kernels.attention={attention}"] if attention else []
-    return [*chosen, f"hardware.network.bandwidth_bytes_per_s={card_bytes_per_s}"]
+    settings += [f"hardware.compute.kernels.attention={attention}"] if attention else []
+    return [*settings, f"hardware.network.bandwidth_bytes_per_s={card_bytes_per_s}"]
 
 
 def _attention(row: Row, framework: str, gpu: str) -> str:
@@ -85,10 +85,10 @@ def _attention(row: Row, framework: str, gpu: str) -> str:
 
 
 def _recompute(row: Row, selective: str) -> str:
-    given = row.get("recompute", "none").lower()
-    if given not in (*_RECOMPUTE, "selective"):
-        raise Unsupported(f"recompute {given}")
-    return f"checkpointing={_RECOMPUTE.get(given, selective)}"
+    recompute = row.get("recompute", "none").lower()
+    if recompute not in (*_RECOMPUTE, "selective"):
+        raise Unsupported(f"recompute {recompute}")
+    return f"checkpointing={_RECOMPUTE.get(recompute, selective)}"
 
 
 def _batch(row: Row, replicas: int) -> tuple[int, int]:
@@ -105,28 +105,38 @@ def _fsdp(row: Row) -> list[str]:
     if "8" in row.get("precision", ""):
         raise Unsupported(f"precision {row['precision']}")
     samples, micro_batches = _batch(row, int(row["gpus"]))
-    own = [f"batch_size={samples}", f"accumulate={micro_batches}", _recompute(row, "selective"), "max_grad_norm=1.0"]
-    own += ["param_dtype=bfloat16", f"reduce_dtype={'bfloat16' if row.get('mp_mode') == 'PURE' else 'float32'}"]
-    own.append("checkpoint_early_stop=false")  # LLM Foundry's tables are older than torch 2.1, which brought it
-    chosen = ["algorithm=fsdp", "algorithm/optimizer=adamw", "problem.dtype=float32"]
-    chosen.append(f"hardware.compute.fused={row.get('fused', 'true')}")  # LLM Foundry has a kernel for its loss
-    return chosen + [f"algorithm.{each}" for each in own]
+    settings = [
+        f"batch_size={samples}",
+        f"accumulate={micro_batches}",
+        _recompute(row, "selective"),
+        "max_grad_norm=1.0",
+    ]
+    settings += ["param_dtype=bfloat16", f"reduce_dtype={'bfloat16' if row.get('mp_mode') == 'PURE' else 'float32'}"]
+    settings.append("checkpoint_early_stop=false")  # LLM Foundry's tables are older than torch 2.1, which brought it
+    choices = ["algorithm=fsdp", "algorithm/optimizer=adamw", "problem.dtype=float32"]
+    choices.append(f"hardware.compute.fused={row.get('fused', 'true')}")  # LLM Foundry has a kernel for its loss
+    return choices + [f"algorithm.{setting}" for setting in settings]
 
 
 def _mesh(row: Row, framework: str) -> list[str]:
     tensor, pipeline, context, stages = (int(row.get(name, 1)) for name in ("tp", "pp", "cp", "vp"))
     samples, micro_batches = _batch(row, int(row["gpus"]) // (tensor * pipeline * context))
-    own = [f"mesh.tensor={tensor}", f"mesh.pipeline={pipeline}", f"mesh.context={context}", f"batch_size={samples}"]
-    own += [
+    settings = [
+        f"mesh.tensor={tensor}",
+        f"mesh.pipeline={pipeline}",
+        f"mesh.context={context}",
+        f"batch_size={samples}",
+    ]
+    settings += [
         f"micro_batches={micro_batches}",
         _recompute(row, "selective" if framework == "torchtitan" else "attention"),
     ]
-    own += [f"sequence_parallel={tensor > 1 and row.get('sequence_parallel', '0').lower() in _TRUE}"]
-    own += [f"fused={row['fused']}"] if "fused" in row and framework != "eager" else []
-    own += [f"distributed_optimizer={int(row['zero']) > 0}"] if "zero" in row else []
-    own += (list(_EAGER) if framework == "eager" else []) + (
+    settings += [f"sequence_parallel={tensor > 1 and row.get('sequence_parallel', '0').lower() in _TRUE}"]
+    settings += [f"fused={row['fused']}"] if "fused" in row and framework != "eager" else []
+    settings += [f"distributed_optimizer={int(row['zero']) > 0}"] if "zero" in row else []
+    settings += (list(_EAGER) if framework == "eager" else []) + (
         [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
     )
-    chosen = [f"algorithm={framework if framework in _PRESETS else 'megatron'}"]
-    chosen += ["algorithm/pipeline_schedule=interleaved"] if stages > 1 else []
-    return chosen + [f"algorithm.{each}" for each in own]
+    choices = [f"algorithm={framework if framework in _PRESETS else 'megatron'}"]
+    choices += ["algorithm/pipeline_schedule=interleaved"] if stages > 1 else []
+    return choices + [f"algorithm.{setting}" for setting in settings]

@@ -128,13 +128,13 @@ def compared_with(row: Row, settings: list[str]) -> Compared:
 
 def summary(results: list[Compared]) -> dict[str, Any]:
     """Return the errors of all rows."""
-    wrong = Counter(each.fits for each in results if each.fits != each.fitted)
+    wrong = Counter(row.fits for row in results if row.fits != row.fitted)
     fits = {"rows": len(results), "right": round(1 - wrong.total() / max(1, len(results)), 3)}
-    errors = [each.step_error for each in results if each.step_error is not None]
+    errors = [row.step_error for row in results if row.step_error is not None]
     return {
         "step": errors_of(errors),
         "step_central_80": np.percentile(errors, [10, 90]).round(3).tolist() if errors else None,
-        "memory": errors_of([each.memory_error for each in results if each.memory_error is not None]),
+        "memory": errors_of([row.memory_error for row in results if row.memory_error is not None]),
         "fits": fits | {"wrongly_fits": wrong[True], "wrongly_too_large": wrong[False]},
     }
 
@@ -153,7 +153,7 @@ def near_the_best(rows: list[tuple[int, Row]], within: float) -> list[tuple[int,
 
 def take_measured_step_(rows: list[tuple[int, Row]], settings: list[str]) -> list[str]:
     """Remove the middle one of the rows with a step, and return the settings that give it as a measurement."""
-    timed = [each for each in rows if "step_s" in each[1]]
+    timed = [numbered for numbered in rows if "step_s" in numbered[1]]
     if len(timed) < 2:
         raise SystemExit("--given-step needs two rows with a column step_s")
     number, row = timed[len(timed) // 2]
@@ -163,7 +163,7 @@ def take_measured_step_(rows: list[tuple[int, Row]], settings: list[str]) -> lis
 
 
 def _line(result: Compared) -> str:
-    step, memory = ("" if each is None else f" ({each:+.1%})" for each in (result.step_error, result.memory_error))
+    step, memory = ("" if error is None else f" ({error:+.1%})" for error in (result.step_error, result.memory_error))
     fits = ("fits" if result.fits else "does not fit") + (" (wrong)" if result.fits != result.fitted else "")
     return f"{result.step_s:.4g} virtual s{step}, {result.peak_gib:.1f} GiB{memory}, {fits}"
 
@@ -205,8 +205,8 @@ def main(
             left_out[f"no column {error}: give it with --set"] += 1
         except (Unsupported, ValueError, ZeroDivisionError, UserError) as error:
             left_out[str(error)] += 1
-    found = {"benchmark": name, "table": options.table.name, **summary(results), "left_out": left_out}
-    print(json.dumps(found))
+    figures = {"benchmark": name, "table": options.table.name, **summary(results), "left_out": left_out}
+    print(json.dumps(figures))
     sys.exit(not results)
 
 

@@ -146,12 +146,12 @@ def main() -> None:
     parser.add_argument("--workers", type=int, nargs="+", default=[2, 8, 32])
     parser.add_argument("--steps", type=int, default=200)
     parser.add_argument("--cases", nargs="+", choices=CASES, default=list(CASES))
-    given = parser.parse_args()
+    options = parser.parse_args()
     pin({max(allowed_cpus())})
     figures = {}
-    for name in given.cases:
-        figures[name] = {workers: measure_case(CASES[name], workers, given.steps) for workers in given.workers}
-    print(json.dumps({"benchmark": "ranks", "steps": given.steps, **figures}))
+    for name in options.cases:
+        figures[name] = {workers: measure_case(CASES[name], workers, options.steps) for workers in options.workers}
+    print(json.dumps({"benchmark": "ranks", "steps": options.steps, **figures}))
 
 
 if __name__ == "__main__":

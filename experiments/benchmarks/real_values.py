@@ -56,9 +56,9 @@ def main() -> None:
     for name, default in (("threads", torch.get_num_threads()), ("steps", 8), ("repeats", 3)):
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("overrides", nargs="*")
-    given = parser.parse_args()
-    torch.set_num_threads(given.threads)
-    config = composed([*MODEL.split(), *RUN.split(), f"hardware.values_on={given.threads}", *given.overrides])
+    options = parser.parse_args()
+    torch.set_num_threads(options.threads)
+    config = composed([*MODEL.split(), *RUN.split(), f"hardware.values_on={options.threads}", *options.overrides])
     algorithm, problem, data, hardware = (
         build(config[key], key) for key in ("algorithm", "problem", "data", "hardware")
     )
@@ -70,13 +70,13 @@ def main() -> None:
         return plain_s(program), simulated_s(hardware, program)
 
     pair(1, 1)  # imports modules and loads compiled code
-    pairs = [pair(given.steps, algorithm.batch_size) for _ in range(given.repeats)]
-    size = sum(each.numel() for each in problem.build_model(torch.device("cpu"), 0).parameters())
+    pairs = [pair(options.steps, algorithm.batch_size) for _ in range(options.repeats)]
+    size = sum(parameter.numel() for parameter in problem.build_model(torch.device("cpu"), 0).parameters())
     figures = {
         "plain_s": round(statistics.median(plain for plain, _ in pairs), 2),
         "simulated_over_plain": round(statistics.median(simulated / plain for plain, simulated in pairs), 3),
     }
-    print(json.dumps({"benchmark": "real_values", "parameters": size, **vars(given), **figures}))
+    print(json.dumps({"benchmark": "real_values", "parameters": size, **vars(options), **figures}))
 
 
 if __name__ == "__main__":

@@ -137,12 +137,12 @@ LOOPS: dict[str, Callable[[Process], None]] = {
 def seconds(name: str, workers: int, servers: int, steps: int) -> float:
     """Return the seconds for this many steps of every worker, without set-up."""
     context = mp.get_context("spawn")
-    found = context.SimpleQueue()
+    queue = context.SimpleQueue()
     with tempfile.TemporaryDirectory() as folder:
         mp.spawn(
-            _run, (name, workers, workers + servers, steps, str(Path(folder, "store")), found), nprocs=workers + servers
+            _run, (name, workers, workers + servers, steps, str(Path(folder, "store")), queue), nprocs=workers + servers
         )
-    return float(found.get())
+    return float(queue.get())
 
 
 def _run(rank: int, name: str, workers: int, ranks: int, steps: int, store: str, found: Any) -> None:
@@ -150,12 +150,12 @@ def _run(rank: int, name: str, workers: int, ranks: int, steps: int, store: str,
     os.sched_setaffinity(0, {cores[rank % len(cores)]})
     torch.set_num_threads(1)
     dist.init_process_group("gloo", init_method=f"file://{store}", rank=rank, world_size=ranks)
-    own = Process(rank, workers, steps)
+    process = Process(rank, workers, steps)
     dist.barrier()
     begin_s = time.perf_counter()
-    LOOPS[name](own)
+    LOOPS[name](process)
     if rank == 0:
         found.put(time.perf_counter() - begin_s)
     dist.barrier()  # DistributedDataParallel aborts a process whose peer is gone
-    del own
+    del process
     dist.destroy_process_group()

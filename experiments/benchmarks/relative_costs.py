@@ -50,8 +50,8 @@ def kernels(nonzeros: int) -> dict[str, tuple[Kernel, int, int, float]]:
         "dual_coordinate_descent, hinge": (DualKernel(hinge, zeros(SAMPLES)), 1.0),
         "dual_coordinate_descent, logistic": (DualKernel(linear, zeros(SAMPLES)), 1.0),
     }
-    found = {name: (kernel, SAMPLES, FEATURES, step) for name, (kernel, step) in by_samples.items()}
-    return found | {"coordinate_descent": (PrimalKernel(linear, zeros(FEATURES)), FEATURES, SAMPLES, 1.0)}
+    cases = {name: (kernel, SAMPLES, FEATURES, step) for name, (kernel, step) in by_samples.items()}
+    return cases | {"coordinate_descent": (PrimalKernel(linear, zeros(FEATURES)), FEATURES, SAMPLES, 1.0)}
 
 
 def seconds(kernel: Kernel, visits: int, size: int, step: float) -> Iterator[float]:
@@ -67,17 +67,17 @@ def seconds(kernel: Kernel, visits: int, size: int, step: float) -> Iterator[flo
 
 def best_s(cases: dict[str, tuple[Kernel, int, int, float]]) -> dict[str, float]:
     """Return the seconds of a visit by kernel."""
-    seen: dict[str, list[float]] = {name: [] for name in cases}
+    times_s: dict[str, list[float]] = {name: [] for name in cases}
     for _ in range(TURNS):
         for name, case in cases.items():
-            seen[name] += seconds(*case)
-    return {name: sorted(each)[len(each) // 20] for name, each in seen.items()}
+            times_s[name] += seconds(*case)
+    return {name: sorted(visits_s)[len(visits_s) // 20] for name, visits_s in times_s.items()}
 
 
 def without_nonzeros_s(name: str, lengths: list[dict[str, float]], times: list[dict[str, float]]) -> float:
     """Return the seconds of a visit without nonzeros, on the line through both lengths."""
-    each_s = (times[1][name] - times[0][name]) / (lengths[1][name] - lengths[0][name])
-    return times[0][name] - each_s * lengths[0][name]
+    nonzero_s = (times[1][name] - times[0][name]) / (lengths[1][name] - lengths[0][name])
+    return times[0][name] - nonzero_s * lengths[0][name]
 
 
 def main() -> None:
@@ -92,12 +92,12 @@ def main() -> None:
         times.append(best_s(cases))
     unit_s = times[1]["sgd"] / lengths[1]["sgd"]
     samples_s = {name: without_nonzeros_s(name, lengths, times) for name in times[0]}
-    found = {}
+    costs = {}
     for name, sample_s in samples_s.items():
         sample_cost = max(0.0, sample_s - samples_s["sgd"]) / unit_s
         cost = (times[1][name] / unit_s - sample_cost) / lengths[1][name]
-        found[name] = {"relative_cost": round(cost, 2), "relative_sample_cost": round(sample_cost, 1)}
-    print(json.dumps({"sgd_nonzero_s": unit_s, **found}))
+        costs[name] = {"relative_cost": round(cost, 2), "relative_sample_cost": round(sample_cost, 1)}
+    print(json.dumps({"sgd_nonzero_s": unit_s, **costs}))
 
 
 if __name__ == "__main__":

@@ -35,11 +35,11 @@ LOW = 0.1  # the quantile of the parts' times that is used
 
 def kernels() -> dict[int, SparseLinearKernel]:
     """Return a kernel for each size of data."""
-    found = {}
+    by_size = {}
     for size in SIZES:
         rows, labels = sparse_rows(size // ROW_BYTES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
-        found[size] = SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
-    return found
+        by_size[size] = SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
+    return by_size
 
 
 def parts_s(kernel: SparseLinearKernel, shuffled: bool, seed: int) -> list[float]:

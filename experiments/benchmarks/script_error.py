@@ -39,10 +39,10 @@ def summary(arguments: Sequence[str]) -> Summary:
     """Return the summary of one launch, which leaves no files."""
     (options,) = launches(["tracking=none", *arguments])
     with redirect_stdout(sys.stderr):
-        found, failure = launch(set_up(options), Path(), Terminal(file=sys.stderr))
-    if failure is not None or STEP not in found:
+        metrics, failure = launch(set_up(options), Path(), Terminal(file=sys.stderr))
+    if failure is not None or STEP not in metrics:
         sys.exit(f"{getattr(failure, 'details', '')}{failure or 'the script took fewer than two optimizer steps'}")
-    return found
+    return metrics
 
 
 def main() -> None:
@@ -53,22 +53,22 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("script", nargs="?", default=DEFAULT)
     parser.add_argument("rest", nargs=argparse.REMAINDER, metavar="arguments")
-    given = parser.parse_args()
-    common = [f"--num-workers={given.num_workers}", f"--steps={given.steps}", given.script, *given.rest]
+    options = parser.parse_args()
+    common = [f"--num-workers={options.num_workers}", f"--steps={options.steps}", options.script, *options.rest]
     simulated_s = summary(["--hardware=sim_here", *common])[STEP]
     runs: dict[str, list[Summary]] = {name: [] for name in REAL}
-    for _ in range(given.rounds):
+    for _ in range(options.rounds):
         for name, setting in REAL.items():
             runs[name].append(summary(["--hardware=cpu", setting, *common]))
-    found = {"script": Path(given.script).name, "num_workers": given.num_workers, "simulated_step_s": simulated_s}
-    for name, own in runs.items():
-        steps_s = [run[STEP] for run in own]
-        found[name] = {
+    figures = {"script": Path(options.script).name, "num_workers": options.num_workers, "simulated_step_s": simulated_s}
+    for name, summaries in runs.items():
+        steps_s = [run[STEP] for run in summaries]
+        figures[name] = {
             "error": simulated_s / statistics.median(steps_s) - 1,
             "step_s": steps_s,
-            "disturbed_frac": max(run.get("perf/disturbed_frac", 0.0) for run in own),
+            "disturbed_frac": max(run.get("perf/disturbed_frac", 0.0) for run in summaries),
         }
-    print(json.dumps(found))
+    print(json.dumps(figures))
 
 
 if __name__ == "__main__":

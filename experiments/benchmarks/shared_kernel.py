@@ -46,14 +46,14 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
         loop = in_c(rows, labels, folder, prefetch_model) or sys.exit("this benchmark needs gcc")
         return lambda thread, samples: loop(samples, shared)
 
-    found = {"c": c(False), "c_prefetching": c(True), "shared": ours(kernel, shared, shared)}
-    found["replicas"] = ours(kernel, shared.clone(), shared.clone())
+    by_name = {"c": c(False), "c_prefetching": c(True), "shared": ours(kernel, shared, shared)}
+    by_name["replicas"] = ours(kernel, shared.clone(), shared.clone())
     for count in HOT_COORDINATES:
         slots = torch.full((FEATURES,), -1, dtype=torch.int32)
         slots[:count] = torch.arange(count, dtype=torch.int32)
         models = (SplitModel(shared, torch.zeros(count), slots, prefix=count) for _ in range(2))
-        found[f"hot_{count}"] = ours(laid_out(kernel, "as_given", 4, 0, count).kernel, *models)
-    return found
+        by_name[f"hot_{count}"] = ours(laid_out(kernel, "as_given", 4, 0, count).kernel, *models)
+    return by_name
 
 
 def main() -> None:
@@ -75,10 +75,10 @@ def main() -> None:
             run(0, halves[0])
             second.result()
             seconds.setdefault(name, []).append(time.perf_counter() - begin_s)
-    each_ms = {name: round(1e3 * statistics.median(times[1:]), 2) for name, times in seconds.items()}
+    epoch_ms = {name: round(1e3 * statistics.median(times[1:]), 2) for name, times in seconds.items()}
     pairs = [("shared", "c"), ("c_prefetching", "c"), *((f"hot_{count}", "replicas") for count in HOT_COORDINATES)]
-    ratios = {f"{one}_over_{two}": round(each_ms[one] / each_ms[two], 3) for one, two in pairs}
-    print(json.dumps({"benchmark": "shared_kernel", "rounds": ROUNDS, "ms_per_epoch": each_ms, "ratios": ratios}))
+    ratios = {f"{name}_over_{reference}": round(epoch_ms[name] / epoch_ms[reference], 3) for name, reference in pairs}
+    print(json.dumps({"benchmark": "shared_kernel", "rounds": ROUNDS, "ms_per_epoch": epoch_ms, "ratios": ratios}))
 
 
 if __name__ == "__main__":

@@ -169,8 +169,8 @@ def problem_of(*settings: str) -> Problem:
 
 def hardware_of(name: str, workers: int, *overrides: str, config_dir: Path | None = None) -> Hardware:
     """Return a hardware of conf/ with some settings changed."""
-    chosen = [f"hardware={name}", *overrides, f"hardware.num_workers={workers}"]
-    return build(composed(chosen, config_dir).hardware, "hardware")
+    settings = [f"hardware={name}", *overrides, f"hardware.num_workers={workers}"]
+    return build(composed(settings, config_dir).hardware, "hardware")
 
 
 def in_turn(cases: dict[str, Case], trials: int = TRIALS) -> dict[str, list[float]]:
@@ -185,27 +185,30 @@ def in_turn(cases: dict[str, Case], trials: int = TRIALS) -> dict[str, list[floa
 def whole_run() -> Figures:
     """Compare ten epochs; seconds to the target are those of every run (`metrics.to_target`: between two snapshots)."""
     problem = problem_of()
-    often = [(turn + 1) / 50 for turn in range(50)]
+    observed = [(turn + 1) / 50 for turn in range(50)]
     cases = {
-        "sequential": Case("sgd", (), hardware_of("cpu", 1), problem, epochs=10.0, observed=often),
-        "replicas": Case("hogwild", SELDOM_MERGED, hardware_of("cpu", 2), problem, epochs=10.0, observed=often),
-        "unmerged": Case("hogwild", NEVER_MERGED, hardware_of("cpu", 2), problem, epochs=10.0, observed=often),
+        "sequential": Case("sgd", (), hardware_of("cpu", 1), problem, epochs=10.0, observed=observed),
+        "replicas": Case("hogwild", SELDOM_MERGED, hardware_of("cpu", 2), problem, epochs=10.0, observed=observed),
+        "unmerged": Case("hogwild", NEVER_MERGED, hardware_of("cpu", 2), problem, epochs=10.0, observed=observed),
     }
     weights = parameters_to_vector(problem.build_model(torch.device("cpu"), 0).parameters()).detach()
     start = Observation(0.0, 0.0, 0, 0, weights)
     initial = evaluate_snapshots(problem, 0, [start])
-    found: dict[str, list[tuple[float, float, float]]] = {name: [] for name in cases}
+    trials: dict[str, list[tuple[float, float, float]]] = {name: [] for name in cases}
     for _ in range(2 * TRIALS + 1):  # runs are short, and the machine changes meanwhile
         for name, case in cases.items():
-            done = case.run()
+            execution = case.run()
             rows = history(
-                [start, *done.observations], initial + evaluate_snapshots(problem, 0, done.observations), 1, 0.0
+                [start, *execution.observations],
+                initial + evaluate_snapshots(problem, 0, execution.observations),
+                1,
+                0.0,
             )
             to_target_s = to_target(rows, problem.target_loss).get("target/time_s", math.nan)
-            found[name].append((done.run_s, to_target_s, rows[-1]["train/loss"]))
+            trials[name].append((execution.run_s, to_target_s, rows[-1]["train/loss"]))
     ratios = [
         (alone[0] / both[0], alone[0] / apart[0], alone[1] / both[1], both[2] / alone[2])
-        for alone, both, apart in list(zip(*found.values(), strict=True))[1:]
+        for alone, both, apart in list(zip(*trials.values(), strict=True))[1:]
     ]
     names = ("throughput_speedup", "unmerged_throughput_speedup", "time_to_target_speedup", "final_loss_ratio")
     return {
@@ -287,11 +290,11 @@ def calibrated() -> list[Hardware]:
     """Return models of this machine in its present state, with one worker and with two."""
     topology = read_topology()
     machine = "sim_cpu" if topology.num_sockets == 1 else "sim_numa2"
-    chosen = ("hardware/memory=present", "hardware/compute=present")
+    settings = ("hardware/memory=present", "hardware/compute=present")
     with tempfile.TemporaryDirectory() as folder:
-        found = [*memory.constants(topology), *core.constants(topology.cores[0].cpus[0])]
-        files.write(Path(folder), "present", "this machine", found)
-        return [hardware_of(machine, count, *chosen, config_dir=Path(folder)) for count in (1, 2)]
+        constants = [*memory.constants(topology), *core.constants(topology.cores[0].cpus[0])]
+        files.write(Path(folder), "present", "this machine", constants)
+        return [hardware_of(machine, count, *settings, config_dir=Path(folder)) for count in (1, 2)]
 
 
 def pair(problem: Problem, settings: tuple[str, ...], machines: Sequence[Hardware], epochs: float) -> tuple[Case, Case]:

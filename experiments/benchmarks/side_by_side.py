@@ -41,11 +41,11 @@ def main() -> None:
     parser.add_argument("--twins", action="store_true", help="time the README's sweep on both clocks")
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("settings", nargs="*", metavar="key=value")
-    given = parser.parse_args()
-    sweep = BOTH_CLOCKS if given.twins else f"{SWEEP} {PROBLEM}"
-    at_once = [*sweep.split(), *given.settings]
+    options = parser.parse_args()
+    sweep = BOTH_CLOCKS if options.twins else f"{SWEEP} {PROBLEM}"
+    at_once = [*sweep.split(), *options.settings]
     in_turn = [*at_once, "hydra.sweeper.n_jobs=1"]
-    pairs = [(time_sweep(at_once), time_sweep(in_turn)) for _ in range(given.repeats)]
+    pairs = [(time_sweep(at_once), time_sweep(in_turn)) for _ in range(options.repeats)]
     ratio = statistics.median(at_once_s / in_turn_s for at_once_s, in_turn_s in pairs)
     in_turn_s = statistics.median(seconds for _, seconds in pairs)
     print(json.dumps({"cores": len(allowed_cpus()), "over_in_turn": round(ratio, 2), "in_turn_s": round(in_turn_s)}))

@@ -77,13 +77,13 @@ def main() -> None:
     parser.add_argument("--repeats", type=int, default=9)
     parser.add_argument("--cases", nargs="+", default=CASES, metavar="algorithm:workers")
     parser.add_argument("overrides", nargs="*")
-    given = parser.parse_args()
+    options = parser.parse_args()
     torch.set_num_threads(1)
     figures = {}
-    for case in given.cases:
+    for case in options.cases:
         name, workers = case.split(":")
-        overrides = [f"algorithm={name}", *RUN.split(), f"hardware.num_workers={workers}", *given.overrides]
-        figures[case] = measure(overrides, given.steps, given.repeats)
+        overrides = [f"algorithm={name}", *RUN.split(), f"hardware.num_workers={workers}", *options.overrides]
+        figures[case] = measure(overrides, options.steps, options.repeats)
     print(json.dumps({"benchmark": "simulated_steps", **figures}))
 
 

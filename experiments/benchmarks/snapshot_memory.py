@@ -76,9 +76,9 @@ class Unobserved(Program):
 
 def train(algorithm: str, width: int, points: int) -> None:
     """Do one run, or with 0 points only its training."""
-    chosen = [f"algorithm={algorithm}", f"hardware={CASES[algorithm]}", f"hardware.num_workers={WORKERS}"]
-    chosen += ["algorithm.batch_size=1", "budget.epochs=1", f"budget.observations={points or 1}", "tracking=none"]
-    setup = build_setup(composed([*chosen, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
+    settings = [f"algorithm={algorithm}", f"hardware={CASES[algorithm]}", f"hardware.num_workers={WORKERS}"]
+    settings += ["algorithm.batch_size=1", "budget.epochs=1", f"budget.observations={points or 1}", "tracking=none"]
+    setup = build_setup(composed([*settings, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
     setup = check_setup(replace(setup, problem=Wide("float32", 0.01, 1, 0.01, None, width)))[0]
     print("checked", flush=True)
     if points:
@@ -96,9 +96,11 @@ def train(algorithm: str, width: int, points: int) -> None:
 def tree_bytes(pid: int) -> int:
     """Return the proportional set size of a process and its descendants."""
     with suppress(OSError, IndexError):  # it has ended
-        own = int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) * 1024
-        children = [each for path in Path(f"/proc/{pid}/task").glob("*/children") for each in path.read_text().split()]
-        return own + sum(tree_bytes(int(child)) for child in children)
+        process_bytes = int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) * 1024
+        children = [
+            child for path in Path(f"/proc/{pid}/task").glob("*/children") for child in path.read_text().split()
+        ]
+        return process_bytes + sum(tree_bytes(int(child)) for child in children)
     return 0
 
 
@@ -119,15 +121,15 @@ def peak_bytes(algorithm: str, width: int, points: int) -> int:
 
 def main(millions: list[float]) -> None:
     """Print one JSON line."""
-    found = {}
+    figures = {}
     for size in millions:
         width = round((size * 1e6 / LAYERS) ** 0.5)
         model_bytes = 4 * LAYERS * width * (width + 1)
         for algorithm, hardware in CASES.items():
             alone = peak_bytes(algorithm, width, 0)
             beyond = {f"{n}_points": (peak_bytes(algorithm, width, n) - alone) / model_bytes for n in POINTS}
-            found[f"{size:g}M {algorithm} {hardware}"] = {key: round(value, 2) for key, value in beyond.items()}
-    print(json.dumps({"benchmark": "snapshot_memory", **found}))
+            figures[f"{size:g}M {algorithm} {hardware}"] = {key: round(value, 2) for key, value in beyond.items()}
+    print(json.dumps({"benchmark": "snapshot_memory", **figures}))
 
 
 if __name__ == "__main__":

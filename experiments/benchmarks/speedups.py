@@ -127,8 +127,8 @@ def main() -> None:
     """Print one JSON line."""
     parts: dict[str, Callable[[int], object]] = {name: partial(compare_algorithms, name) for name in ALGORITHMS}
     parts |= {"gensim": compare_with_gensim, "ethernet": compare_workers}
-    num_seeds = next((int(each.removeprefix("seeds=")) for each in sys.argv[1:] if each.startswith("seeds=")), 3)
-    names = [each for each in sys.argv[1:] if not each.startswith("seeds=")] or list(parts)
+    num_seeds = next((int(word.removeprefix("seeds=")) for word in sys.argv[1:] if word.startswith("seeds=")), 3)
+    names = [word for word in sys.argv[1:] if not word.startswith("seeds=")] or list(parts)
     print(json.dumps({"benchmark": "speedups", **{name: parts[name](num_seeds) for name in names}}))
 
 

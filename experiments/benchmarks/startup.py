@@ -51,9 +51,9 @@ def main() -> None:
                 elapsed_s = seconds(arguments)
                 if repeat > 0:
                     times[name].append(elapsed_s)
-    found = {name: round(statistics.median(each), 3) for name, each in times.items()}
-    found["python_start_delay_s"] = round(statistics.median(start_delay_s() for _ in range(5 * REPEATS)), 5)
-    print(json.dumps({"benchmark": "startup", **found}))
+    medians = {name: round(statistics.median(times_s), 3) for name, times_s in times.items()}
+    medians["python_start_delay_s"] = round(statistics.median(start_delay_s() for _ in range(5 * REPEATS)), 5)
+    print(json.dumps({"benchmark": "startup", **medians}))
 
 
 if __name__ == "__main__":

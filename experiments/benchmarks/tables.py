@@ -25,5 +25,7 @@ def errors_of(errors: Sequence[float]) -> dict[str, float]:
     if not errors:
         return {"rows": 0}
     sizes = sorted(map(abs, errors))
-    found = {"median": median(sizes), "p90": sizes[int(0.9 * len(sizes))], "worst": max(errors, key=abs)}
-    return {"rows": len(errors)} | {name: round(each, 3) for name, each in (found | {"bias": median(errors)}).items()}
+    figures = {"median": median(sizes), "p90": sizes[int(0.9 * len(sizes))], "worst": max(errors, key=abs)}
+    return {"rows": len(errors)} | {
+        name: round(error, 3) for name, error in (figures | {"bias": median(errors)}).items()
+    }

@@ -64,8 +64,8 @@ def measure_case(case: str, settings: Sequence[str]) -> dict[str, float]:
         off = time_sweep([*SERVER, *UNPLAYED[case], *settings, "hydra.sweeper.train_once=false"])
         return {"wall_over_off": sweep.wall_s / off.wall_s, **sweep._asdict()}
     sweep = time_sweep([f"algorithm={case}", *NINE, *settings])
-    one = time_sweep([f"algorithm={case}", *settings])
-    return {"cpu_over_one": sweep.cpu_s / one.cpu_s, **sweep._asdict()}
+    single = time_sweep([f"algorithm={case}", *settings])
+    return {"cpu_over_one": sweep.cpu_s / single.cpu_s, **sweep._asdict()}
 
 
 def main() -> None:
@@ -73,13 +73,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("words", nargs="*", metavar="CASE | key=value")
-    given = parser.parse_args()
-    settings = [word for word in given.words if "=" in word]
-    cases = [word for word in given.words if "=" not in word] or [*PLAYED, *UNPLAYED]
+    options = parser.parse_args()
+    settings = [word for word in options.words if "=" in word]
+    cases = [word for word in options.words if "=" not in word] or [*PLAYED, *UNPLAYED]
     time_sweep(["algorithm=all_reduce", "budget.steps=2", "baseline=none"])  # this fills the caches
     medians = {}
     for case in cases:
-        pairs = [measure_case(case, settings) for _ in range(given.repeats)]
+        pairs = [measure_case(case, settings) for _ in range(options.repeats)]
         medians[case] = {name: round(statistics.median(pair[name] for pair in pairs), 2) for name in pairs[0]}
     print(json.dumps(medians))
 

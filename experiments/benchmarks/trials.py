@@ -70,13 +70,13 @@ def main(settings: list[str]) -> None:
         sys.exit("the sweep has failed: run it with these settings to see why")
 
     def first(times_s: list[float], after_s: float) -> float:
-        return next(each for each in times_s if each > after_s)
+        return next(time_s for time_s in times_s if time_s > after_s)
 
     check_s = statistics.median(later - earlier for earlier, later in pairwise(checks_s))
     start_s = statistics.median(first(losses_s, first(executions_s, end_s)) - end_s for end_s in ends_s[:-1])
     whole_s = statistics.median(later - earlier for earlier, later in pairwise(ends_s))
-    found = {"start_s": round(check_s + start_s, 3), "whole_s": round(check_s + whole_s, 3)}
-    print(json.dumps({"benchmark": "trials", "settings": settings, **found}))
+    figures = {"start_s": round(check_s + start_s, 3), "whole_s": round(check_s + whole_s, 3)}
+    print(json.dumps({"benchmark": "trials", "settings": settings, **figures}))
 
 
 if __name__ == "__main__":

@@ -60,12 +60,12 @@ def best_of(row: Row, near: Tuned | None = None) -> Tuned:
 def steps_of(name: str, batch: int, rate: float, most_epochs: float) -> list[float]:
     """Return the steps to the target with fresh seeds; one infinite value if a seed misses it."""
     row = row_of(name, batch)
-    found = []
+    steps = []
     for seed in SEEDS:
-        found.append(run_trial(Trial(row.cheap, ((RATE, rate),), seed, most_epochs)).epochs / row.question.step_epochs)
-        if found[-1] == math.inf:
+        steps.append(run_trial(Trial(row.cheap, ((RATE, rate),), seed, most_epochs)).epochs / row.question.step_epochs)
+        if steps[-1] == math.inf:
             return [math.inf]
-    return found
+    return steps
 
 
 def measured(name: str) -> dict[str, Any]:
@@ -73,7 +73,7 @@ def measured(name: str) -> dict[str, Any]:
     best: dict[int, Tuned] = {}
     for batch in sorted(FITTED + PREDICTED):
         best[batch] = best_of(row_of(name, batch), best[max(best)] if best else None)
-    steps = {batch: steps_of(name, batch, each.best.rate, 5 * each.best.epochs) for batch, each in best.items()}
+    steps = {batch: steps_of(name, batch, tuning.best.rate, 5 * tuning.best.epochs) for batch, tuning in best.items()}
     fit = fitted(
         {batch: steps[batch] for batch in FITTED if math.inf not in steps[batch]}, partial(student, CONFIDENCE)
     )
@@ -82,21 +82,23 @@ def measured(name: str) -> dict[str, Any]:
         for batch in PREDICTED
         if fit and math.inf not in steps[batch]
     ]
-    own = best[FAR_BATCH].best
-    found = [best_of(row_of(name, FAR_BATCH, f"{RATE}={own.rate * factor}")).best.rate for factor in (0.01, 100)]
-    rates = {*found, *(rate_at(point_of(own.rate) + offset) for offset in range(-GRID, GRID + 1))}
-    grid = {rate: geometric_mean(steps_of(name, FAR_BATCH, rate, 3 * own.epochs)) for rate in rates}
-    far = [round(grid[rate] / min(grid.values()), 3) for rate in found]
-    return {"from_far": far, "holds": bool(fit and fit.holds), "steps_error": [round(each, 3) for each in errors]}
+    optimum = best[FAR_BATCH].best
+    far_rates = [
+        best_of(row_of(name, FAR_BATCH, f"{RATE}={optimum.rate * factor}")).best.rate for factor in (0.01, 100)
+    ]
+    rates = {*far_rates, *(rate_at(point_of(optimum.rate) + offset) for offset in range(-GRID, GRID + 1))}
+    grid = {rate: geometric_mean(steps_of(name, FAR_BATCH, rate, 3 * optimum.epochs)) for rate in rates}
+    far = [round(grid[rate] / min(grid.values()), 3) for rate in far_rates]
+    return {"from_far": far, "holds": bool(fit and fit.holds), "steps_error": [round(error, 3) for error in errors]}
 
 
 def main() -> None:
     """Print the figures of the problems that are named, or of all."""
     torch.set_num_threads(1)
-    found = {name: measured(name) for name in sys.argv[1:] or PROBLEMS}
-    errors = [abs(error) for each in found.values() if each["holds"] for error in each["steps_error"]]
-    worst = max(ratio for each in found.values() for ratio in each["from_far"])
-    print(json.dumps(found | {"worst_from_far": worst, "median_steps_error": median(errors) if errors else None}))
+    figures = {name: measured(name) for name in sys.argv[1:] or PROBLEMS}
+    errors = [abs(error) for problem in figures.values() if problem["holds"] for error in problem["steps_error"]]
+    worst = max(ratio for problem in figures.values() for ratio in problem["from_far"])
+    print(json.dumps(figures | {"worst_from_far": worst, "median_steps_error": median(errors) if errors else None}))
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ class LastState(nn.Module):
 def make_conv1d() -> nn.Module:
     """Return strided convolutions of one dimension, with GroupNorm."""
     widths = ((16, 48), (48, 48), (48, 48))
-    blocks = [nn.Sequential(nn.Conv1d(*each, 5, 2, 2), nn.GroupNorm(4, each[1]), nn.GELU()) for each in widths]
+    blocks = [nn.Sequential(nn.Conv1d(*pair, 5, 2, 2), nn.GroupNorm(4, pair[1]), nn.GELU()) for pair in widths]
     return nn.Sequential(*blocks, nn.Sequential(nn.Flatten(), nn.Linear(48 * 8, CLASSES)))
 
 
@@ -48,8 +48,8 @@ def make_conv2d() -> nn.Module:
     """Return convolutions of two dimensions, with BatchNorm and max pooling."""
     widths = ((4, 16), (16, 32))
     blocks = [
-        nn.Sequential(nn.Conv2d(*each, 3, padding=1), nn.BatchNorm2d(each[1]), nn.ReLU(), nn.MaxPool2d(2))
-        for each in widths
+        nn.Sequential(nn.Conv2d(*pair, 3, padding=1), nn.BatchNorm2d(pair[1]), nn.ReLU(), nn.MaxPool2d(2))
+        for pair in widths
     ]
     images = nn.Sequential(nn.Flatten(), nn.Unflatten(1, (4, 16, 16)))
     return nn.Sequential(images, *blocks, nn.Sequential(nn.Flatten(), nn.Linear(32 * 16, CLASSES)))

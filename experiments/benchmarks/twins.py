@@ -43,7 +43,7 @@ MODELS = {  # the algorithms that train each model
     "transformer": ("all_reduce", "fsdp"),
     "conv2d": ("all_reduce", "gossip"),
 }
-CASES = [f"mnist1d:{each}" for each in FAMILIES] + [f"{model}:{each}" for model in MODELS for each in MODELS[model]]
+CASES = [f"mnist1d:{family}" for family in FAMILIES] + [f"{model}:{name}" for model in MODELS for name in MODELS[model]]
 ERRORS = ("error", "speedup_error", "by_prices", "speedup_by_prices")
 MODULE = "experiments.benchmarks.twin_models"
 
@@ -105,7 +105,7 @@ def measure_case(case: Case, runs: int, folder: Path) -> dict[str, Any]:
 def summarize_errors(errors: Sequence[float]) -> dict[str, float]:
     """Return the typical and the worst error, and how many are negative: too short a time, or too small a speedup."""
     typical = statistics.median(map(abs, errors))
-    return {"median": typical, "worst": max(errors, key=abs), "negative": sum(each < 0 for each in errors)}
+    return {"median": typical, "worst": max(errors, key=abs), "negative": sum(error < 0 for error in errors)}
 
 
 def main() -> None:
@@ -114,12 +114,12 @@ def main() -> None:
     parser.add_argument("cases", nargs="*", default=CASES, metavar="CASE", help="problem:algorithm (default: all)")
     parser.add_argument("--runs", type=int, default=5, help="real runs of each case")
     parser.add_argument("--keep", type=Path, help="a folder in which to keep the runs")
-    given = parser.parse_args()
+    options = parser.parse_args()
     cases = {}
     with tempfile.TemporaryDirectory() as temporary, redirect_stdout(sys.stderr):
-        for name in given.cases:
+        for name in options.cases:
             cases[name] = measure_case(
-                make_case(name), given.runs, Path(given.keep or temporary, name.replace(":", "-"))
+                make_case(name), options.runs, Path(options.keep or temporary, name.replace(":", "-"))
             )
             print(name, cases[name], flush=True)
     totals: dict[str, Any] = {}

@@ -48,7 +48,7 @@ def serve() -> None:
         execution = run.machine.execute(run.program(), lambda samples: None)
         if execution.failure is not None:
             raise execution.failure
-        times_s = [seen.time_s if run.hardware.kind == "real" else seen.host_s for seen in execution.observations]
+        times_s = [point.time_s if run.hardware.kind == "real" else point.host_s for point in execution.observations]
         print(max(times_s) - min(times_s), flush=True)
 
 
@@ -88,8 +88,8 @@ def main() -> None:
         for name in arguments.cases:
             settings, *budgets = CASES[name]
             for hardware, epochs in zip(("cpu", "sim_ethernet"), budgets, strict=True):
-                chosen = f"{settings} hardware={hardware} budget.epochs={epochs}"
-                ratios[f"{name}/{hardware}"] = ratio(this, other, chosen, arguments.pairs)
+                case = f"{settings} hardware={hardware} budget.epochs={epochs}"
+                ratios[f"{name}/{hardware}"] = ratio(this, other, case, arguments.pairs)
     print(json.dumps({"benchmark": "versions", "pairs": arguments.pairs, "this_over_other": ratios}))
 
 

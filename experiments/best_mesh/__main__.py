@@ -38,13 +38,13 @@ def case(tensor: int, pipeline: int, checkpointing: bool) -> Case:
     Their number is that of a batch, which a position on the data axis processes in a step.
     """
     samples = GLOBAL_BATCH // (DEVICES // (tensor * pipeline))
-    chosen = (
+    layout = (
         f"algorithm.mesh={{data: null, tensor: {tensor}, pipeline: {pipeline}}}",
         f"algorithm.batch_size={samples}",
         f"algorithm.micro_batches={samples}",
         f"algorithm.checkpointing={str(checkpointing).lower()}",
     )
-    return Case({"tensor": tensor, "pipeline": pipeline, "checkpointing": checkpointing}, (*COMMON, *chosen))
+    return Case({"tensor": tensor, "pipeline": pipeline, "checkpointing": checkpointing}, (*COMMON, *layout))
 
 
 CASES = [case(tensor, pipeline, checkpointing=True) for tensor in TENSOR for pipeline in PIPELINE]
@@ -59,25 +59,25 @@ def best(rows: Sequence[Row], **labels: object) -> Row | None:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the MFU of every mesh that fits, the memory of all, and the best mesh."""
-    found: Figures = {}
+    quoted: Figures = {}
     for tensor in TENSOR:
         for pipeline in PIPELINE:
-            own = {"tensor": tensor, "pipeline": pipeline}
-            fastest = best(rows, **own)
-            least = min(row["predicted/peak_memory_bytes_max"] for row in where(rows, **own))
+            mesh = {"tensor": tensor, "pipeline": pipeline}
+            fastest = best(rows, **mesh)
+            least_bytes = min(row["predicted/peak_memory_bytes_max"] for row in where(rows, **mesh))
             name = f"data {DEVICES // (tensor * pipeline)}, tensor {tensor}, pipeline {pipeline}"
             if fastest is None:
-                found[name] = f"does not fit: {least / 1e9:.0f} GB"
+                quoted[name] = f"does not fit: {least_bytes / 1e9:.0f} GB"
             else:
-                found[name] = {
+                quoted[name] = {
                     "mfu": fastest["predicted/mfu"],
                     "GB": fastest["predicted/peak_memory_bytes_max"] / 1e9,
                     "recomputed": fastest["checkpointing"],
                 }
     overall = best(rows)
     assert overall is not None
-    found["best"] = {key: overall[key] for key in ("tensor", "pipeline", "checkpointing", "predicted/mfu")}
-    return short(found)
+    quoted["best"] = {key: overall[key] for key in ("tensor", "pipeline", "checkpointing", "predicted/mfu")}
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
@@ -85,16 +85,16 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 
     Hollow marks stand for meshes on which layers are recomputed.
     """
-    drawn = []
+    curves = []
     for tensor, colour in zip(TENSOR, (BLUE, GREEN, ORANGE, RED), strict=True):
         fastest = [row for pipeline in PIPELINE if (row := best(rows, tensor=tensor, pipeline=pipeline))]
-        places = [(row["pipeline"], row["predicted/mfu"], row["checkpointing"]) for row in fastest]
-        drawn.append(Line([x for x, _, _ in places], [y for _, y, _ in places], f"tensor {tensor}", colour))
-        for x, y, recomputed in places:
-            drawn.append(Line([x], [y], colour=colour, stroke="", marks="hollow" if recomputed else "filled"))
+        points = [(row["pipeline"], row["predicted/mfu"], row["checkpointing"]) for row in fastest]
+        curves.append(Line([x for x, _, _ in points], [y for _, y, _ in points], f"tensor {tensor}", colour))
+        for x, y, recomputed in points:
+            curves.append(Line([x], [y], colour=colour, stroke="", marks="hollow" if recomputed else "filled"))
     stages = Axis("stages of the pipeline", log=True, ticks=PIPELINE)
     return lines(
-        drawn, stages, Axis("model FLOPs utilisation", limits=(0, None)), "70B on 512 H100s; hollow: recomputed"
+        curves, stages, Axis("model FLOPs utilisation", limits=(0, None)), "70B on 512 H100s; hollow: recomputed"
     )
 
 

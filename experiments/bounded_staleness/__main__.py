@@ -53,17 +53,17 @@ def speedup(rows: Sequence[Row], situation: str, method: str) -> float:
     Servers are compared with BSP, and methods that average models with all-reduce.
     """
     base = "all-reduce" if method == "AD-PSGD" else "SSP 0"
-    ours, theirs = (mean(chosen(rows, situation, name), "target/time_s") for name in (method, base))
-    return theirs / ours
+    method_s, base_s = (mean(chosen(rows, situation, name), "target/time_s") for name in (method, base))
+    return base_s / method_s
 
 
 def throughput(rows: Sequence[Row], situation: str, method: str, epochs: int = EPOCHS) -> float:
     """Return the throughput over that of BSP."""
-    ours, theirs = (
+    method_rate, bsp_rate = (
         mean(rows, "perf/samples_per_s", situation=situation, method=name, step=SAME, seed=0, epochs=epochs)
         for name in (method, "SSP 0")
     )
-    return ours / theirs
+    return method_rate / bsp_rate
 
 
 def figures(rows: Sequence[Row]) -> Figures:
@@ -71,21 +71,21 @@ def figures(rows: Sequence[Row]) -> Figures:
 
     With a straggler, a longer run shows how much of a head start remains.
     """
-    found: Figures = {}
+    quoted: Figures = {}
     for situation in SITUATIONS:
-        found[situation] = {method: speedup(rows, situation, method) for method in METHODS if method != "SSP 0"}
+        quoted[situation] = {method: speedup(rows, situation, method) for method in METHODS if method != "SSP 0"}
     best = {method: chosen(rows, "jitter", method) for method in METHODS}
-    found["best_step"] = {method: own[0]["step"] for method, own in best.items()}
-    epochs = {method: mean(own, "stat/epochs_to_target") for method, own in best.items()}
-    found["updates"] = {name: epochs[name] / epochs["SSP 0"] for name in ("SSP 3", "SSP 10")}
+    quoted["best_step"] = {method: runs[0]["step"] for method, runs in best.items()}
+    epochs = {method: mean(runs, "stat/epochs_to_target") for method, runs in best.items()}
+    quoted["updates"] = {name: epochs[name] / epochs["SSP 0"] for name in ("SSP 3", "SSP 10")}
     same = {name: mean(rows, "stat/epochs_to_target", situation="jitter", method=name, step=SAME) for name in METHODS}
-    found["updates_same_step"] = {name: same[name] / same["SSP 0"] for name in ("SSP 3", "SSP 10")}
-    found["jitter_throughput"] = {name: throughput(rows, "jitter", name) for name in ("SSP 3", "SSP 10")}
-    found["straggler_throughput"] = {
+    quoted["updates_same_step"] = {name: same[name] / same["SSP 0"] for name in ("SSP 3", "SSP 10")}
+    quoted["jitter_throughput"] = {name: throughput(rows, "jitter", name) for name in ("SSP 3", "SSP 10")}
+    quoted["straggler_throughput"] = {
         method: {f"{epochs} epochs": throughput(rows, "straggler", method, epochs) for epochs in (EPOCHS, LONGER)}
         for method in ("SSP 3", "SSP 10")
     }
-    return short(found)
+    return short(quoted)
 
 
 BARS = {
@@ -107,8 +107,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     colours = (GREY, BLUE, BLUE, ORANGE, GREY, GREEN)
     panels = []
     for situation, title in TITLES.items():
-        found = {name: chosen(rows, situation, method) for name, method in BARS.items()}
-        times_ms = {name: [1e3 * row["target/time_s"] for row in own] for name, own in found.items()}
+        best = {name: chosen(rows, situation, method) for name, method in BARS.items()}
+        times_ms = {name: [1e3 * row["target/time_s"] for row in runs] for name, runs in best.items()}
         panels.append(bars(times_ms, Axis("virtual ms to the target"), title, colours))
     return side_by_side(*panels)
 

@@ -78,32 +78,32 @@ def time_s(rows: Sequence[Row], devices: str, method: str, concurrency: int = BU
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return, by concurrency, each method's best rate and its mean costs to the target, and how FedBuff compares."""
-    found: Figures = {}
+    quoted: Figures = {}
     for concurrency in EPOCHS:
-        own: Figures = {}
+        costs: Figures = {}
         for method in METHODS:
             best = choose_runs(rows, "classes", method, concurrency)
-            own[method] = {
+            costs[method] = {
                 "server_rate": best[0]["server_rate"],
                 "steps": rounds(rows, "classes", method, concurrency),
                 "trips": mean(best, "trips"),
                 "time_s": time_s(rows, "classes", method, concurrency),
             }
-        own["trips_ratio"] = own[FEDBUFF]["trips"] / own[FEDAVG]["trips"]
-        own["speedup"] = own[FEDAVG]["time_s"] / own[FEDBUFF]["time_s"]
-        found[f"{concurrency} at a time"] = own
-    return short(found)
+        costs["trips_ratio"] = costs[FEDBUFF]["trips"] / costs[FEDAVG]["trips"]
+        costs["speedup"] = costs[FEDAVG]["time_s"] / costs[FEDBUFF]["time_s"]
+        quoted[f"{concurrency} at a time"] = costs
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the client trips and the time to the target: a bar for the mean, a dot for each seed."""
-    found = {
+    best = {
         f"{name}, {concurrency} at once": choose_runs(rows, "classes", method, concurrency)
         for concurrency in EPOCHS
         for name, method in (("FedAvg", FEDAVG), ("FedBuff", FEDBUFF))
     }
-    trips = {name: [row["trips"] for row in own] for name, own in found.items()}
-    times_ms = {name: [1e3 * row["target/time_s"] for row in own] for name, own in found.items()}
+    trips = {name: [row["trips"] for row in runs] for name, runs in best.items()}
+    times_ms = {name: [1e3 * row["target/time_s"] for row in runs] for name, runs in best.items()}
     return side_by_side(
         bars(trips, Axis("client trips to the target"), "Work of the clients", (GREY, BLUE)),
         bars(times_ms, Axis("virtual ms to the target"), "Time", (GREY, BLUE)),

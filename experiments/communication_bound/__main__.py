@@ -51,27 +51,27 @@ def predicted(latency_s: float, workers: float) -> float:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the speedups by latency and workers, where they peak, and the closed form's largest error."""
-    found: Figures = {}
+    quoted: Figures = {}
     for latency_s in LATENCIES_S:
         curve = {workers: speedup(rows, latency_s, workers) for workers in WORKERS}
         peak = max(WORKERS, key=lambda workers: curve[workers])
         error = max(abs(predicted(latency_s, workers) / curve[workers] - 1) for workers in WORKERS)
-        found[f"{latency_s:g} s"] = {"peak": peak, **{str(workers): gain for workers, gain in curve.items()}}
-        found[f"{latency_s:g} s"]["closed_form_error"] = error
-    return short(found)
+        quoted[f"{latency_s:g} s"] = {"peak": peak, **{str(workers): gain for workers, gain in curve.items()}}
+        quoted[f"{latency_s:g} s"]["closed_form_error"] = error
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of simulated points on the curves of the closed form."""
-    drawn = [Line([1, 26], [1, 26], "ideal", GREY, "dot")]
+    curves = [Line([1, 26], [1, 26], "ideal", GREY, "dot")]
     fine = [2 ** (step / 8) for step in range(6 * 8 + 1)]
     for latency_s, colour in zip(LATENCIES_S, (BLUE, GREEN, RED), strict=True):
-        drawn.append(Line(fine, [predicted(latency_s, workers) for workers in fine], colour=colour, width=1))
+        curves.append(Line(fine, [predicted(latency_s, workers) for workers in fine], colour=colour, width=1))
         measured = [speedup(rows, latency_s, workers) for workers in WORKERS]
-        drawn.append(Line(WORKERS, measured, f"latency {seconds(latency_s)}", colour, stroke="", marks="filled"))
+        curves.append(Line(WORKERS, measured, f"latency {seconds(latency_s)}", colour, stroke="", marks="filled"))
     workers = Axis("workers that share a batch of 256", log=True, ticks=WORKERS)
     gain = Axis("speedup to the target", log=True, ticks=WORKERS[:6], limits=(0.7, 28), suffix="x")
-    return lines(drawn, workers, gain, "Dots simulated, lines in closed form")
+    return lines(curves, workers, gain, "Dots simulated, lines in closed form")
 
 
 EXPERIMENT = Experiment(Path(__file__).parent, CASES, figures, draw)

@@ -58,12 +58,12 @@ def main(settings: Sequence[str]) -> None:
     """Run the plain loop and the algorithms."""
     expected = plain_loop()
     print(json.dumps({"algorithm": "plain loop", **expected}), flush=True)
-    for name, own in ALGORITHMS.items():
-        given = *COMMON.split(), f"algorithm={name}", *own.split(), *settings
-        summary = twinclock.run(*given, config_dir=Path(__file__).parent, quiet=True).summary
-        found = {key: summary[key] for key in expected}
-        difference = max(abs(found[key] - expected[key]) for key in expected)
-        print(json.dumps({"algorithm": name, **found, "difference": difference}), flush=True)
+    for name, batching in ALGORITHMS.items():
+        overrides = *COMMON.split(), f"algorithm={name}", *batching.split(), *settings
+        summary = twinclock.run(*overrides, config_dir=Path(__file__).parent, quiet=True).summary
+        metrics = {key: summary[key] for key in expected}
+        difference = max(abs(metrics[key] - expected[key]) for key in expected)
+        print(json.dumps({"algorithm": name, **metrics, "difference": difference}), flush=True)
 
 
 if __name__ == "__main__":

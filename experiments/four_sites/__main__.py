@@ -28,10 +28,10 @@ LENGTH = (f"budget.seconds={TRAINED_S}", "budget.observations=12", "target.loss=
 def settings(method: str, gigabits: float, period: int, fragments: int) -> tuple[str, ...]:
     """Return the settings of a method on the sites."""
     bandwidth = f"hardware.network.site_bandwidth_bytes_per_s={gigabits * GIGABIT}"
-    own = [f"algorithm.period={period}"] if "DiLoCo" in method else []
+    periods = [f"algorithm.period={period}"] if "DiLoCo" in method else []
     if "Streaming" in method:
-        own.append(f"algorithm.fragments={fragments}")
-    return *METHODS[method], *SITES, bandwidth, *own
+        periods.append(f"algorithm.fragments={fragments}")
+    return *METHODS[method], *SITES, bandwidth, *periods
 
 
 CASES = [
@@ -63,20 +63,20 @@ def utilisations(rows: Sequence[Row], method: str) -> list[float]:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return each method's step at 1 Gb/s, its utilisations, and how far it has trained the small model."""
-    found: Figures = {}
+    quoted: Figures = {}
     for method in METHODS:
         (slowest,), (trained,) = where(rows, method=method, gigabits=1), where(rows, method=method, trains=True)
-        found[method] = {"step_s": slowest["predicted/step_s"], "utilisation": utilisations(rows, method)}
-        found[method] |= {"samples": round(trained["perf/samples_per_s"] * trained["history/time/run_s"][-1])}
-        found[method] |= {"loss": trained["eval/loss"]}
-    return short(found)
+        quoted[method] = {"step_s": slowest["predicted/step_s"], "utilisation": utilisations(rows, method)}
+        quoted[method] |= {"samples": round(trained["perf/samples_per_s"] * trained["history/time/run_s"][-1])}
+        quoted[method] |= {"loss": trained["eval/loss"]}
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of utilisation over bandwidth, and of the small model's loss over the large model's time."""
     used, losses = [], []
     for method, colour in zip(METHODS, (RED, BLUE, GREEN), strict=True):
-        used.append(Line(GIGABITS, [100 * each for each in utilisations(rows, method)], method, colour, marks="filled"))
+        used.append(Line(GIGABITS, [100 * frac for frac in utilisations(rows, method)], method, colour, marks="filled"))
         (trained,) = where(rows, method=method, trains=True)
         losses.append(Line(trained["history/time/run_s"], trained["history/eval/loss"], method, colour))
     bandwidth = Axis("bandwidth of a site (Gb/s)", log=True, ticks=GIGABITS)

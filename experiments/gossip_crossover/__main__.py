@@ -76,26 +76,26 @@ def _compute_time_s(rows: Sequence[Row], method: str, place: Row) -> float:
 
 def crossings(places: Sequence[float], gains: Sequence[float]) -> list[float]:
     """Return where a curve passes 1, interpolated between the logarithms of `places`."""
-    found = []
+    crossed_at = []
     for (left, before), (right, after) in pairwise(zip(places, gains, strict=True)):
         if (before < 1) != (after < 1):
-            found.append(left * (right / left) ** ((1 - before) / (after - before)))
-    return found
+            crossed_at.append(left * (right / left) ** ((1 - before) / (after - before)))
+    return crossed_at
 
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the epochs to the target, and the speedups over all-reduce."""
-    found: Figures = {"epochs": {method: epochs(rows, method) for method in METHODS}}
+    quoted: Figures = {"epochs": {method: epochs(rows, method) for method in METHODS}}
     for method in ("D-PSGD", "D-PSGD, no overlap"):
-        found[method] = {
+        quoted[method] = {
             f"{latency_s:g} s, {bandwidth:g} bytes/s": speedup(rows, method, latency_s, bandwidth)
             for latency_s, bandwidth in NETWORKS
         }
     by_latency = [speedup(rows, "D-PSGD", latency_s, BANDWIDTHS[0]) for latency_s in LATENCIES_S]
     by_bandwidth = [speedup(rows, "D-PSGD", 1e-6, bandwidth) for bandwidth in BANDWIDTHS]
-    found["crossover_latency_s"] = crossings(LATENCIES_S, by_latency)
-    found["crossover_bandwidth_bytes_per_s"] = crossings(BANDWIDTHS, by_bandwidth)
-    return short(found)
+    quoted["crossover_latency_s"] = crossings(LATENCIES_S, by_latency)
+    quoted["crossover_bandwidth_bytes_per_s"] = crossings(BANDWIDTHS, by_bandwidth)
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

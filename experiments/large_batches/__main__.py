@@ -42,11 +42,11 @@ CASES = [
 
 def best(rows: Sequence[Row], method: str, period: int) -> tuple[float, float]:
     """Return the fewest epochs to the target, as the mean over seeds, and the learning rate that achieves them."""
-    found = {
+    epochs_by_rate = {
         rate: mean(rows, "stat/epochs_to_target", method=method, period=period, learning_rate=rate)
         for rate in STEPS[method]
     }
-    reached = {rate: epochs for rate, epochs in found.items() if not math.isnan(epochs)}
+    reached = {rate: epochs for rate, epochs in epochs_by_rate.items() if not math.isnan(epochs)}
     return min((epochs, rate) for rate, epochs in reached.items())
 
 
@@ -57,14 +57,14 @@ def efficiency(rows: Sequence[Row], method: str, period: int) -> float:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the epochs and learning rate by method and period, and the efficiencies."""
-    found: Figures = {}
+    quoted: Figures = {}
     for method in METHODS:
-        found[method] = {}
+        quoted[method] = {}
         for period in PERIODS:
             epochs, rate = best(rows, method, period)
-            kept = efficiency(rows, method, period)
-            found[method][str(period)] = {"epochs": epochs, "learning_rate": rate, "efficiency": kept}
-    return short(found)
+            ratio = efficiency(rows, method, period)
+            quoted[method][str(period)] = {"epochs": epochs, "learning_rate": rate, "efficiency": ratio}
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

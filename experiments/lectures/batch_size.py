@@ -26,12 +26,12 @@ STEPS, EPOCHS, TIME = "stat/steps_to_target", "stat/epochs_to_target", "target/t
 
 def _tuned(rows: Sequence[Row], key: str) -> dict[int, list[float]]:
     """Return a key of each run by batch size, at the learning rate that takes the fewest epochs to the target."""
-    found = {}
+    by_size = {}
     for size in sorted({row[SIZE] for row in rows}):
-        own = where(rows, SIZE, size)
-        if epochs := by(own, RATE, EPOCHS):  # some learning rate reached the target
-            found[size] = [row[key] for row in where(own, RATE, min(epochs, key=epochs.__getitem__))]
-    return found
+        runs = where(rows, SIZE, size)
+        if epochs := by(runs, RATE, EPOCHS):  # some learning rate reached the target
+            by_size[size] = [row[key] for row in where(runs, RATE, min(epochs, key=epochs.__getitem__))]
+    return by_size
 
 
 def _means(rows: Sequence[Row], key: str) -> dict[int, float]:

@@ -40,14 +40,14 @@ def _costs(row: Row) -> tuple[float, float, float] | None:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the goodput over the checkpoint interval, with the exact curve and Young's optimum."""
-    found = {every_s: frac for every_s, frac in by(rows, EVERY, GOODPUT).items() if every_s}
-    drawn = [Line(list(found), list(found.values()), "runs, mean over seeds", BLUE, "", marks="filled")]
-    if found and (costs := _costs(rows[0])):
-        intervals = np.geomspace(min(found), max(found), 60)
+    goodputs = {every_s: frac for every_s, frac in by(rows, EVERY, GOODPUT).items() if every_s}
+    drawn = [Line(list(goodputs), list(goodputs.values()), "runs, mean over seeds", BLUE, "", marks="filled")]
+    if goodputs and (costs := _costs(rows[0])):
+        intervals = np.geomspace(min(goodputs), max(goodputs), 60)
         best_s = math.sqrt(2 * costs[0] * costs[2])
-        drawn.append(Line(intervals, [exact_goodput(each, *costs) for each in intervals], "exact (Daly)", GREY))
+        drawn.append(Line(intervals, [exact_goodput(work_s, *costs) for work_s in intervals], "exact (Daly)", GREY))
         drawn.append(Line([best_s, best_s], [0, exact_goodput(best_s, *costs)], "optimum (Young)", GREY, "dot"))
-    x = Axis(f"{name_clock(rows)} seconds of work between checkpoints", log=True, ticks=list(found))
+    x = Axis(f"{name_clock(rows)} seconds of work between checkpoints", log=True, ticks=list(goodputs))
     return lines(drawn, x, Axis("share of the time in steps that are kept", limits=(0, 1)), "Goodput")
 
 

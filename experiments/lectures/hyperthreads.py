@@ -26,19 +26,23 @@ def pace(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
     """Return the throughput by how the model is shared, and by where the workers run."""
     key = next(name for name in ("hardware.memory.pin_policy", "hardware.pin_policy") if name in rows[0])
     models = by(rows, "algorithm.sharing", "run/num_workers")
-    found = {sharing: by(where(rows, "algorithm.sharing", sharing), key, "perf/samples_per_s") for sharing in models}
+    by_sharing = {
+        sharing: by(where(rows, "algorithm.sharing", sharing), key, "perf/samples_per_s") for sharing in models
+    }
     return {
-        MODELS.get(sharing, sharing): {PLACES[policy]: rate for policy, rate in each.items()}
-        for sharing, each in found.items()
+        MODELS.get(sharing, sharing): {PLACES[policy]: rate for policy, rate in rates.items()}
+        for sharing, rates in by_sharing.items()
     }
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput of each combination."""
-    found = {f"{model}, {place}": [rate / 1e6] for model, each in pace(rows).items() for place, rate in each.items()}
-    colours = [ORANGE if name.endswith("hyperthreads") else BLUE for name in found]
+    millions = {
+        f"{model}, {place}": [rate / 1e6] for model, rates in pace(rows).items() for place, rate in rates.items()
+    }
+    colours = [ORANGE if name.endswith("hyperthreads") else BLUE for name in millions]
     x = Axis(f"million samples a {name_clock(rows)} second")
-    return bars(found, x, f"Throughput of {rows[0][WORKERS]} workers", colours)
+    return bars(millions, x, f"Throughput of {rows[0][WORKERS]} workers", colours)
 
 
 def lesson(rows: Sequence[Row]) -> str:

@@ -76,8 +76,10 @@ class Lecture:
 
     def arguments(self, settings: Sequence[str]) -> list[str]:
         """Return the command line of the sweep, with the user's settings last, since the last value counts."""
-        own_machine = any(setting.startswith("hardware=") for setting in settings)
-        machine = [each for each in self.machine if each.startswith("hardware.num_workers=") or not own_machine]
+        has_hardware = any(setting.startswith("hardware=") for setting in settings)
+        machine = [
+            setting for setting in self.machine if setting.startswith("hardware.num_workers=") or not has_hardware
+        ]
         is_real = any(re.match(r"hardware=(?!sim_)", setting) for setting in settings)
         return [*COMMON, *machine, *self.sweep, *(self.on_real_hardware if is_real else ()), *settings]
 
@@ -85,9 +87,9 @@ class Lecture:
         """Run the sweep as `twinclock run -m` does, until one of its parts fails; return the exit status."""
         if not self.parts:
             return self._run_sweep(folder, settings)
-        chosen = self.choose_parts(settings)
+        part_names = self.choose_parts(settings)
         for name, part in self.parts.items():
-            if name not in chosen:
+            if name not in part_names:
                 print(f"\n{name}: this sweep is left out, since your settings are for another problem", flush=True)
                 continue
             print(
@@ -103,8 +105,8 @@ class Lecture:
         if not any(re.match(r"[+~]*(problem|target)\b", setting) for setting in settings):
             return list(self.parts)
         problems = {setting for setting in settings if setting.startswith("problem=")}
-        named = [name for name, part in self.parts.items() if problems.intersection(part)]
-        return named or list(self.general_parts or self.parts)
+        matching = [name for name, part in self.parts.items() if problems.intersection(part)]
+        return matching or list(self.general_parts or self.parts)
 
     def _run_sweep(self, folder: Path, settings: Sequence[str]) -> int:
         command = [sys.executable, str(RUN), "-m", f"hydra.sweep.dir={folder}", *self.arguments(settings)]
@@ -198,8 +200,8 @@ def by(rows: Sequence[Row], setting: str, key: str) -> dict[Any, float]:
     A value is left out if not all of its runs have the key: there is no mean of what only some runs reached.
     """
     values = list(dict.fromkeys(row.get(setting) for row in rows))
-    found = {value: [row.get(key) for row in where(rows, setting, value)] for value in values}
-    return {value: fmean(each) for value, each in found.items() if None not in each}  # type: ignore[arg-type]
+    by_value = {value: [row.get(key) for row in where(rows, setting, value)] for value in values}
+    return {value: fmean(numbers) for value, numbers in by_value.items() if None not in numbers}  # type: ignore[arg-type]
 
 
 def is_simulated(rows: Sequence[Row]) -> bool:

@@ -25,11 +25,11 @@ LOCKS = {
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput under each lock, with a dot for each run."""
-    found = {
+    millions = {
         name: [row["perf/samples_per_s"] / 1e6 for row in rows if row["algorithm.locking"] == locking]
         for locking, name in LOCKS.items()
     }
-    shown = {name: each for name, each in found.items() if each}
+    shown = {name: rates for name, rates in millions.items() if rates}
     colours = [BLUE if name == LOCKS["none"] else GREY for name in shown]
     workers = rows[0]["run/num_workers"]
     return bars(

@@ -45,10 +45,10 @@ SHRUNK = (
 
 def kept(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
     """Return the MiB that a worker keeps, by algorithm and kind, for the algorithms that measure them."""
-    found = {name: by(rows, "algorithm", f"mem/{part}_bytes_max") for part, name in PARTS.items()}
-    algorithms = set.intersection(*map(set, found.values()))
+    by_part = {name: by(rows, "algorithm", f"mem/{part}_bytes_max") for part, name in PARTS.items()}
+    algorithms = set.intersection(*map(set, by_part.values()))
     return {
-        algorithm: {name: each[algorithm] / MIB for name, each in found.items()}
+        algorithm: {name: sizes[algorithm] / MIB for name, sizes in by_part.items()}
         for algorithm in by(rows, "algorithm", "run/num_workers")
         if algorithm in algorithms
     }

@@ -33,30 +33,34 @@ class Best(NamedTuple):
 
 def best(rows: Sequence[Row]) -> dict[int, Best]:
     """Return the fastest learning rate by workers. Workers that reached the target with none are left out."""
-    found = {}
+    by_workers = {}
     for workers in sorted({row[WORKERS] for row in rows}):
-        own = where(rows, WORKERS, workers)
-        if times_s := by(own, RATE, TIME):
+        runs = where(rows, WORKERS, workers)
+        if times_s := by(runs, RATE, TIME):
             rate = min(times_s, key=times_s.__getitem__)
-            means = (by(own, RATE, key).get(rate, 0.0) for key in (STALENESS, EPOCHS, TIME, "perf/samples_per_s"))
-            found[workers] = Best(rate, *means)
-    return found
+            means = (by(runs, RATE, key).get(rate, 0.0) for key in (STALENESS, EPOCHS, TIME, "perf/samples_per_s"))
+            by_workers[workers] = Best(rate, *means)
+    return by_workers
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the epochs to the target over the learning rate, and both speedups over the workers."""
-    found, curves = best(rows), []
-    for (workers, own), colour in zip(found.items(), cycle(COLOURS)):
+    by_workers, curves = best(rows), []
+    for (workers, optimum), colour in zip(by_workers.items(), cycle(COLOURS)):
         epochs = dict(sorted(by(where(rows, WORKERS, workers), RATE, EPOCHS).items()))
         curves.append(
-            Line(list(epochs), list(epochs.values()), f"staleness {own.staleness:.0f}", colour, marks="filled")
+            Line(list(epochs), list(epochs.values()), f"staleness {optimum.staleness:.0f}", colour, marks="filled")
         )
-    tuned = list(found.values())
-    throughput = [each.samples_per_s / tuned[0].samples_per_s for each in tuned]
+    tuned = list(by_workers.values())
+    throughput = [optimum.samples_per_s / tuned[0].samples_per_s for optimum in tuned]
     speedups = [
-        Line(list(found), throughput, "samples per second", GREY, marks="filled"),
+        Line(list(by_workers), throughput, "samples per second", GREY, marks="filled"),
         Line(
-            list(found), [tuned[0].time_s / each.time_s for each in tuned], "time to the target", BLUE, marks="filled"
+            list(by_workers),
+            [tuned[0].time_s / optimum.time_s for optimum in tuned],
+            "time to the target",
+            BLUE,
+            marks="filled",
         ),
     ]
     return side_by_side(
@@ -69,7 +73,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         ),
         lines(
             speedups,
-            Axis("workers", log=True, ticks=list(found)),
+            Axis("workers", log=True, ticks=list(by_workers)),
             Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"),
             "Speedup with the best learning rate",
         ),
@@ -78,12 +82,12 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 
 def lesson(rows: Sequence[Row]) -> str:
     """Return how the most workers that reached the target compare with the fewest."""
-    found = best(rows)
-    if len(found) < 2:
+    by_workers = best(rows)
+    if len(by_workers) < 2:
         return "Fewer than two numbers of workers reached the target: see hardware.num_workers and budget.epochs."
-    few = min(found)
-    many = max(found)
-    fresh, stale = found[few], found[many]
+    few = min(by_workers)
+    many = max(by_workers)
+    fresh, stale = by_workers[few], by_workers[many]
     return (
         f"A gradient is {stale.staleness:.0f} updates old with {many} workers, and {fresh.staleness:.0f} with {few}.\n"
         f"The best learning rate is {stale.rate:g} against {fresh.rate:g}, and the target takes {stale.epochs:.2g} "

@@ -26,10 +26,16 @@ def named(row: Row) -> str:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the time to the target of each server, without and with stragglers."""
-    kin = {name: [row for row in rows if named(row) == name] for name in map(named, rows)}
-    found = {name: [1e3 * row[TIME] for row in own] for name, own in kin.items() if all(TIME in row for row in own)}
-    colours = [BLUE if name.startswith("async") else GREY for name in found]
-    return bars(found, Axis(f"{name_clock(rows)} ms"), f"Time to the target with {rows[0][WORKERS]} workers", colours)
+    runs_by_name = {name: [row for row in rows if named(row) == name] for name in map(named, rows)}
+    times_ms = {
+        name: [1e3 * row[TIME] for row in runs]
+        for name, runs in runs_by_name.items()
+        if all(TIME in row for row in runs)
+    }
+    colours = [BLUE if name.startswith("async") else GREY for name in times_ms]
+    return bars(
+        times_ms, Axis(f"{name_clock(rows)} ms"), f"Time to the target with {rows[0][WORKERS]} workers", colours
+    )
 
 
 def lesson(rows: Sequence[Row]) -> str:

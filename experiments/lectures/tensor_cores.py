@@ -17,28 +17,28 @@ FORMAT = "hardware.compute.matmul_precision"
 
 def steps_s(rows: Sequence[Row]) -> dict[str, float]:
     """Return the seconds of a step by the format of matmuls."""
-    return {name or "own dtype": 1 / pace for name, pace in by(rows, FORMAT, "perf/updates_per_s").items()}
+    return {name or "own dtype": 1 / rate for name, rate in by(rows, FORMAT, "perf/updates_per_s").items()}
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the time of a step with matmuls of each format."""
-    found = {name: [step_s] for name, step_s in steps_s(rows).items()}
-    return bars(found, Axis(f"{name_clock(rows)} seconds"), "Time of a step, by the format of its matmuls", (BLUE,))
+    heights = {name: [step_s] for name, step_s in steps_s(rows).items()}
+    return bars(heights, Axis(f"{name_clock(rows)} seconds"), "Time of a step, by the format of its matmuls", (BLUE,))
 
 
 def lesson(rows: Sequence[Row]) -> str:
     """Return how much faster the fastest format is than the slowest."""
-    found = steps_s(rows)
-    if len(found) < 2:
+    times_s = steps_s(rows)
+    if len(times_s) < 2:
         return f"Compare several values of {FORMAT}."
-    fast = min(found, key=found.__getitem__)
-    slow = max(found, key=found.__getitem__)
-    if found[slow] < 1.01 * found[fast]:
+    fast = min(times_s, key=times_s.__getitem__)
+    slow = max(times_s, key=times_s.__getitem__)
+    if times_s[slow] < 1.01 * times_s[fast]:
         return "A step takes as long with matmuls in any of these formats: they are too small to matter."
-    sentences = [f"With matmuls in {slow}, a step takes {format_time(found[slow], rows)}."]
-    for name in sorted(found, key=found.__getitem__, reverse=True)[1:]:
-        speedup = format_factor(found[slow] / found[name])
-        sentences.append(f"In {name}, it takes {format_time(found[name], rows)}, and is {speedup} as fast.")
+    sentences = [f"With matmuls in {slow}, a step takes {format_time(times_s[slow], rows)}."]
+    for name in sorted(times_s, key=times_s.__getitem__, reverse=True)[1:]:
+        speedup = format_factor(times_s[slow] / times_s[name])
+        sentences.append(f"In {name}, it takes {format_time(times_s[name], rows)}, and is {speedup} as fast.")
     return "\n".join(sentences)
 
 

@@ -25,12 +25,12 @@ SIMULATED = ("hardware=sim_cpu", "hardware/compute=laptop_core", f"{PEAK}={','.j
 
 def paces(rows: Sequence[Row]) -> dict[str, list[float]]:
     """Return the throughputs by the width of vectors, which the peak identifies for a simulated core."""
-    found: dict[str, list[float]] = {}
+    throughputs: dict[str, list[float]] = {}
     for row in rows:
         peak = row.get(PEAK)
         width = WIDTHS[row.get(LEVEL)] if peak is None else PEAKS.get(peak, f"{peak:.3g} flop/s")
-        found.setdefault(width, []).append(row["perf/samples_per_s"])
-    return found
+        throughputs.setdefault(width, []).append(row["perf/samples_per_s"])
+    return throughputs
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
@@ -42,7 +42,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 
 def lesson(rows: Sequence[Row]) -> str:
     """Return the speedup of each width over the first, which is the narrowest."""
-    pace = {width: fmean(each) for width, each in paces(rows).items()}
+    pace = {width: fmean(rates) for width, rates in paces(rows).items()}
     narrow = next(iter(pace))
     if len(pace) < 2:
         return f"Compare several values of {LEVEL}, or of {PEAK} on simulated cores."

@@ -55,16 +55,16 @@ CASES += [make_case(IID, PERIODS[-1], 0.4, seed) for seed in SEEDS]
 
 def by_step(rows: Sequence[Row], period: int) -> dict[float, float]:
     """Return the epochs to the target by learning rate, as means over seeds, without rates that never reach it."""
-    own = where(rows, data=SKEWED, period=period)
-    found = {rate: mean(own, "stat/epochs_to_target", learning_rate=rate) for rate in STEPS}
-    return {rate: epochs for rate, epochs in found.items() if not math.isnan(epochs)}
+    runs = where(rows, data=SKEWED, period=period)
+    epochs_by_rate = {rate: mean(runs, "stat/epochs_to_target", learning_rate=rate) for rate in STEPS}
+    return {rate: epochs for rate, epochs in epochs_by_rate.items() if not math.isnan(epochs)}
 
 
 def choose_runs(rows: Sequence[Row], period: int, data: str = SKEWED) -> list[Row]:
     """Return the rows of the learning rate that needs the fewest averages, with their number as `averages`."""
     key = "stat/steps_to_target"  # this is interpolated between two averages, of which the later one counts
-    own = where(rows, data=data, period=period)
-    counted = [row | {"averages": math.ceil(row[key] / period)} if key in row else row for row in own]
+    runs = where(rows, data=data, period=period)
+    counted = [row | {"averages": math.ceil(row[key] / period)} if key in row else row for row in runs]
     return choose_best(counted, "learning_rate", "averages")
 
 
@@ -77,17 +77,17 @@ def time_s(rows: Sequence[Row], bandwidth: float, period: int) -> float:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return each period's best rate and averages to the target, and the best period and the seconds by bandwidth."""
-    chosen = {str(period): choose_runs(rows, period) for period in PERIODS}
-    found: Figures = {
-        "learning_rate": {period: own[0]["learning_rate"] for period, own in chosen.items()},
-        "averages": {period: mean(own, "averages") for period, own in chosen.items()},
+    best_runs = {str(period): choose_runs(rows, period) for period in PERIODS}
+    quoted: Figures = {
+        "learning_rate": {period: runs[0]["learning_rate"] for period, runs in best_runs.items()},
+        "averages": {period: mean(runs, "averages") for period, runs in best_runs.items()},
         "averages with IID data": {str(PERIODS[-1]): mean(choose_runs(rows, PERIODS[-1], IID), "averages")},
     }
     for bandwidth in BANDWIDTHS:
         seconds = {period: time_s(rows, bandwidth, period) for period in PERIODS}
         best = min(PERIODS, key=lambda period: seconds[period])
-        found[f"{bandwidth:g} bytes/s"] = {"best": best, **{str(period): value for period, value in seconds.items()}}
-    return short(found)
+        quoted[f"{bandwidth:g} bytes/s"] = {"best": best, **{str(period): value for period, value in seconds.items()}}
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

@@ -22,24 +22,24 @@ faster, and workers conflict a little more often. Prints one JSON line."""
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command; return the exit status."""
-    given = _parser().parse_intermixed_args(arguments)
+    options = _parser().parse_intermixed_args(arguments)
     try:
-        config = composed(["algorithm=hogwild", "tracking=none", *given.overrides], given.config_dir, as_hydra=True)
+        config = composed(["algorithm=hogwild", "tracking=none", *options.overrides], options.config_dir, as_hydra=True)
         from experiments.lost_updates.counting import count  # noqa: PLC0415 - --help must not wait for torch
         from harness.runner.build import build_setup  # noqa: PLC0415
         from harness.runner.check import check_setup  # noqa: PLC0415
 
         setup, _ = check_setup(build_setup(config))
-        found = count(setup)
+        counts = count(setup)
     except KeyboardInterrupt:
         print("interrupted: nothing was counted", file=sys.stderr)
         leave(130)
     except MISTAKES as error:
         print(f"error: {sentence(error)}", file=sys.stderr)
         return 1
-    chosen = {name: getattr(setup.algorithm, name, None) for name in ("sharing", "locking")}
+    settings = {name: getattr(setup.algorithm, name, None) for name in ("sharing", "locking")}
     machine = {"hardware": setup.choices["hardware"], "workers": setup.num_workers}
-    print(json.dumps({"experiment": "lost_updates", **machine, **chosen, **found}))
+    print(json.dumps({"experiment": "lost_updates", **machine, **settings, **counts}))
     return 0
 
 

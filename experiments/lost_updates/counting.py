@@ -68,15 +68,15 @@ def count(setup: Setup) -> dict[str, object]:
     Raises:
         UserError: if counters would not be exact for this setup.
     """
-    made = int(expected(setup).sum())
+    additions = int(expected(setup).sum())
     counting = replace(setup.algorithm, learning_rate=1.0, schedule=CONSTANT)  # type: ignore[call-arg]  # checked above
     setup = replace(setup, algorithm=counting, problem=Counting.of(setup.problem))
     execution = setup.hardware.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
-    lost = made - int(execution.observations[-1].parameters.double().sum())
-    own = {key: value for key, value in execution.metrics.items() if key == "async/lost_frac"}
-    return {"additions": made, "lost": lost, "lost_frac": lost / made, **own}
+    lost = additions - int(execution.observations[-1].parameters.double().sum())
+    simulated = {key: value for key, value in execution.metrics.items() if key == "async/lost_frac"}
+    return {"additions": additions, "lost": lost, "lost_frac": lost / additions, **simulated}
 
 
 def expected(setup: Setup) -> torch.Tensor:

@@ -124,9 +124,9 @@ def main(kinds: list[str]) -> int:
     if not kinds or {"-h", "--help"} & set(kinds):
         print(__doc__)
         return 0
-    known = [*KINDS, *(page.name for page in PAGES)]
+    choices = [*KINDS, *(page.name for page in PAGES)]
     for word in kinds:
-        require(word in known, "a kind of examples or a page", f"must be one of {', '.join(known)}", word)
+        require(word in choices, "a kind of examples or a page", f"must be one of {', '.join(choices)}", word)
     chosen_kinds = [kind for kind in KINDS if kind in kinds] or list(KINDS)
     for page in [page for page in PAGES if page.name in kinds] or PAGES:
         refresh(page, chosen_kinds)

@@ -51,7 +51,7 @@ class Example(NamedTuple):
                 (settings,) = re.findall(r"^ARGS \?= (.+)", MAKEFILE.read_text(encoding="utf-8"), re.M)
                 line = f"twinclock run {settings}"
             words = shlex.split(line.replace("python run.py", "twinclock run"), comments=True)[1:]
-            yield [each for word in words for each in sorted(glob.glob(word, root_dir=folder)) or [word]]
+            yield [argument for word in words for argument in sorted(glob.glob(word, root_dir=folder)) or [word]]
 
     def excerpt(self, output: str) -> str:
         """Return the lines of an output that correspond to those of the page.
@@ -64,12 +64,12 @@ class Example(NamedTuple):
         """
         if CUT in self.shown:
             output = re.sub(r", against .*", CUT, output)
-        return "\n\n".join(_paragraph(each.splitlines(), output) for each in self.shown.split("\n\n")) + "\n"
+        return "\n\n".join(_paragraph(paragraph.splitlines(), output) for paragraph in self.shown.split("\n\n")) + "\n"
 
 
 def examples(page: str) -> list[Example]:
     """Return the examples in the text of a page, in their order."""
-    return [Example(typed, shown, re.findall(r"\]\((.*)\)", rest)) for typed, shown, rest in EXAMPLE.findall(page)]
+    return [Example(typed, shown, re.findall(r"\]\((.*)\)", images)) for typed, shown, images in EXAMPLE.findall(page)]
 
 
 def write_files(page: str, folder: Path) -> None:
@@ -81,14 +81,14 @@ def write_files(page: str, folder: Path) -> None:
 
 def _paragraph(shown: list[str], output: str) -> str:
     word = shown[0].split()[0]
-    found = re.search(rf"^ *{re.escape(word)}(?: .*)?$(?:\n.+)*", output, re.M)
-    if found is None:
+    match = re.search(rf"^ *{re.escape(word)}(?: .*)?$(?:\n.+)*", output, re.M)
+    if match is None:
         raise ValueError(f"no line of this output begins with {word}:\n{output}")
-    first, *rest = (line.rstrip() for line in found[0].splitlines())
+    heading, *body = (line.rstrip() for line in match[0].splitlines())
     labels = {_label(line) for line in shown[1:]}
-    kept = rest[: len(shown) - 1] if None in labels else [line for line in rest if _label(line) in labels]
-    return "\n".join([first, *kept])
+    selected = body[: len(shown) - 1] if None in labels else [line for line in body if _label(line) in labels]
+    return "\n".join([heading, *selected])
 
 
 def _label(line: str) -> str | None:
-    return found[1] if (found := LABEL.match(line)) else None
+    return match[1] if (match := LABEL.match(line)) else None

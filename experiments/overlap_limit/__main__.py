@@ -40,9 +40,9 @@ SETTINGS = (
 CASES = [
     Case(
         {"method": method, "bandwidth": bandwidth},
-        (*SETTINGS, *chosen, f"hardware.network.inside_bandwidth_bytes_per_s={bandwidth}"),
+        (*SETTINGS, *settings, f"hardware.network.inside_bandwidth_bytes_per_s={bandwidth}"),
     )
-    for method, chosen in METHODS.items()
+    for method, settings in METHODS.items()
     for bandwidth in BANDWIDTHS
 ]
 
@@ -75,13 +75,13 @@ def hidden(rows: Sequence[Row], method: str, bandwidth: float) -> float:
 def figures(rows: Sequence[Row]) -> Figures:
     """Return steps over computing, and what is hidden, by method and ratio of communication to computing."""
     ratios = {bandwidth: f"{ratio(rows, bandwidth):.2g}" for bandwidth in BANDWIDTHS}
-    found: Figures = {}
+    quoted: Figures = {}
     for method in METHODS:
-        found[method] = {
+        quoted[method] = {
             "step": {name: stretch(rows, method, bandwidth) for bandwidth, name in ratios.items()},
             "hidden": {name: hidden(rows, method, bandwidth) for bandwidth, name in ratios.items()},
         }
-    return short(found)
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

@@ -54,13 +54,17 @@ CASES = [
     Case(
         {"order": order},
         (
-            *(() if chosen[0].startswith("algorithm=") else ("algorithm=pipeline", f"algorithm.micro_batches={BUSY}")),
-            *chosen,
+            *(
+                ()
+                if settings[0].startswith("algorithm=")
+                else ("algorithm=pipeline", f"algorithm.micro_batches={BUSY}")
+            ),
+            *settings,
             f"hardware.num_workers={DEEPEST}",
             *COMMON,
         ),
     )
-    for order, chosen in ORDERS.items()
+    for order, settings in ORDERS.items()
 ]
 
 
@@ -85,21 +89,21 @@ def predicted(rows: Sequence[Row], workers: int, micro_batches: int) -> float:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return speedups by workers and micro-batches; by schedule also the time without computing, and the bubble."""
-    found: Figures = {}
+    quoted: Figures = {}
     for workers in WORKERS:
         curve = {str(m): speedup(rows, workers, m) for m in MICRO_BATCHES}
-        found[f"{workers} workers"] = curve
+        quoted[f"{workers} workers"] = curve
         if workers > 1:
             errors = [abs(predicted(rows, workers, m) / speedup(rows, workers, m) - 1) for m in MICRO_BATCHES]
             curve["closed_form_error"] = max(errors)
     alone = mean(rows, "perf/samples_per_s", workers=1, micro_batches=1)
     for order in ORDERS:
-        found[order] = {
+        quoted[order] = {
             "speedup": mean(rows, "perf/samples_per_s", order=order) / alone,
             "not_computing": 1 - mean(rows, "perf/compute_frac", order=order),
             "bubble": mean(rows, "pipeline/bubble_frac", order=order),
         }
-    return short(found)
+    return short(quoted)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
@@ -111,10 +115,10 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         drawn.append(Line(MICRO_BATCHES, closed, colour=colour, width=1))
         name = f"{workers} worker{'s' if workers > 1 else ''}"
         drawn.append(Line(MICRO_BATCHES, measured, name, colour, stroke="", marks="filled"))
-    found = figures(rows)
-    waits = {order: [found[order]["not_computing"]] for order in ORDERS}
-    gains = {order: f"{found[order]['speedup']:.2g}x" for order in ORDERS}
-    bubbles = {order: found[order]["bubble"] for order in ORDERS}
+    quoted = figures(rows)
+    waits = {order: [quoted[order]["not_computing"]] for order in ORDERS}
+    gains = {order: f"{quoted[order]['speedup']:.2g}x" for order in ORDERS}
+    bubbles = {order: quoted[order]["bubble"] for order in ORDERS}
     count = Axis("micro-batches of a batch of 1,024", log=True, ticks=MICRO_BATCHES)
     idle = Axis("share of time in which a worker does not compute", limits=(0, 1))
     title = f"{DEEPEST} workers, {BUSY} micro-batches; red: the bubble"

@@ -27,7 +27,7 @@ def main(folder: Path, steps: int, sizes: Sizes) -> None:
     model.to_empty(device="cpu")
     torch.manual_seed(dist.get_rank())
     with torch.no_grad():
-        for tensor in [*(each.to_local() for each in model.parameters()), *model.buffers()]:  # type: ignore[attr-defined]
+        for tensor in [*(weight.to_local() for weight in model.parameters()), *model.buffers()]:  # type: ignore[attr-defined]
             tensor.normal_(std=0.02)
     optimizer = torch.optim.AdamW(model.parameters(), 3e-4)
 

@@ -23,10 +23,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--model", help="a folder with the config.json of another decoder")
     parser.add_argument("--tokens", type=int, default=4096, help="tokens of the one sequence of each rank")
-    given = parser.parse_args()
+    options = parser.parse_args()
     torch.cuda.set_device(int(os.environ["LOCAL_RANK"]))
     dist.init_process_group("nccl")
-    config = AutoConfig.from_pretrained(given.model) if given.model else LlamaConfig.from_dict(LLAMA_3_8B)
+    config = AutoConfig.from_pretrained(options.model) if options.model else LlamaConfig.from_dict(LLAMA_3_8B)
     with torch.device("meta"):
         model = AutoModelForCausalLM.from_config(config, dtype=torch.float32)
     policy = MixedPrecisionPolicy(param_dtype=torch.bfloat16, reduce_dtype=torch.float32)
@@ -37,7 +37,7 @@ def main() -> None:
     model.init_weights()
     optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
     for step in range(1000):
-        tokens = torch.randint(config.vocab_size, (1, given.tokens), device="cuda")
+        tokens = torch.randint(config.vocab_size, (1, options.tokens), device="cuda")
         loss = model(input_ids=tokens, labels=tokens, use_cache=False).loss
         loss.backward()
         optimizer.step()
