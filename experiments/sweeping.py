@@ -105,8 +105,12 @@ class Case:
         if outcome.failure is not None and not is_expected:
             raise outcome.failure
         summary = outcome.summary | {"run/status": outcome.status}
-        curves = {f"history/{key}": [_short(row[key]) for row in outcome.rows] for key in self.history}
-        return self.labels | {key: _short(summary[key]) for key in (*KEYS, *self.keys) if key in summary} | curves
+        curves = {f"history/{key}": [_round_to_six_digits(row[key]) for row in outcome.rows] for key in self.history}
+        return (
+            self.labels
+            | {key: _round_to_six_digits(summary[key]) for key in (*KEYS, *self.keys) if key in summary}
+            | curves
+        )
 
 
 @dataclass(frozen=True)
@@ -147,13 +151,13 @@ class Experiment:
         """
         for setting in settings:
             key, separator, value = setting.partition("=")
-            if not separator or key in self._varied():
+            if not separator or key in self._list_varied_settings():
                 rule = "is what this experiment varies: leave it out" if separator else "is no setting: write key=value"
                 raise UserError(f"{key} {rule}" + (f", got {value}" if separator else ""))
         cases = [replace(case, overrides=(*case.overrides, *settings)) for case in self.cases]
         return replace(self, cases=cases, folder=Path("runs", "experiments", self.folder.name))
 
-    def _varied(self) -> set[str]:
+    def _list_varied_settings(self) -> set[str]:
         """Return the settings that differ between cases."""
         settings_by_case = [dict(override.split("=", 1) for override in case.overrides) for case in self.cases]
         return {
@@ -228,5 +232,5 @@ def short(figures: Any) -> Any:
     return float(f"{figures:.3g}") if isinstance(figures, float) else figures
 
 
-def _short(value: Any) -> Any:
+def _round_to_six_digits(value: Any) -> Any:
     return float(f"{value:.6g}") if isinstance(value, float) else value

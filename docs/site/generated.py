@@ -16,13 +16,13 @@ from harness.settings.folders import CONF
 def commands() -> str:
     """Return the `--help` of every command."""
     with ThreadPoolExecutor() as pool:
-        texts = pool.map(_help, COMMANDS)
+        texts = pool.map(_read_help, COMMANDS)
     return "\n".join(
         f"### twinclock {word}\n{folded('Its help', fenced(text))}" for word, text in zip(COMMANDS, texts, strict=True)
     )
 
 
-def _help(word: str) -> str:
+def _read_help(word: str) -> str:
     """Return the help of a command. It runs outside of the clone's root, where it might be `.venv/bin/twinclock`."""
     command = [Path(sys.executable).with_name("twinclock"), word, "--help"]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=CONF).stdout

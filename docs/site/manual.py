@@ -27,7 +27,7 @@ class _CachedEnglish(SearchEnglish):
 
 def setup(app: Sphinx) -> dict[str, bool]:
     """Connect this extension to Sphinx."""
-    app.connect("source-read", _complete)
+    app.connect("source-read", _complete_page)
     app.connect("autodoc-process-docstring", _convert_sections)
     app.connect("html-page-context", partial(_share_sidebar, {}), priority=400)  # before the theme
     app.add_search_language(_CachedEnglish)
@@ -35,14 +35,14 @@ def setup(app: Sphinx) -> dict[str, bool]:
     return {"parallel_read_safe": True}
 
 
-def _complete(app: Sphinx, name: str, source: list[str]) -> None:
+def _complete_page(app: Sphinx, name: str, source: list[str]) -> None:
     if name.startswith("conf/"):
         source[0] = option_pages.write_page(name)
         return
-    text = re.sub(r"\[([^\[\]]+)\]\(([^)#:\s]+)\)", lambda link: _link(link, name), source[0])
+    text = re.sub(r"\[([^\[\]]+)\]\(([^)#:\s]+)\)", lambda link: _convert_link(link, name), source[0])
     text = re.sub(r"^<!-- generated: (\w+) -->$", lambda mark: generated.PARTS[mark[1]](), text, flags=re.M)
     if name == app.config.root_doc:
-        text += _navigation()
+        text += _write_sidebar()
     elif name == "experiments/README":
         text = "".join(map(_add_experiments, re.split(r"^(?=# \w)", text, flags=re.M)))
     source[0] = text
@@ -71,7 +71,7 @@ def _convert_sections(app: Sphinx, what: str, name: str, value: object, options:
         lines[:] = GoogleDocstring(lines, what=what).lines()
 
 
-def _link(link: re.Match[str], name: str) -> str:
+def _convert_link(link: re.Match[str], name: str) -> str:
     """Return a link of the page `name` as the site needs it.
 
     The folder of a group leads to the overview of its options, and another folder to its README. A folder without one
@@ -95,18 +95,18 @@ def _link(link: re.Match[str], name: str) -> str:
 def _add_experiments(section: str) -> str:
     """Return a section of experiments/README.md, with the experiments that it links as its entries in the sidebar."""
     pages = list(dict.fromkeys(re.findall(r"\]\((\w+/README)\.md\)", section)))
-    return f"{section}{_contents(pages)}\n" if pages else section
+    return f"{section}{_write_toctree(pages)}\n" if pages else section
 
 
-def _navigation() -> str:
+def _write_sidebar() -> str:
     """Return the sidebar: for each section of the index, the pages with which the rows of its table begin."""
-    text = _contents(["All pages <docs/index>"])
+    text = _write_toctree(["All pages <docs/index>"])
     for title, section in re.findall(r"^## (.+)\n((?:(?!## ).*\n)*)", INDEX.read_text(), re.M):
         rows = re.findall(r"^\| \[(.+?)\]\((.+?)\.md\)", section, re.M)
         pages = [f"{words} <{os.path.normpath(f'docs/{page}')}>" for words, page in rows]
-        text += _contents(pages, f":caption: {title}")
+        text += _write_toctree(pages, f":caption: {title}")
     return text
 
 
-def _contents(entries: list[str], *options: str) -> str:
+def _write_toctree(entries: list[str], *options: str) -> str:
     return "\n".join(["", "", "```{toctree}", ":hidden:", *options, "", *entries, "```", ""])

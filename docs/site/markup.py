@@ -59,7 +59,7 @@ def table(kind: str, heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str
     return "\n".join([*lines, "</tbody></table></div>"])
 
 
-def anchored(name: str) -> str:
+def make_anchor(name: str) -> str:
     """Return a name as code that is an anchor, and a link to that anchor."""
     anchor = html.escape(name)
     return f'<a class="anchor" id="{anchor}" href="#{anchor}">{code(name)}</a>'
@@ -70,6 +70,6 @@ def folded(title: str, text: str) -> str:
     return f"<details><summary>{title}</summary>\n\n{text}\n\n</details>\n"
 
 
-def fenced(text: str, language: str = "text") -> str:
+def fence_text(text: str, language: str = "text") -> str:
     """Return preformatted text as Markdown."""
     return f"````{language}\n{text.rstrip()}\n````"

@@ -46,7 +46,7 @@ def write_page(page: str) -> str:
         parts += ["## Try it", fenced(write_command(group, name), "sh")]
         if needs := find_example(group, name).needs:
             parts.append(f"<p>It needs {prose(needs, page)}.</p>")
-    parts += _explain(group, name, page)
+    parts += _explain_code(group, name, page)
     parts += ["## Settings", *_describe_settings(group, name, page)]
     parts.append(f"The file is [conf/{group}/{name}.yaml](path:{name}.yaml).")
     return "\n\n".join(parts) + "\n"
@@ -99,7 +99,7 @@ def _describe_relatives(group: str, name: str, page: str) -> str:
     return " ".join([*sentences, f"See also {link(f'all options of {code(group)}', find_overview(group), page)}."])
 
 
-def _explain(group: str, name: str, page: str) -> list[str]:
+def _explain_code(group: str, name: str, page: str) -> list[str]:
     """Return the section with the docstrings of an option's module and class, unless they are another library's."""
     target = find_target(group, name)
     source = find_source(target or "")

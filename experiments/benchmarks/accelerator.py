@@ -87,16 +87,16 @@ def measured(call: Call, operators: int) -> dict[str, float]:
     """Return the figures of a call on the current CUDA device, as medians."""
     for _ in range(3):
         call()
-    once_s, _ = _series(call, 1)
+    once_s, _ = _time_series(call, 1)
     calls = max(1, min(MAX_CALLS, int(SERIES_S / once_s)))
     queued_calls = max(1, min(max(calls, MIN_ISSUED), MAX_QUEUED // operators))
-    queued_series = [_series(call, queued_calls, asleep_s=2 * queued_calls * once_s + 1e-3) for _ in range(SERIES)]
+    queued_series = [_time_series(call, queued_calls, asleep_s=2 * queued_calls * once_s + 1e-3) for _ in range(SERIES)]
     device_s, host_s = (statistics.median(figures) for figures in zip(*queued_series, strict=True))
-    elapsed_s = statistics.median(_series(call, calls)[0] for _ in range(SERIES))
+    elapsed_s = statistics.median(_time_series(call, calls)[0] for _ in range(SERIES))
     return {"device_s": device_s, "host_s": host_s, "elapsed_s": elapsed_s}
 
 
-def _series(call: Call, calls: int, asleep_s: float = 0.0) -> tuple[float, float]:
+def _time_series(call: Call, calls: int, asleep_s: float = 0.0) -> tuple[float, float]:
     """Return the seconds of a call on the device, and those to issue it.
 
     The device sleeps before the first call, so that it receives the calls before it begins.
@@ -124,7 +124,7 @@ def compared(case: Case, roofline: Roofline, device: torch.device) -> dict[str, 
     torch.cuda.empty_cache()
     row: dict[str, object] = {"group": case.group, "case": case.name, "operators": len(charged)}
     for name in FIGURES:
-        row |= {name: _short(real[name]), f"predicted_{name}": _short(simulated[name])}
+        row |= {name: _round_to_four_digits(real[name]), f"predicted_{name}": _round_to_four_digits(simulated[name])}
         row[f"{name.removesuffix('_s')}_error"] = round(simulated[name] / real[name] - 1, 3)
     return row
 
@@ -138,7 +138,7 @@ def errors(rows: list[dict], group: str) -> dict[str, float]:
     return {name: round(value, 3) for name, value in medians.items()}
 
 
-def _short(seconds: float) -> float:
+def _round_to_four_digits(seconds: float) -> float:
     return float(f"{seconds:.4g}")
 
 

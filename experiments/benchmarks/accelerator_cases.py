@@ -41,153 +41,153 @@ class Case:
 
 def cases() -> Iterator[Case]:
     """Yield all cases."""
-    yield from _products()
-    yield from _memory_bound()
+    yield from _list_products()
+    yield from _list_memory_bound()
     yield from _attention()
-    yield from _dispatch()
-    yield from _models()
+    yield from _list_dispatch()
+    yield from _list_models()
 
 
-def _products() -> Iterator[Case]:
+def _list_products() -> Iterator[Case]:
     for dtype, largest in SIDES.items():
         for side in (side for side in (256, 1024, 2048, 4096, 8192) if side <= largest):
-            yield Case("matmul", f"{side}^3 {dtype}", partial(_product, side, side, side, dtype))
-    yield Case("matmul tf32", "4096^3 tf32", partial(_product, 4096, 4096, 4096, "fp32"), tf32=True)
+            yield Case("matmul", f"{side}^3 {dtype}", partial(_build_product, side, side, side, dtype))
+    yield Case("matmul tf32", "4096^3 tf32", partial(_build_product, 4096, 4096, 4096, "fp32"), tf32=True)
     for name, sizes in PRODUCTS.items():
-        yield Case("matmul", f"{name} bf16", partial(_product, *sizes, "bf16"))
-    yield Case("matmul", "bmm 64x 1024^3 bf16", partial(_batched_product, 64, 1024, "bf16"))
-    yield Case("matmul", "linear 4096x1024 1024x1024 fp32, with bias", partial(_linear, 4096, 1024, "fp32"))
+        yield Case("matmul", f"{name} bf16", partial(_build_product, *sizes, "bf16"))
+    yield Case("matmul", "bmm 64x 1024^3 bf16", partial(_build_bmm, 64, 1024, "bf16"))
+    yield Case("matmul", "linear 4096x1024 1024x1024 fp32, with bias", partial(_build_linear, 4096, 1024, "fp32"))
 
 
-def _memory_bound() -> Iterator[Case]:
+def _list_memory_bound() -> Iterator[Case]:
     small = 1
     cached = 2**20
     large = 2**27
     for numel in (small, 2**14, cached, 2**24, large):
-        yield Case("elementwise", f"add_ {numel} fp32", partial(_add, numel, "fp32"))
+        yield Case("elementwise", f"add_ {numel} fp32", partial(_build_add, numel, "fp32"))
     for numel in (cached, large):
         for name in ("relu", "gelu", "exp", "clone"):
-            yield Case("elementwise", f"{name} {numel} fp32", partial(_unary, name, numel, "fp32"))
-        yield Case("elementwise", f"add_ {numel} bf16", partial(_add, numel, "bf16"))
-        yield Case("elementwise", f"add_ {numel} fp64", partial(_add, numel, "fp64"))
-        yield Case("elementwise", f"fp32 to bf16 {numel}", partial(_cast, numel))
-        yield Case("reduction", f"sum {numel} fp32", partial(_unary, "sum", numel, "fp32"))
-        yield Case("reduction", f"sum of columns {numel} fp32", partial(_sum_columns, numel // 1024, 1024))
+            yield Case("elementwise", f"{name} {numel} fp32", partial(_build_unary, name, numel, "fp32"))
+        yield Case("elementwise", f"add_ {numel} bf16", partial(_build_add, numel, "bf16"))
+        yield Case("elementwise", f"add_ {numel} fp64", partial(_build_add, numel, "fp64"))
+        yield Case("elementwise", f"fp32 to bf16 {numel}", partial(_build_cast, numel))
+        yield Case("reduction", f"sum {numel} fp32", partial(_build_unary, "sum", numel, "fp32"))
+        yield Case("reduction", f"sum of columns {numel} fp32", partial(_build_column_sum, numel // 1024, 1024))
     for rows in (1024, 65536):
         for dtype in ("bf16", "fp32"):
-            yield Case("rows", f"layer_norm {rows}x1024 {dtype}", partial(_layer_norm, rows, 1024, dtype))
+            yield Case("rows", f"layer_norm {rows}x1024 {dtype}", partial(_build_layer_norm, rows, 1024, dtype))
             yield Case("rows", f"softmax {rows}x1024 {dtype}", partial(_softmax, rows, 1024, dtype))
-    yield Case("rows", "cross_entropy 4096x32000 fp32", partial(_cross_entropy, 4096, 32000))
-    yield Case("rows", "embedding 16384 of 32000x1024 bf16", partial(_embedding, 16384, 32000, 1024))
+    yield Case("rows", "cross_entropy 4096x32000 fp32", partial(_build_cross_entropy, 4096, 32000))
+    yield Case("rows", "embedding 16384 of 32000x1024 bf16", partial(_build_embedding, 16384, 32000, 1024))
     for dtype in ("fp32", "bf16"):
-        yield Case("rows", f"transpose 8192x8192 {dtype}", partial(_transpose, 8192, dtype))
+        yield Case("rows", f"transpose 8192x8192 {dtype}", partial(_build_transpose, 8192, dtype))
 
 
 def _attention() -> Iterator[Case]:
     for batch, length in ((8, 512), (4, 2048), (1, 8192)):
         for causal in (False, True):
             name = f"attention {batch}x16x{length}x64 bf16{', causal' if causal else ''}"
-            yield Case("attention", name, partial(_attend, batch, length, causal))
+            yield Case("attention", name, partial(_build_attention, batch, length, causal))
 
 
-def _dispatch() -> Iterator[Case]:
-    yield Case("dispatch", "64 products by a number", partial(_chain, 64, None))
-    yield Case("dispatch", "64 products by a number, forward of autograd", partial(_chain, 64, False))
-    yield Case("dispatch", "64 products by a number, forward and backward", partial(_chain, 64, True))
-    yield Case("dispatch", "64 additions, with a view before each", partial(_viewed, 64))
+def _list_dispatch() -> Iterator[Case]:
+    yield Case("dispatch", "64 products by a number", partial(_build_chain, 64, None))
+    yield Case("dispatch", "64 products by a number, forward of autograd", partial(_build_chain, 64, False))
+    yield Case("dispatch", "64 products by a number, forward and backward", partial(_build_chain, 64, True))
+    yield Case("dispatch", "64 additions, with a view before each", partial(_build_views, 64))
 
 
-def _models() -> Iterator[Case]:
+def _list_models() -> Iterator[Case]:
     for algorithm in ("SGD", "AdamW"):
         name = f"step of {algorithm}, 64 tensors of 2^16 fp32"
-        yield Case("optimizer", name, partial(_optimizer_step, algorithm, 64, 2**16, None))
-        yield Case("optimizer", f"{name}, one by one", partial(_optimizer_step, algorithm, 64, 2**16, False))
-    yield Case("optimizer", "step of AdamW, 8 tensors of 2^24 fp32", partial(_optimizer_step, "AdamW", 8, 2**24, None))
-    yield Case("model", "perceptron 64-32-10, batch 32 fp32, step of SGD", partial(_perceptron_step, [64, 32, 10], 32))
-    yield Case("model", "perceptron 3x4096, batch 4096 fp32, step of SGD", partial(_perceptron_step, [4096] * 4, 4096))
+        yield Case("optimizer", name, partial(_build_update, algorithm, 64, 2**16, None))
+        yield Case("optimizer", f"{name}, one by one", partial(_build_update, algorithm, 64, 2**16, False))
+    yield Case("optimizer", "step of AdamW, 8 tensors of 2^24 fp32", partial(_build_update, "AdamW", 8, 2**24, None))
+    yield Case("model", "perceptron 64-32-10, batch 32 fp32, step of SGD", partial(_build_mlp_step, [64, 32, 10], 32))
+    yield Case("model", "perceptron 3x4096, batch 4096 fp32, step of SGD", partial(_build_mlp_step, [4096] * 4, 4096))
     for width, length, batch, dtype in ((256, 128, 8, "fp32"), (1024, 1024, 8, "bf16"), (4096, 2048, 2, "bf16")):
         name = f"transformer layer {width}, {batch}x{length} {dtype}"
-        yield Case("model", f"{name}, forward", partial(_layer, width, length, batch, dtype, False))
-        yield Case("model", f"{name}, forward and backward", partial(_layer, width, length, batch, dtype, True))
-    yield Case("model", "transformer 6x384, 64x256 bf16, step of AdamW", partial(_transformer_step, 6, 384, 256, 64))
+        yield Case("model", f"{name}, forward", partial(_build_layer, width, length, batch, dtype, False))
+        yield Case("model", f"{name}, forward and backward", partial(_build_layer, width, length, batch, dtype, True))
+    yield Case("model", "transformer 6x384, 64x256 bf16, step of AdamW", partial(_build_transformer, 6, 384, 256, 64))
 
 
-def _normal(device: torch.device, dtype: str, *shape: int) -> Tensor:
+def _draw(device: torch.device, dtype: str, *shape: int) -> Tensor:
     return torch.randn(*shape, device=device, dtype=DTYPES[dtype])
 
 
-def _product(rows: int, inner: int, columns: int, dtype: str, device: torch.device) -> Call:
-    left = _normal(device, dtype, rows, inner)
-    right = _normal(device, dtype, inner, columns)
+def _build_product(rows: int, inner: int, columns: int, dtype: str, device: torch.device) -> Call:
+    left = _draw(device, dtype, rows, inner)
+    right = _draw(device, dtype, inner, columns)
     return lambda: left @ right
 
 
-def _batched_product(batch: int, side: int, dtype: str, device: torch.device) -> Call:
-    left, right = (_normal(device, dtype, batch, side, side) for _ in range(2))
+def _build_bmm(batch: int, side: int, dtype: str, device: torch.device) -> Call:
+    left, right = (_draw(device, dtype, batch, side, side) for _ in range(2))
     return lambda: torch.bmm(left, right)
 
 
-def _linear(rows: int, width: int, dtype: str, device: torch.device) -> Call:
+def _build_linear(rows: int, width: int, dtype: str, device: torch.device) -> Call:
     layer = nn.Linear(width, width, device=device, dtype=DTYPES[dtype]).requires_grad_(False)
-    inputs = _normal(device, dtype, rows, width)
+    inputs = _draw(device, dtype, rows, width)
     return lambda: layer(inputs)
 
 
-def _add(numel: int, dtype: str, device: torch.device) -> Call:
-    total = _normal(device, dtype, numel)
-    other = _normal(device, dtype, numel)
+def _build_add(numel: int, dtype: str, device: torch.device) -> Call:
+    total = _draw(device, dtype, numel)
+    other = _draw(device, dtype, numel)
     return lambda: total.add_(other, alpha=1e-3)
 
 
-def _unary(name: str, numel: int, dtype: str, device: torch.device) -> Call:
-    inputs = _normal(device, dtype, numel)
+def _build_unary(name: str, numel: int, dtype: str, device: torch.device) -> Call:
+    inputs = _draw(device, dtype, numel)
     function = getattr(functional, name) if name in ("relu", "gelu") else getattr(torch, name)
     return lambda: function(inputs)
 
 
-def _cast(numel: int, device: torch.device) -> Call:
-    inputs = _normal(device, "fp32", numel)
+def _build_cast(numel: int, device: torch.device) -> Call:
+    inputs = _draw(device, "fp32", numel)
     return lambda: inputs.to(torch.bfloat16)
 
 
-def _sum_columns(rows: int, columns: int, device: torch.device) -> Call:
-    inputs = _normal(device, "fp32", rows, columns)
+def _build_column_sum(rows: int, columns: int, device: torch.device) -> Call:
+    inputs = _draw(device, "fp32", rows, columns)
     return lambda: inputs.sum(dim=0)
 
 
-def _layer_norm(rows: int, width: int, dtype: str, device: torch.device) -> Call:
-    inputs, weight, bias = (_normal(device, dtype, *shape) for shape in ((rows, width), (width,), (width,)))
+def _build_layer_norm(rows: int, width: int, dtype: str, device: torch.device) -> Call:
+    inputs, weight, bias = (_draw(device, dtype, *shape) for shape in ((rows, width), (width,), (width,)))
     return lambda: functional.layer_norm(inputs, (width,), weight, bias)
 
 
 def _softmax(rows: int, width: int, dtype: str, device: torch.device) -> Call:
-    inputs = _normal(device, dtype, rows, width)
+    inputs = _draw(device, dtype, rows, width)
     return lambda: torch.softmax(inputs, dim=-1)
 
 
-def _cross_entropy(rows: int, classes: int, device: torch.device) -> Call:
-    scores = _normal(device, "fp32", rows, classes)
+def _build_cross_entropy(rows: int, classes: int, device: torch.device) -> Call:
+    scores = _draw(device, "fp32", rows, classes)
     labels = torch.randint(classes, (rows,), device=device)
     return lambda: functional.cross_entropy(scores, labels)
 
 
-def _embedding(words: int, vocabulary: int, width: int, device: torch.device) -> Call:
-    table = _normal(device, "bf16", vocabulary, width)
+def _build_embedding(words: int, vocabulary: int, width: int, device: torch.device) -> Call:
+    table = _draw(device, "bf16", vocabulary, width)
     tokens = torch.randint(vocabulary, (words,), device=device)
     return lambda: functional.embedding(tokens, table)
 
 
-def _transpose(side: int, dtype: str, device: torch.device) -> Call:
-    inputs = _normal(device, dtype, side, side)
+def _build_transpose(side: int, dtype: str, device: torch.device) -> Call:
+    inputs = _draw(device, dtype, side, side)
     return lambda: inputs.T.contiguous()
 
 
-def _attend(batch: int, length: int, causal: bool, device: torch.device) -> Call:
-    query, key, value = (_normal(device, "bf16", batch, 16, length, 64) for _ in range(3))
+def _build_attention(batch: int, length: int, causal: bool, device: torch.device) -> Call:
+    query, key, value = (_draw(device, "bf16", batch, 16, length, 64) for _ in range(3))
     return lambda: functional.scaled_dot_product_attention(query, key, value, is_causal=causal)
 
 
-def _chain(length: int, backward: bool | None, device: torch.device) -> Call:
+def _build_chain(length: int, backward: bool | None, device: torch.device) -> Call:
     """Return a call that multiplies a number repeatedly, then goes back through autograd if `backward`.
 
     None is without autograd.
@@ -205,7 +205,7 @@ def _chain(length: int, backward: bool | None, device: torch.device) -> Call:
     return call
 
 
-def _viewed(length: int, device: torch.device) -> Call:
+def _build_views(length: int, device: torch.device) -> Call:
     total = torch.ones(2, 2, device=device)
 
     def call() -> None:
@@ -215,33 +215,33 @@ def _viewed(length: int, device: torch.device) -> Call:
     return call
 
 
-def _optimizer_step(algorithm: str, tensors: int, numel: int, foreach: bool | None, device: torch.device) -> Call:
-    parameters = [nn.Parameter(_normal(device, "fp32", numel)) for _ in range(tensors)]
+def _build_update(algorithm: str, tensors: int, numel: int, foreach: bool | None, device: torch.device) -> Call:
+    parameters = [nn.Parameter(_draw(device, "fp32", numel)) for _ in range(tensors)]
     for parameter in parameters:
-        parameter.grad = _normal(device, "fp32", numel)
+        parameter.grad = _draw(device, "fp32", numel)
     return getattr(torch.optim, algorithm)(parameters, lr=1e-3, foreach=foreach).step
 
 
-def _perceptron_step(widths: list[int], batch: int, device: torch.device) -> Call:
+def _build_mlp_step(widths: list[int], batch: int, device: torch.device) -> Call:
     layers: list[nn.Module] = []
     for inputs, outputs in pairwise(widths):
         layers += [nn.Linear(inputs, outputs, device=device), nn.ReLU()]
     model = nn.Sequential(*layers[:-1])
-    images = _normal(device, "fp32", batch, widths[0])
+    images = _draw(device, "fp32", batch, widths[0])
     classes = torch.randint(widths[-1], (batch,), device=device)
     return partial(_step, model, torch.optim.SGD(model.parameters(), lr=1e-3), images, classes)
 
 
-def _layer(width: int, length: int, batch: int, dtype: str, backward: bool, device: torch.device) -> Call:
+def _build_layer(width: int, length: int, batch: int, dtype: str, backward: bool, device: torch.device) -> Call:
     layer = Layer(width, device, DTYPES[dtype])
-    inputs = _normal(device, dtype, batch, length, width).requires_grad_(backward)
+    inputs = _draw(device, dtype, batch, length, width).requires_grad_(backward)
     if not backward:
         return torch.no_grad()(lambda: layer(inputs))
-    gradient = _normal(device, dtype, batch, length, width)
+    gradient = _draw(device, dtype, batch, length, width)
     return lambda: layer(inputs).backward(gradient)
 
 
-def _transformer_step(depth: int, width: int, length: int, batch: int, device: torch.device) -> Call:
+def _build_transformer(depth: int, width: int, length: int, batch: int, device: torch.device) -> Call:
     words = 256
     bf16 = torch.bfloat16
     layers = [Layer(width, device, bf16) for _ in range(depth)]

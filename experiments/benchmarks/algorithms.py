@@ -67,10 +67,10 @@ def code_lines(path: Path) -> int:
     skip = {tokenize.COMMENT, tokenize.NL, tokenize.NEWLINE, tokenize.INDENT, tokenize.DEDENT, tokenize.ENDMARKER}
     tokens = tokenize.generate_tokens(io.StringIO(text).readline)
     lines = {line for token in tokens if token.type not in skip for line in range(token.start[0], token.end[0] + 1)}
-    return len(lines - set(_docstring_lines(ast.parse(text))))
+    return len(lines - set(_list_docstring_lines(ast.parse(text))))
 
 
-def _docstring_lines(tree: ast.Module) -> Iterator[int]:
+def _list_docstring_lines(tree: ast.Module) -> Iterator[int]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef) and ast.get_docstring(node) is not None:
             yield from range(node.body[0].lineno, (node.body[0].end_lineno or 0) + 1)
@@ -82,7 +82,7 @@ def lines() -> Figures:
     for path in sorted((CONF / "algorithm").glob("*.yaml")):
         option = cast(DictConfig, OmegaConf.load(path))
         if "_target_" in option:  # a preset of another algorithm has no code
-            files[path.stem] = _file_of(option._target_)
+            files[path.stem] = _locate_module(option._target_)
     algorithms = {name: code_lines(file) for name, file in files.items()}
     folder = ROOT / "algorithms"
     shared = sorted(set(folder.rglob("*.py")) - set(files.values()))
@@ -90,7 +90,7 @@ def lines() -> Figures:
     return {"algorithms": algorithms, "parts": parts, "most": max(algorithms.values())}
 
 
-def _file_of(target: str) -> Path:
+def _locate_module(target: str) -> Path:
     return ROOT / Path(*target.split(".")[:-1]).with_suffix(".py")
 
 

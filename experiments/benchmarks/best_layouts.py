@@ -51,7 +51,7 @@ def sweeps(rows: list[Row]) -> dict[str, list[Row]]:
     rows_by_sweep = defaultdict(list)
     for row in rows:
         if "step_s" in row and row.get("status", "ok") == "ok":
-            rows_by_sweep[_sweep(row)].append(row)
+            rows_by_sweep[_name_sweep(row)].append(row)
     return {name: sweep_rows for name, sweep_rows in rows_by_sweep.items() if len(sweep_rows) > 1}
 
 
@@ -63,41 +63,41 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
             predicted.append((compared(row, settings), row))
         except (Unsupported, UserError):
             continue
-        print(_layout(row), row["step_s"], predicted[-1][0], file=sys.stderr)
+        print(_describe_layout(row), row["step_s"], predicted[-1][0], file=sys.stderr)
     if not (fitting := [pair for pair in predicted if pair[0].fits]):
         return {"layouts": len(predicted), "loss": None}
     standings = [Standing(prediction.step_s, prediction.free_frac) for prediction, _ in fitting]
     first = fitting[next(preferred(standings, min(fitting, key=lambda pair: pair[0].step_s)[0].error_frac))][1]
-    best = min((row for _, row in predicted), key=_step_s)
-    loss = round(_step_s(first) / _step_s(best) - 1, 4)
-    return {"layouts": len(predicted), "loss": loss, "first": _layout(first), "best": _layout(best)}
+    best = min((row for _, row in predicted), key=_read_step_s)
+    loss = round(_read_step_s(first) / _read_step_s(best) - 1, 4)
+    return {"layouts": len(predicted), "loss": loss, "first": _describe_layout(first), "best": _describe_layout(best)}
 
 
 def planned_first(rows: list[Row], settings: list[str], top: int) -> dict[str, Any]:
     """Return the planner's first choice for a sweep, its status there, and its loss against the best row."""
-    best = min((row for row in rows if "step_s" in row), key=_step_s)
+    best = min((row for row in rows if "step_s" in row), key=_read_step_s)
     shared = [setting for setting in settings_of(best) if key_of(setting)[len("algorithm.") :] not in _OF_ROWS]
     question = asked([*shared, *settings], global_batch(best), None, None)
     if not (fitting := search(question, top, False, Progress(Console(stderr=True))).fitting):
-        return {"status": "nothing fits", "loss": None, "best": _layout(best)}
+        return {"status": "nothing fits", "loss": None, "best": _describe_layout(best)}
     layout = fitting[0].layout
     first = {"dp": layout.data, "tp": layout.tensor, "pp": layout.pipeline, "micro_batch": layout.micro_batch}
     first |= {"zero": int(layout.sharding != "none")} if "zero" in best else {}
     row = next((row for row in rows if all(row.get(key, "1") == str(first[key]) for key in first)), {})
-    loss = round(_step_s(row) / _step_s(best) - 1, 4) if "step_s" in row else None
+    loss = round(_read_step_s(row) / _read_step_s(best) - 1, 4) if "step_s" in row else None
     status = row.get("status", "ok") if row else "not measured"
-    return {"status": status, "loss": loss, "first": _layout(first), "best": _layout(best)}
+    return {"status": status, "loss": loss, "first": _describe_layout(first), "best": _describe_layout(best)}
 
 
-def _sweep(row: Row) -> str:
+def _name_sweep(row: Row) -> str:
     return row.get("sweep") or "_".join(row[key] for key in _SWEEP if key in row)
 
 
-def _step_s(row: Row) -> float:
+def _read_step_s(row: Row) -> float:
     return float(row["step_s"])
 
 
-def _layout(row: dict[str, Any]) -> str:
+def _describe_layout(row: dict[str, Any]) -> str:
     return " ".join(f"{key}={row[key]}" for key in _LAYOUT if key in row)
 
 
@@ -122,10 +122,12 @@ def main() -> None:
         if (options.sweep and name not in options.sweep) or int(rows[0]["gpus"]) > options.most_gpus:
             continue
         if options.plan:
-            results[name] = planned_first([row for row in table if _sweep(row) == name], options.settings, options.top)
+            results[name] = planned_first(
+                [row for row in table if _name_sweep(row) == name], options.settings, options.top
+            )
         else:
-            most_s = float("inf") if options.within is None else (1 + options.within) * min(map(_step_s, rows))
-            results[name] = ranked_first([row for row in rows if _step_s(row) <= most_s], options.settings)
+            most_s = float("inf") if options.within is None else (1 + options.within) * min(map(_read_step_s, rows))
+            results[name] = ranked_first([row for row in rows if _read_step_s(row) <= most_s], options.settings)
         print(name, results[name], file=sys.stderr)
     print(json.dumps({"benchmark": "best_layouts", "within": options.within, **results}))
 

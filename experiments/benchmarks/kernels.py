@@ -105,16 +105,19 @@ def passes(rows: SparseRows, labels: torch.Tensor, folder: Path) -> dict[str, Pa
     matrix = scipy.sparse.csr_matrix((rows.values.numpy(), rows.indices.numpy(), rows.indptr.numpy().astype(np.int32)))
     signs = labels.numpy()
 
-    def ours(order: torch.Tensor) -> Pass:
+    def make_kernel_pass(order: torch.Tensor) -> Pass:
         return lambda: kernel(torch.zeros(rows.num_features), order, LEARNING_RATE)
 
-    def sklearn(shuffle: bool) -> Pass:
+    def make_sklearn_pass(shuffle: bool) -> Pass:
         settings = {"loss": "log_loss", "alpha": 0.0, "learning_rate": "constant", "eta0": LEARNING_RATE}
         model = SGDClassifier(**settings, shuffle=shuffle, fit_intercept=False, max_iter=1, tol=None)
         return lambda: model.fit(matrix, signs)
 
-    by_name = {"storage_order": ours(stored), "index_order": ours(index)}
-    by_name |= {"sklearn_unshuffled": sklearn(shuffle=False), "sklearn_default": sklearn(shuffle=True)}
+    by_name = {"storage_order": make_kernel_pass(stored), "index_order": make_kernel_pass(index)}
+    by_name |= {
+        "sklearn_unshuffled": make_sklearn_pass(shuffle=False),
+        "sklearn_default": make_sklearn_pass(shuffle=True),
+    }
     if (c_pass := in_c(rows, labels, folder)) is not None:
         by_name |= {"c_storage_order": lambda: c_pass(stored), "c_index_order": lambda: c_pass(index)}
     return by_name

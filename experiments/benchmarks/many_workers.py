@@ -181,15 +181,15 @@ def measure_start(repeats: int) -> dict[str, float]:
     return ratios
 
 
-def draw_steps(found: dict[str, float]) -> go.Figure:
+def draw_steps(figures: dict[str, float]) -> go.Figure:
     """Draw the result of `measure_steps`. Each ratio is multiplied by the median bare step."""
-    bare_ms = found["bare_step_us"] / 1e3
+    bare_ms = figures["bare_step_us"] / 1e3
     figure = go.Figure()
     for name in ALGORITHMS:
-        figure.add_scatter(x=WORKERS, y=[found[f"{name}:{count}"] * bare_ms for count in WORKERS], name=name)
+        figure.add_scatter(x=WORKERS, y=[figures[f"{name}:{count}"] * bare_ms for count in WORKERS], name=name)
     for name, symbol in (("federated", "square"), ("pfl", "diamond")):
         marker = {"symbol": symbol, "size": 10}
-        figure.add_scatter(x=[COHORT], y=[found[name] * bare_ms], name=name, mode="markers", marker=marker)
+        figure.add_scatter(x=[COHORT], y=[figures[name] * bare_ms], name=name, mode="markers", marker=marker)
     line = {"dash": "dash", "color": "grey"}
     figure.add_scatter(x=WORKERS, y=[bare_ms] * len(WORKERS), name="bare loop", mode="lines", line=line)
     figure.update_xaxes(title="simulated workers, or clients in a round", type="log", tickvals=WORKERS)

@@ -3,19 +3,21 @@
 from typing import Any
 
 
-def _dense(kind: str, layers: int, width: int, hidden: int, heads: int, kv_heads: int, tokens: int) -> dict[str, Any]:
+def _make_dense(
+    kind: str, layers: int, width: int, hidden: int, heads: int, kv_heads: int, tokens: int
+) -> dict[str, Any]:
     sizes = {"num_hidden_layers": layers, "hidden_size": width, "intermediate_size": hidden, "vocab_size": tokens}
     attention = {"num_attention_heads": heads, "num_key_value_heads": kv_heads, "head_dim": width // heads}
     return {"model_type": kind, "tie_word_embeddings": False, "max_position_embeddings": 2**20} | sizes | attention
 
 
-def _qwen3_moe(layers: int, width: int, heads: int, hidden: int) -> dict[str, Any]:
+def _make_qwen3_moe(layers: int, width: int, heads: int, hidden: int) -> dict[str, Any]:
     experts = {"num_experts": 128, "num_experts_per_tok": 8, "moe_intermediate_size": hidden, "norm_topk_prob": True}
-    return _dense("qwen3_moe", layers, width, 3 * width, heads, 4, 151936) | experts | {"head_dim": 128}
+    return _make_dense("qwen3_moe", layers, width, 3 * width, heads, 4, 151936) | experts | {"head_dim": 128}
 
 
-def _deepseek_v3(heads: int, tokens: int, experts: int, dense_layers: int, groups: tuple[int, int]) -> dict[str, Any]:
-    config = _dense("deepseek_v3", 61, 7168, 18432, heads, heads, tokens)
+def _make_deepseek(heads: int, tokens: int, experts: int, dense_layers: int, groups: tuple[int, int]) -> dict[str, Any]:
+    config = _make_dense("deepseek_v3", 61, 7168, 18432, heads, heads, tokens)
     del config["head_dim"]
     config |= {"q_lora_rank": 1536, "kv_lora_rank": 512}
     config |= {"qk_nope_head_dim": 128, "qk_rope_head_dim": 64, "v_head_dim": 128}
@@ -24,25 +26,25 @@ def _deepseek_v3(heads: int, tokens: int, experts: int, dense_layers: int, group
     return config | {"n_group": groups[0], "topk_group": groups[1]}
 
 
-def _gpt_oss(layers: int, experts: int) -> dict[str, Any]:
+def _make_gpt_oss(layers: int, experts: int) -> dict[str, Any]:
     specifics = {"head_dim": 64, "num_local_experts": experts, "num_experts_per_tok": 4, "sliding_window": 128}
-    return _dense("gpt_oss", layers, 2880, 2880, 64, 8, 201088) | specifics
+    return _make_dense("gpt_oss", layers, 2880, 2880, 64, 8, 201088) | specifics
 
 
 CONFIGS = {
-    "llama27b": _dense("llama", 32, 4096, 11008, 32, 32, 32000),
-    "llama270b": _dense("llama", 80, 8192, 28672, 64, 8, 32000),
-    "llama38b": _dense("llama", 32, 4096, 14336, 32, 8, 128256),
-    "llama370b": _dense("llama", 80, 8192, 28672, 64, 8, 128256),
-    "llama3405b": _dense("llama", 126, 16384, 53248, 128, 8, 128256),
-    "qwen2.57b": _dense("qwen2", 28, 3584, 18944, 28, 4, 152064),
-    "qwen2.532b": _dense("qwen2", 64, 5120, 27648, 40, 8, 152064),
-    "qwen3moe30b": _qwen3_moe(48, 2048, 32, 768),
-    "qwen3235ba22b": _qwen3_moe(94, 4096, 64, 1536),
-    "deepseekv3671b": _deepseek_v3(128, 129280, 256, 3, (8, 4)),
-    "kimik2": _deepseek_v3(64, 163840, 384, 1, (1, 1)),
-    "gptoss20b": _gpt_oss(24, 32),
-    "gptoss120b": _gpt_oss(36, 128),
+    "llama27b": _make_dense("llama", 32, 4096, 11008, 32, 32, 32000),
+    "llama270b": _make_dense("llama", 80, 8192, 28672, 64, 8, 32000),
+    "llama38b": _make_dense("llama", 32, 4096, 14336, 32, 8, 128256),
+    "llama370b": _make_dense("llama", 80, 8192, 28672, 64, 8, 128256),
+    "llama3405b": _make_dense("llama", 126, 16384, 53248, 128, 8, 128256),
+    "qwen2.57b": _make_dense("qwen2", 28, 3584, 18944, 28, 4, 152064),
+    "qwen2.532b": _make_dense("qwen2", 64, 5120, 27648, 40, 8, 152064),
+    "qwen3moe30b": _make_qwen3_moe(48, 2048, 32, 768),
+    "qwen3235ba22b": _make_qwen3_moe(94, 4096, 64, 1536),
+    "deepseekv3671b": _make_deepseek(128, 129280, 256, 3, (8, 4)),
+    "kimik2": _make_deepseek(64, 163840, 384, 1, (1, 1)),
+    "gptoss20b": _make_gpt_oss(24, 32),
+    "gptoss120b": _make_gpt_oss(36, 128),
 }
 
 

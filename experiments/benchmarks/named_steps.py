@@ -74,20 +74,20 @@ def compared(row: Row, settings: list[str]) -> Compared:
     """Predict a row; see `published_steps.compared`."""
     if (config := config_of(row["model"])) is None:
         raise Unsupported("a model with recurrent layers, or of unknown sizes")
-    _check(row)
+    _check_supported(row)
     row = {"global_batch": str(2**22 // int(row["seq"]))} | row
     if "step_s" not in row:
         flops = causal_flops_per_token(config, int(row["seq"])) * int(row["seq"]) * int(row["global_batch"])
         row["step_s"] = str(flops / int(row["gpus"]) / float(row["tflops_per_gpu"]) / 1e12)
     with TemporaryDirectory() as folder:
-        command = [*_problem(row, config, Path(folder)), *_hardware(row), *_algorithm(row)]
+        command = [*_choose_problem(row, config, Path(folder)), *_hardware(row), *_algorithm(row)]
         prediction = compared_with(row, [*command, *settings])
         if not prediction.fits and "recompute" not in row and row["source"].endswith("Automodel"):
             return compared_with(row, [*command, "algorithm.checkpointing=true", *settings])
     return prediction
 
 
-def _check(row: Row) -> None:
+def _check_supported(row: Row) -> None:
     if row["task"] not in ("pretrain", "lora"):
         raise Unsupported(f"task {row['task']}")
     if "offload" in row:
@@ -100,7 +100,7 @@ def _check(row: Row) -> None:
             raise Unsupported(f"{column} {row[column]}")
 
 
-def _problem(row: Row, config: dict[str, Any], folder: Path) -> list[str]:
+def _choose_problem(row: Row, config: dict[str, Any], folder: Path) -> list[str]:
     """Return a built-in Llama where the framework has its own, and else the model of transformers."""
     if config["model_type"] == "llama" and row["task"] == "pretrain":
         sizes = {name: config[key] for name, key in _SIZES.items()} | {"samples": 2 * int(row["global_batch"])}

@@ -79,10 +79,10 @@ def measure(steps: Mapping[str, int]) -> dict[str, dict[str, float]]:
     for _ in range(PAIRS):
         for (algorithm, size), script_step_s in zip(CASES, script_s(steps), strict=True):
             pairs[f"{algorithm}, {size}"].append((harness_s(algorithm, size, steps[size]), script_step_s))
-    return {case: _figures(case_pairs) for case, case_pairs in pairs.items()}
+    return {case: _summarize_pairs(case_pairs) for case, case_pairs in pairs.items()}
 
 
-def _figures(pairs: list[tuple[float, float]]) -> dict[str, float]:
+def _summarize_pairs(pairs: list[tuple[float, float]]) -> dict[str, float]:
     ratios = sorted(harness / script for harness, script in pairs)
     return {
         "ratio": round(statistics.median(ratios), 3),
@@ -96,7 +96,7 @@ def _figures(pairs: list[tuple[float, float]]) -> dict[str, float]:
 @contextmanager
 def other_programs(number: int) -> Iterator[None]:
     """Keep so many cores busy for a block."""
-    others = [multiprocessing.Process(target=_compute, daemon=True) for _ in range(number)]
+    others = [multiprocessing.Process(target=_compute_forever, daemon=True) for _ in range(number)]
     for other in others:
         other.start()
     try:
@@ -106,7 +106,7 @@ def other_programs(number: int) -> Iterator[None]:
             other.kill()
 
 
-def _compute() -> None:
+def _compute_forever() -> None:
     os.setsid()  # as programs of another terminal, with which Linux shares cores by halves
     die_with_parent()
     while True:

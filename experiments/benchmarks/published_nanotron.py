@@ -20,13 +20,13 @@ from harness.problems.layered import FeatureSplit
 from harness.problems.tokens.transformer_layers import Block
 
 
-def _joined(*parts: nn.Linear) -> nn.Linear:
+def _join_linears(*parts: nn.Linear) -> nn.Linear:
     weight = parts[0].weight
     rows = sum(part.out_features for part in parts)
     return nn.Linear(weight.size(1), rows, bias=False, dtype=weight.dtype, device=weight.device)
 
 
-def _rotated(x: Tensor, rotation: Tensor) -> Tensor:
+def _rotate(x: Tensor, rotation: Tensor) -> Tensor:
     """Apply the rotary embedding to shape (samples, positions, heads, head size)."""
     cosine, sine = rotation[:, : x.size(1), None]
     left, right = x.chunk(2, -1)
@@ -46,19 +46,19 @@ class NanotronBlock(nn.Module):
         self.group = attention.query.out_features // attention.key.out_features
         self.attention_norm = block.attention_norm
         self.feed_forward_norm = block.feed_forward_norm
-        self.qkv = _joined(attention.query, attention.key, attention.value)
+        self.qkv = _join_linears(attention.query, attention.key, attention.value)
         self.output = attention.output
-        self.gate_up = _joined(feed_forward.gate, feed_forward.up)
+        self.gate_up = _join_linears(feed_forward.gate, feed_forward.up)
         self.down = feed_forward.down
         self.register_buffer("rotation", attention.rotation, persistent=False)
 
     def forward(self, x: Tensor) -> Tensor:
         """Map shape (samples, positions, width) to the same."""
-        x = x + self.output(self._attended(self.qkv(self.attention_norm(x))))
+        x = x + self.output(self._attend(self.qkv(self.attention_norm(x))))
         gate, up = self.gate_up(self.feed_forward_norm(x)).chunk(2, -1)
         return x + self.down(silu(gate) * up)
 
-    def _attended(self, joined: Tensor) -> Tensor:
+    def _attend(self, joined: Tensor) -> Tensor:
         heads = joined.unflatten(-1, (-1, self.head_size))
         kv_heads = heads.size(2) // (self.group + 2)
         if self.group == 1:
@@ -68,7 +68,7 @@ class NanotronBlock(nn.Module):
                 part.contiguous() for part in heads.split([self.group * kv_heads, kv_heads, kv_heads], 2)
             )
         key, value = torch.stack([key, value]).movedim(0, 2).contiguous().unbind(2)
-        rotated = _rotated(query, self.rotation), _rotated(key, self.rotation), value
+        rotated = _rotate(query, self.rotation), _rotate(key, self.rotation), value
         query, key, value = (part.transpose(1, 2) for part in rotated)
         mixed = scaled_dot_product_attention(query, key, value, is_causal=True, enable_gqa=True)
         return mixed.transpose(1, 2).flatten(2)

@@ -31,8 +31,8 @@ def settings_of(row: Row) -> list[str]:
     framework = row.get("framework", default)
     if framework not in ("fsdp", "eager", *_PRESETS):
         raise Unsupported(f"framework {framework}")
-    algorithm = _fsdp(row) if framework == "fsdp" else _mesh(row, framework)
-    return [*_problem(row, framework), *_hardware(row, framework), *algorithm, *row.get("settings", "").split()]
+    algorithm = _configure_fsdp(row) if framework == "fsdp" else _configure_mesh(row, framework)
+    return [*_choose_problem(row, framework), *_hardware(row, framework), *algorithm, *row.get("settings", "").split()]
 
 
 def global_batch(row: Row) -> int:
@@ -40,7 +40,7 @@ def global_batch(row: Row) -> int:
     return int(row["global_batch"]) if "global_batch" in row else int(row["batch_per_dp"]) * int(row["dp"])
 
 
-def _problem(row: Row, framework: str) -> list[str]:
+def _choose_problem(row: Row, framework: str) -> list[str]:
     width = int(row["width"])
     heads = int(row["heads"])
     tensor = int(row.get("tp", 1))
@@ -84,31 +84,31 @@ def _attention(row: Row, framework: str, gpu: str) -> str:
     return "unfused"
 
 
-def _recompute(row: Row, selective: str) -> str:
+def _choose_checkpointing(row: Row, selective: str) -> str:
     recompute = row.get("recompute", "none").lower()
     if recompute not in (*_RECOMPUTE, "selective"):
         raise Unsupported(f"recompute {recompute}")
     return f"checkpointing={_RECOMPUTE.get(recompute, selective)}"
 
 
-def _batch(row: Row, replicas: int) -> tuple[int, int]:
+def _divide_batch(row: Row, replicas: int) -> tuple[int, int]:
     """Return the samples of a replica in a step, and its micro-batches."""
     samples = global_batch(row) // replicas
     return samples, samples // int(row.get("micro_batch", 1))
 
 
-def _fsdp(row: Row) -> list[str]:
+def _configure_fsdp(row: Row) -> list[str]:
     if int(row.get("cp", 1)) > 1:
         raise Unsupported("context parallelism without a mesh")
     if row.get("sharding", "FULL_SHARD") != "FULL_SHARD":
         raise Unsupported(f"sharding {row['sharding']}")
     if "8" in row.get("precision", ""):
         raise Unsupported(f"precision {row['precision']}")
-    samples, micro_batches = _batch(row, int(row["gpus"]))
+    samples, micro_batches = _divide_batch(row, int(row["gpus"]))
     settings = [
         f"batch_size={samples}",
         f"accumulate={micro_batches}",
-        _recompute(row, "selective"),
+        _choose_checkpointing(row, "selective"),
         "max_grad_norm=1.0",
     ]
     settings += ["param_dtype=bfloat16", f"reduce_dtype={'bfloat16' if row.get('mp_mode') == 'PURE' else 'float32'}"]
@@ -118,9 +118,9 @@ def _fsdp(row: Row) -> list[str]:
     return choices + [f"algorithm.{setting}" for setting in settings]
 
 
-def _mesh(row: Row, framework: str) -> list[str]:
+def _configure_mesh(row: Row, framework: str) -> list[str]:
     tensor, pipeline, context, stages = (int(row.get(name, 1)) for name in ("tp", "pp", "cp", "vp"))
-    samples, micro_batches = _batch(row, int(row["gpus"]) // (tensor * pipeline * context))
+    samples, micro_batches = _divide_batch(row, int(row["gpus"]) // (tensor * pipeline * context))
     settings = [
         f"mesh.tensor={tensor}",
         f"mesh.pipeline={pipeline}",
@@ -129,7 +129,7 @@ def _mesh(row: Row, framework: str) -> list[str]:
     ]
     settings += [
         f"micro_batches={micro_batches}",
-        _recompute(row, "selective" if framework == "torchtitan" else "attention"),
+        _choose_checkpointing(row, "selective" if framework == "torchtitan" else "attention"),
     ]
     settings += [f"sequence_parallel={tensor > 1 and row.get('sequence_parallel', '0').lower() in _TRUE}"]
     settings += [f"fused={row['fused']}"] if "fused" in row and framework != "eager" else []

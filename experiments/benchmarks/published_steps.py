@@ -162,13 +162,17 @@ def take_measured_step_(rows: list[tuple[int, Row]], settings: list[str]) -> lis
     return [f"measured.step_s={row['step_s']}", f'measured.settings="{shlex.join([*settings_of(row), *settings])}"']
 
 
-def _line(result: Compared) -> str:
-    step, memory = ("" if error is None else f" ({error:+.1%})" for error in (result.step_error, result.memory_error))
-    fits = ("fits" if result.fits else "does not fit") + (" (wrong)" if result.fits != result.fitted else "")
-    return f"{result.step_s:.4g} virtual s{step}, {result.peak_gib:.1f} GiB{memory}, {fits}"
+def _describe_prediction(prediction: Compared) -> str:
+    step, memory = (
+        "" if error is None else f" ({error:+.1%})" for error in (prediction.step_error, prediction.memory_error)
+    )
+    fits = ("fits" if prediction.fits else "does not fit") + (
+        " (wrong)" if prediction.fits != prediction.fitted else ""
+    )
+    return f"{prediction.step_s:.4g} virtual s{step}, {prediction.peak_gib:.1f} GiB{memory}, {fits}"
 
 
-def _pair(text: str) -> tuple[str, str]:
+def _parse_pair(text: str) -> tuple[str, str]:
     column, value = text.split("=", 1)
     return column, value
 
@@ -183,8 +187,10 @@ def main(
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("table", type=Path)
     parser.add_argument("settings", nargs="*")
-    parser.add_argument("--set", action="append", default=[], type=_pair, help="a value for rows that lack a column")
-    parser.add_argument("--only", action="append", default=[], type=_pair, help="take only rows with this value")
+    parser.add_argument(
+        "--set", action="append", default=[], type=_parse_pair, help="a value for rows that lack a column"
+    )
+    parser.add_argument("--only", action="append", default=[], type=_parse_pair, help="take only rows with this value")
     parser.add_argument("--within", type=float, help="take only steps at most this much slower than their sweep's best")
     parser.add_argument("--every", type=int, default=1, help="take every N-th of these rows")
     parser.add_argument("--given-step", action="store_true", help="scale by the middle row; all need the same GPU")
@@ -200,7 +206,7 @@ def main(
     for number, row in rows:
         try:
             results.append(compare(row, options.settings))
-            print(f"row {number}: {' '.join(row.values())}: {_line(results[-1])}", file=sys.stderr)
+            print(f"row {number}: {' '.join(row.values())}: {_describe_prediction(results[-1])}", file=sys.stderr)
         except KeyError as error:
             left_out[f"no column {error}: give it with --set"] += 1
         except (Unsupported, ValueError, ZeroDivisionError, UserError) as error:

@@ -64,13 +64,13 @@ def main() -> None:
     )
     hardware.check_there()  # which tunes the allocator, for both
 
-    def pair(steps: int, batch_size: int) -> tuple[float, float]:
+    def time_pair(steps: int, batch_size: int) -> tuple[float, float]:
         samples = steps * WORKERS * batch_size
         program = Program(replace(algorithm, batch_size=batch_size), problem, data, 0, samples, [samples])
         return plain_s(program), simulated_s(hardware, program)
 
-    pair(1, 1)  # imports modules and loads compiled code
-    pairs = [pair(options.steps, algorithm.batch_size) for _ in range(options.repeats)]
+    time_pair(1, 1)  # imports modules and loads compiled code
+    pairs = [time_pair(options.steps, algorithm.batch_size) for _ in range(options.repeats)]
     size = sum(parameter.numel() for parameter in problem.build_model(torch.device("cpu"), 0).parameters())
     figures = {
         "plain_s": round(statistics.median(plain for plain, _ in pairs), 2),

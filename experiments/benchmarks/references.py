@@ -145,7 +145,7 @@ def seconds(name: str, workers: int, servers: int, steps: int) -> float:
     return float(queue.get())
 
 
-def _run(rank: int, name: str, workers: int, ranks: int, steps: int, store: str, found: Any) -> None:
+def _run(rank: int, name: str, workers: int, ranks: int, steps: int, store: str, queue: Any) -> None:
     cores = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cores[rank % len(cores)]})
     torch.set_num_threads(1)
@@ -155,7 +155,7 @@ def _run(rank: int, name: str, workers: int, ranks: int, steps: int, store: str,
     begin_s = time.perf_counter()
     LOOPS[name](process)
     if rank == 0:
-        found.put(time.perf_counter() - begin_s)
+        queue.put(time.perf_counter() - begin_s)
     dist.barrier()  # DistributedDataParallel aborts a process whose peer is gone
     del process
     dist.destroy_process_group()

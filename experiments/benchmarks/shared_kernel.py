@@ -39,20 +39,24 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
     labels = labels.float()
     kernel = SparseLinearKernel(rows, labels, LOGISTIC)
 
-    def ours(kernel: Kernel, *models: Model) -> Pass:
+    def make_kernel_pass(kernel: Kernel, *models: Model) -> Pass:
         return lambda thread, samples: kernel(models[thread], samples, LEARNING_RATE)
 
-    def c(prefetch_model: bool) -> Pass:
+    def make_c_pass(prefetch_model: bool) -> Pass:
         loop = in_c(rows, labels, folder, prefetch_model) or sys.exit("this benchmark needs gcc")
         return lambda thread, samples: loop(samples, shared)
 
-    by_name = {"c": c(False), "c_prefetching": c(True), "shared": ours(kernel, shared, shared)}
-    by_name["replicas"] = ours(kernel, shared.clone(), shared.clone())
+    by_name = {
+        "c": make_c_pass(False),
+        "c_prefetching": make_c_pass(True),
+        "shared": make_kernel_pass(kernel, shared, shared),
+    }
+    by_name["replicas"] = make_kernel_pass(kernel, shared.clone(), shared.clone())
     for count in HOT_COORDINATES:
         slots = torch.full((FEATURES,), -1, dtype=torch.int32)
         slots[:count] = torch.arange(count, dtype=torch.int32)
         models = (SplitModel(shared, torch.zeros(count), slots, prefix=count) for _ in range(2))
-        by_name[f"hot_{count}"] = ours(laid_out(kernel, "as_given", 4, 0, count).kernel, *models)
+        by_name[f"hot_{count}"] = make_kernel_pass(laid_out(kernel, "as_given", 4, 0, count).kernel, *models)
     return by_name
 
 

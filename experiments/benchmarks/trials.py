@@ -45,11 +45,11 @@ def calls_of(owner: Any, name: str) -> list[float]:
     times_s: list[float] = []
 
     @wraps(function)
-    def noted(*arguments: Any, **options: Any) -> Any:
+    def note_call(*arguments: Any, **options: Any) -> Any:
         times_s.append(processor_s())
         return function(*arguments, **options)
 
-    setattr(owner, name, noted)
+    setattr(owner, name, note_call)
     return times_s
 
 
@@ -69,11 +69,11 @@ def main(settings: list[str]) -> None:
     if Report.failed or len(ends_s) < TRIALS:
         sys.exit("the sweep has failed: run it with these settings to see why")
 
-    def first(times_s: list[float], after_s: float) -> float:
+    def find_next(times_s: list[float], after_s: float) -> float:
         return next(time_s for time_s in times_s if time_s > after_s)
 
     check_s = statistics.median(later - earlier for earlier, later in pairwise(checks_s))
-    start_s = statistics.median(first(losses_s, first(executions_s, end_s)) - end_s for end_s in ends_s[:-1])
+    start_s = statistics.median(find_next(losses_s, find_next(executions_s, end_s)) - end_s for end_s in ends_s[:-1])
     whole_s = statistics.median(later - earlier for earlier, later in pairwise(ends_s))
     figures = {"start_s": round(check_s + start_s, 3), "whole_s": round(check_s + whole_s, 3)}
     print(json.dumps({"benchmark": "trials", "settings": settings, **figures}))

@@ -38,18 +38,18 @@ def plain_loop() -> dict[str, float]:
     optimizer = torch.optim.AdamW(model.parameters(), LEARNING_RATE, weight_decay=0.01)
     scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, LEARNING_RATE, total_steps=len(train) // BATCH)
 
-    def scores_and_labels(samples: list[dict]) -> tuple[torch.Tensor, torch.Tensor]:
+    def score_samples(samples: list[dict]) -> tuple[torch.Tensor, torch.Tensor]:
         batch = collate(samples)
         return model(batch["input_ids"], batch["attention_mask"]).logits, batch["labels"]
 
     for first in range(0, len(train), BATCH):
         optimizer.zero_grad()
-        criterion(*scores_and_labels(train[first : first + BATCH])).backward()
+        criterion(*score_samples(train[first : first + BATCH])).backward()
         optimizer.step()
         scheduler.step()
     with torch.no_grad():
-        scores, labels = scores_and_labels(test)
-        losses = {"train/loss": criterion(*scores_and_labels(train)), "eval/loss": criterion(scores, labels)}
+        scores, labels = score_samples(test)
+        losses = {"train/loss": criterion(*score_samples(train)), "eval/loss": criterion(scores, labels)}
     f1 = f1_score(labels[labels >= 0], scores[labels >= 0].argmax(1), zero_division=0.0)
     return {key: float(value) for key, value in losses.items()} | {"eval/f1": f1}
 

@@ -24,7 +24,7 @@ SIZE, RATE = "algorithm.batch_size", "algorithm.learning_rate"
 STEPS, EPOCHS, TIME = "stat/steps_to_target", "stat/epochs_to_target", "target/time_s"
 
 
-def _tuned(rows: Sequence[Row], key: str) -> dict[int, list[float]]:
+def _collect_tuned(rows: Sequence[Row], key: str) -> dict[int, list[float]]:
     """Return a key of each run by batch size, at the learning rate that takes the fewest epochs to the target."""
     by_size = {}
     for size in sorted({row[SIZE] for row in rows}):
@@ -34,12 +34,12 @@ def _tuned(rows: Sequence[Row], key: str) -> dict[int, list[float]]:
     return by_size
 
 
-def _means(rows: Sequence[Row], key: str) -> dict[int, float]:
-    return {size: fmean(values) for size, values in _tuned(rows, key).items()}
+def _average_tuned(rows: Sequence[Row], key: str) -> dict[int, float]:
+    return {size: fmean(values) for size, values in _collect_tuned(rows, key).items()}
 
 
-def _fit(rows: Sequence[Row]) -> CriticalBatch | None:
-    return fitted(_tuned(rows, STEPS), partial(student, CONFIDENCE))
+def _fit_critical_batch(rows: Sequence[Row]) -> CriticalBatch | None:
+    return fitted(_collect_tuned(rows, STEPS), partial(student, CONFIDENCE))
 
 
 def _is_known(fit: CriticalBatch) -> bool:
@@ -48,28 +48,28 @@ def _is_known(fit: CriticalBatch) -> bool:
 
 def best(rows: Sequence[Row]) -> tuple[dict[int, float], dict[int, float]]:
     """Return epochs and seconds to the target by batch size, each at its best learning rate."""
-    return _means(rows, EPOCHS), _means(rows, TIME)
+    return _average_tuned(rows, EPOCHS), _average_tuned(rows, TIME)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the steps to the target with their fit, the epochs and the time, each over the batch size."""
-    steps = _means(rows, STEPS)
+    steps = _average_tuned(rows, STEPS)
     epochs, times_s = best(rows)
     drawn = [Line(list(steps), list(steps.values()), "runs, mean over seeds", BLUE, "", "filled")]
-    if (fit := _fit(rows)) and _is_known(fit):
+    if (fit := _fit_critical_batch(rows)) and _is_known(fit):
         sizes = np.geomspace(min(*steps, fit.batch), max(*steps, fit.batch), 40)
         drawn.append(Line(sizes, [fit.steps(size) for size in sizes], "fit", GREY, "dot"))
         drawn.append(Line([fit.batch], [fit.steps(fit.batch)], "critical batch size", ORANGE, "", "ring"))
     x = Axis("samples in a batch", log=True, ticks=list(steps))
 
-    def panel(values: dict[int, float], unit: str, title: str) -> go.Figure:
+    def draw_panel(values: dict[int, float], unit: str, title: str) -> go.Figure:
         line = Line(list(values), list(values.values()), marks="filled")
         return lines([line], x, Axis(f"{unit} to the target", log=True), title)
 
     return side_by_side(
         lines(drawn, x, Axis("steps to the target", log=True), "Steps"),
-        panel(epochs, "epochs", "Epochs"),
-        panel(times_s, f"{name_clock(rows)} seconds", "Time"),
+        draw_panel(epochs, "epochs", "Epochs"),
+        draw_panel(times_s, f"{name_clock(rows)} seconds", "Time"),
     )
 
 
@@ -80,7 +80,7 @@ def lesson(rows: Sequence[Row]) -> str:
         return "No run reached its target: raise budget.steps."
     few = min(epochs, key=epochs.__getitem__)
     fast = min(times_s, key=times_s.__getitem__)
-    words = f"{_critical(_fit(rows))}\nBatches of {few} need the fewest epochs ({epochs[few]:.2g})"
+    words = f"{_describe_critical_batch(_fit_critical_batch(rows))}\nBatches of {few} need the fewest epochs ({epochs[few]:.2g})"
     least = format_time(times_s[fast], rows)
     if few == fast:
         return f"{words}, and the least time ({least})."
@@ -90,7 +90,7 @@ def lesson(rows: Sequence[Row]) -> str:
     )
 
 
-def _critical(fit: CriticalBatch | None) -> str:
+def _describe_critical_batch(fit: CriticalBatch | None) -> str:
     if fit is None:
         return f"A critical batch size needs {FEWEST_BATCHES} batch sizes that reach the target."
     if not fit.holds:

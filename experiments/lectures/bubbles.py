@@ -41,7 +41,7 @@ class Work(NamedTuple):
     end_ms: float
 
 
-def _by_count(rows: Sequence[Row], key: str) -> dict[int, float]:
+def _average_by_count(rows: Sequence[Row], key: str) -> dict[int, float]:
     """Return the mean of a key by the number of micro-batches, in ascending order."""
     return dict(sorted(by([row for row in rows if row.get(COUNT)], COUNT, key).items()))
 
@@ -70,9 +70,9 @@ def _read_first_step(row: Row) -> list[Work]:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the timelines of the fewest and of the best micro-batches, the idle time, and the throughput."""
-    throughputs = _by_count(rows, THROUGHPUT)
-    idle = _by_count(rows, IDLE)
-    bubble = _by_count(rows, BUBBLE)
+    throughputs = _average_by_count(rows, THROUGHPUT)
+    idle = _average_by_count(rows, IDLE)
+    bubble = _average_by_count(rows, BUBBLE)
     x = Axis("micro-batches in a batch", log=True, ticks=list(throughputs))
     waits = [
         Line(list(bubble), [100 * frac for frac in bubble.values()], "formula for equal stages", GREY, "dot"),
@@ -92,7 +92,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 
 def _list_timelines(rows: Sequence[Row]) -> dict[str, list[tuple[str, float, float]]]:
     """Return a lane for each worker with the fewest micro-batches, and with the fastest number of them."""
-    throughputs = _by_count(rows, THROUGHPUT)
+    throughputs = _average_by_count(rows, THROUGHPUT)
     timelines: dict[str, list[tuple[str, float, float]]] = {}
     if not throughputs:
         return timelines
@@ -105,7 +105,7 @@ def _list_timelines(rows: Sequence[Row]) -> dict[str, list[tuple[str, float, flo
 
 def lesson(rows: Sequence[Row]) -> str:
     """Return the idle time with the fewest micro-batches, what the best number gains, and what the most lose."""
-    throughputs = _by_count(rows, THROUGHPUT)
+    throughputs = _average_by_count(rows, THROUGHPUT)
     if len(throughputs) < 2:
         return f"Compare several values of {COUNT}."
     fewest = min(throughputs)
@@ -119,7 +119,7 @@ def lesson(rows: Sequence[Row]) -> str:
         return "\n".join(sentences)
     gain = format_factor(throughputs[best] / throughputs[fewest])
     sentences.append(f"So {best} micro-batches are best, and {gain} as fast as {fewest}.")
-    idle = _by_count(rows, IDLE)
+    idle = _average_by_count(rows, IDLE)
     if most in idle and best in idle and idle[most] < idle[best]:
         sentences[-1] += " More of them shrink the bubble, but are too small to be efficient."
     return "\n".join(sentences)
@@ -127,10 +127,10 @@ def lesson(rows: Sequence[Row]) -> str:
 
 def _describe_count(rows: Sequence[Row], count: int) -> str:
     """Return a sentence with the throughput and the idle time of a number of micro-batches."""
-    throughput = format_throughput(_by_count(rows, THROUGHPUT)[count], rows)
+    throughput = format_throughput(_average_by_count(rows, THROUGHPUT)[count], rows)
     sentence = f"With {_name_count(count)}, the workers process {throughput}"
-    idle = _by_count(rows, IDLE).get(count)
-    bubble = _by_count(rows, BUBBLE).get(count)
+    idle = _average_by_count(rows, IDLE).get(count)
+    bubble = _average_by_count(rows, BUBBLE).get(count)
     if idle is not None:
         sentence += f", and are {idle:.0%} idle"
         if bubble is not None:

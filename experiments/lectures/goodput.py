@@ -30,7 +30,7 @@ def exact_goodput(work_s: float, save_s: float, restart_s: float, mtbf_s: float)
     return work_s / (mtbf_s * math.exp(restart_s / mtbf_s) * math.expm1((work_s + save_s) / mtbf_s))
 
 
-def _costs(row: Row) -> tuple[float, float, float] | None:
+def _read_costs(row: Row) -> tuple[float, float, float] | None:
     """Return C, R and M of a run's settings; None if it has no random faults, or free saves."""
     if not row.get("faults.mtbf_s") or not row.get("checkpoint.save_s"):
         return None
@@ -42,7 +42,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the goodput over the checkpoint interval, with the exact curve and Young's optimum."""
     goodputs = {every_s: frac for every_s, frac in by(rows, EVERY, GOODPUT).items() if every_s}
     drawn = [Line(list(goodputs), list(goodputs.values()), "runs, mean over seeds", BLUE, "", marks="filled")]
-    if goodputs and (costs := _costs(rows[0])):
+    if goodputs and (costs := _read_costs(rows[0])):
         intervals = np.geomspace(min(goodputs), max(goodputs), 60)
         best_s = math.sqrt(2 * costs[0] * costs[2])
         drawn.append(Line(intervals, [exact_goodput(work_s, *costs) for work_s in intervals], "exact (Daly)", GREY))
@@ -62,7 +62,7 @@ def lesson(rows: Sequence[Row]) -> str:
     for every_s in sorted({min(goodputs), max(goodputs)} - {best}):
         how = "more often" if every_s < best else "less often"
         sentences.append(f"Saving {how}, every {every_s:g} {unit}, lowers it to {goodputs[every_s]:.0%}.")
-    costs = _costs(rows[0])
+    costs = _read_costs(rows[0])
     if costs is not None:
         save_s, _, mtbf_s = costs
         young_s = math.sqrt(2 * save_s * mtbf_s)

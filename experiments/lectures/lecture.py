@@ -162,10 +162,10 @@ def rows(folder: Path) -> list[Row]:
     runs, skipped = read_runs([folder])
     if not runs:
         raise UserError(f"no run of this lecture finished: {skipped[0].reason if skipped else 'it has none'}")
-    return [_row(run) for run in runs]
+    return [_make_row(run) for run in runs]
 
 
-def _row(run: Run) -> Row:
+def _make_row(run: Run) -> Row:
     algorithm, hardware, problem = run.manifest["tags"][:3]
     choices = {"algorithm": algorithm, "hardware": hardware, "problem": problem}
     varied = {"varied": run.manifest.get("varied", {})}

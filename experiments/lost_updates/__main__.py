@@ -22,7 +22,7 @@ faster, and workers conflict a little more often. Prints one JSON line."""
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command; return the exit status."""
-    options = _parser().parse_intermixed_args(arguments)
+    options = _make_parser().parse_intermixed_args(arguments)
     try:
         config = composed(["algorithm=hogwild", "tracking=none", *options.overrides], options.config_dir, as_hydra=True)
         from experiments.lost_updates.counting import count  # noqa: PLC0415 - --help must not wait for torch
@@ -43,7 +43,7 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _parser() -> argparse.ArgumentParser:
+def _make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         "python -m experiments.lost_updates",
         description=DESCRIPTION,

@@ -64,7 +64,10 @@ class Example(NamedTuple):
         """
         if CUT in self.shown:
             output = re.sub(r", against .*", CUT, output)
-        return "\n\n".join(_paragraph(paragraph.splitlines(), output) for paragraph in self.shown.split("\n\n")) + "\n"
+        return (
+            "\n\n".join(_excerpt_paragraph(paragraph.splitlines(), output) for paragraph in self.shown.split("\n\n"))
+            + "\n"
+        )
 
 
 def examples(page: str) -> list[Example]:
@@ -79,16 +82,16 @@ def write_files(page: str, folder: Path) -> None:
         (folder / name).write_text(text, encoding="utf-8")
 
 
-def _paragraph(shown: list[str], output: str) -> str:
+def _excerpt_paragraph(shown: list[str], output: str) -> str:
     word = shown[0].split()[0]
     match = re.search(rf"^ *{re.escape(word)}(?: .*)?$(?:\n.+)*", output, re.M)
     if match is None:
         raise ValueError(f"no line of this output begins with {word}:\n{output}")
     heading, *body = (line.rstrip() for line in match[0].splitlines())
-    labels = {_label(line) for line in shown[1:]}
-    selected = body[: len(shown) - 1] if None in labels else [line for line in body if _label(line) in labels]
+    labels = {_read_label(line) for line in shown[1:]}
+    selected = body[: len(shown) - 1] if None in labels else [line for line in body if _read_label(line) in labels]
     return "\n".join([heading, *selected])
 
 
-def _label(line: str) -> str | None:
+def _read_label(line: str) -> str | None:
     return match[1] if (match := LABEL.match(line)) else None
