@@ -117,6 +117,11 @@ def test_folders_of_the_harness_import_only_from_those_below_them():
             assert not [module for module in imports(path) if within(module, above)], path
 
 
+def test_the_architecture_page_lists_the_folders_of_the_harness_from_the_roof_to_the_floor():
+    page = (ROOT / "docs/concepts/architecture.md").read_text()
+    assert re.findall(r"^\| `(\w+)/` \|", page, re.MULTILINE) == list(reversed(HARNESS))
+
+
 def test_folders_of_the_core_import_only_from_those_below_them():
     assert {path.parent.name for path in ROOT.glob("harness/core/*/__init__.py")} == set(CORE)
     for index, folder in enumerate(CORE, 1):
