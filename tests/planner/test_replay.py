@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 import torch
+import torch.distributed as dist
 from predicting import setup_of
 from torch import nn
 
@@ -205,6 +206,26 @@ def test_blocks_that_only_look_equal_are_not_taken_for_each_other(block):
     )
     passes, _ = replayed(replace(setup, problem=problem))
     assert passes == 0 if block is Skipping else passes > 0 or block is Keeping
+
+
+class Scattering(Plain):
+    def forward(self, x):
+        if dist.is_initialized():  # dry runs have no process group
+            parts = [x.new_empty(2**26 if rank == 0 else 8) for rank in range(dist.get_world_size())]
+            dist.reduce_scatter(torch.empty_like(parts[dist.get_rank()]), parts)
+        return super().forward(x)
+
+
+@pytest.mark.slow
+def test_a_reduce_scatter_of_unequal_parts_is_timed_as_such_and_frees_its_tensors():
+    four_ranks = "hardware.num_workers=4", "hardware.collapse=none"
+    setup = setup_of("algorithm=all_reduce", *ACCUMULATING, "problem.dtype=float32", *four_ranks)
+    settings = {field.name: getattr(setup.problem, field.name) for field in fields(Llama)}
+    setup = replace(setup, problem=Own(**settings, block=Scattering))
+    passes, _ = replayed(setup)
+    assert passes == 0
+    # One call has the large part twice, as an input and as the output. The model takes a few megabytes.
+    assert results(setup, False)["predicted/peak_memory_bytes_max"] < 3 * 2**26 * 4
 
 
 def test_progress_moves_within_a_step(monkeypatch):

@@ -32,18 +32,19 @@ class Collective:
     Args:
         first: the group rank that has called it first.
         calls: the calls so far, by group rank.
+        sent_bytes: for unequal parts, the bytes of each rank's tensors, once all ranks have called; else None.
     """
 
     description: str
     exchange: Exchange
     first: int
     calls: dict[int, Call]
+    sent_bytes: list[list[int]] | None = None
 
 
-def _tabulate_sent_bytes(calls: dict[int, Call]) -> np.ndarray:
+def _tabulate_sent_bytes(rows: list[list[int]]) -> np.ndarray:
     """Return the bytes between all ranks, shape (ranks, ranks); a rank with one tensor sends it to every rank."""
-    rows = [[nbytes(tensor) for tensor in calls[rank].inputs] for rank in sorted(calls)]
-    return np.broadcast_to(np.array(rows, np.float64), (len(calls), len(calls)))
+    return np.broadcast_to(np.array(rows, np.float64), (len(rows), len(rows)))
 
 
 class Channel:
@@ -125,12 +126,13 @@ class Channel:
         if collective is None or unequal:  # an error may have to name the line of this call later
             call.place = engine.place()
         if collective is None:
-            calls: dict[int, Call] = {}
-            parts = partial(_tabulate_sent_bytes, calls) if unequal else call.targets  # read when all have called
+            # The exchange outlives the calls. It gets only sizes, since their tensors would count as memory in use.
+            sent_bytes: list[list[int]] | None = [] if unequal else None
+            parts = call.targets if sent_bytes is None else partial(_tabulate_sent_bytes, sent_bytes)
             carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
             description = f"{call}, collective {number} of ranks {self._words}"
             exchange = Exchange(self._simulated, carry, is_permutation=call.targets is not None)
-            collective = self._collectives[number] = Collective(description, exchange, rank, calls)
+            collective = self._collectives[number] = Collective(description, exchange, rank, {}, sent_bytes)
         elif not call.agrees(collective.calls[collective.first]):
             first_rank = self.ranks[collective.first]
             first_call = collective.calls[collective.first]
@@ -157,6 +159,9 @@ class Channel:
             exchange.has_values = not any(rank_call.is_fake for rank_call in collective.calls.values())
             if exchange.has_values:
                 self._combine(collective, combine)
+            if collective.sent_bytes is not None:
+                for sender in sorted(collective.calls):
+                    collective.sent_bytes.append([nbytes(tensor) for tensor in collective.calls[sender].inputs])
             exchange.moved(engine.env.now)
         return part
 

@@ -184,9 +184,10 @@ class SimulatedGroup(NamedGroup):
     ) -> dist.Work:
         by, factor = self._read_reduction(op, outputs)
         call = Call(f"reduce_scatter({by.name})", inputs if shapes_differ else outputs, inputs, outputs, factor=factor)
-        unequal = shapes_differ and self._channel.library != "gloo"  # gloo all-reduces all parts, whatever their sizes
         combine = partial(values.reduce_scatter, by=by)
-        return self._meet(call, combine, "reduce_scatter", _count_bytes(inputs), 0, unequal)
+        if shapes_differ and self._channel.library != "gloo":  # gloo all-reduces all parts, whatever their sizes
+            return self._meet(call, combine, "reduce_scatter", _count_bytes(inputs), unequal=True)
+        return self._meet(call, combine, "reduce_scatter", _count_bytes(inputs))
 
     def reduce_scatter_single(self, output: Tensor, input: Tensor, opts: Any) -> dist.Work:
         """Give rank i the reduction of all ranks' i-th parts."""
