@@ -63,11 +63,11 @@ class ExchangeTimedOut(ExchangeFailed):
     """
 
     def __init__(self, part: Part, timeout_s: float, by_s: float) -> None:
-        why = part.why(by_s)
+        cause = part.why(by_s)
         waited = f"it timed out after {timeout_s:g} virtual s of waiting for {part.description}"
-        words = f"Timed out waiting {timeout_s * 1e3:.0f}ms of virtual time for {part.description}"
-        super().__init__(f"{words}: {why}" if why else words)
-        self._sentence = f"{why}; {waited}" if why else waited
+        message = f"Timed out waiting {timeout_s * 1e3:.0f}ms of virtual time for {part.description}"
+        super().__init__(f"{message}: {cause}" if cause else message)
+        self._sentence = f"{cause}; {waited}" if cause else waited
         self.missing = part.missing(by_s)
 
 
@@ -84,11 +84,11 @@ class ConnectionLost(ExchangeFailed, PeersDied):
     def __init__(self, part: Part, by_s: float, origin_s: float = 0.0, dead: frozenset[int] = frozenset()) -> None:
         self.dead = dead
         self.is_pending = part.is_from_anyone and part.exchange is None
-        why = part.why(by_s)
+        cause = part.why(by_s)
         self.missing = part.missing(by_s)
         run_s = by_s - origin_s
-        super().__init__(f"Connection closed by peer at {run_s:.6g} s of virtual time, in {part.description}: {why}")
-        self._sentence = f"{why}; it lost the connection at {run_s:.6g} s, in {part.description}"
+        super().__init__(f"Connection closed by peer at {run_s:.6g} s of virtual time, in {part.description}: {cause}")
+        self._sentence = f"{cause}; it lost the connection at {run_s:.6g} s, in {part.description}"
 
 
 class Device(ABC):
@@ -301,9 +301,12 @@ class HostDevice(Processor[Part], Device):
         """
         current = self._engine.current
         worker = self._engine.current.beside
-        enough = self._offers + offers
+        enough_offers = self._offers + offers
         while (
-            worker and not worker.finished and self._offers < enough and current.local_s < min(until_s, worker.local_s)
+            worker
+            and not worker.finished
+            and self._offers < enough_offers
+            and current.local_s < min(until_s, worker.local_s)
         ):
             current.local_s = min(until_s, worker.local_s)
             self._engine.sync()  # the worker may have computed further meanwhile

@@ -50,8 +50,8 @@ class DeviceMemory:
             if made.device.type == "meta":  # the storage of every fake tensor is on "meta"
                 self._watch(made)
         elif isinstance(made, list | tuple):
-            for each in made:
-                self.seen(each)
+            for part in made:
+                self.seen(part)
 
     def resized(self, storage: torch.UntypedStorage) -> None:
         """Count the new size of a storage."""

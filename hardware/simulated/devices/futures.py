@@ -247,15 +247,15 @@ def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterat
             by_the_end_of_backward([future])
             return future
 
-        register(reducer, state, handed)
+        torch_register_hook(reducer, state, handed)
 
     def install_futures(reducer: dist.Reducer, futures: list[torch.futures.Future]) -> None:
         by_the_end_of_backward(futures)
-        install(reducer, futures)
+        torch_install_futures(reducer, futures)
 
     def set_work(reducer: dist.Reducer, work: dist.Work, *options: Any) -> None:
         here().works[id(reducer)] = work  # C++ keeps only its half, which lacks `wait`
-        keep(reducer, work, *options)
+        torch_set_work(reducer, work, *options)
 
     def register_work(tensor: torch.Tensor, work: dist.Work) -> None:
         work.wait()
@@ -266,26 +266,26 @@ def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterat
             "one of torch.distributed.algorithms.ddp_comm_hooks.default_hooks"
         )
 
-    asked: _Meanings = {"wait": asking(_wait), "value": asking(_value)}
-    asked |= {"done": lambda future: here().try_to_complete(future)}
+    future_methods: _Meanings = {"wait": asking(_wait), "value": asking(_value)}
+    future_methods |= {"done": lambda future: here().try_to_complete(future)}
     works: _Meanings = {"_create_work_from_future": asking(native._create_work_from_future)}
-    meanings: list[tuple[Any, _Meanings]] = [
-        (_Future, asked),
+    replacements: list[tuple[Any, _Meanings]] = [
+        (_Future, future_methods),
         (torch._C, {"wait": asking(_wait)}),
         (native, works | {"_register_work": register_work}),
     ]
     if missing(_DDP):
-        meanings.append((torch.nn.parallel.DistributedDataParallel, {"__init__": lambda *_, **__: require(_DDP)}))
+        replacements.append((torch.nn.parallel.DistributedDataParallel, {"__init__": lambda *_, **__: require(_DDP)}))
     else:
-        register = dist._register_comm_hook
-        install = dist.Reducer._install_post_backward_futures
-        keep = dist.Reducer._set_forward_pass_work_handle
-        meanings += [
+        torch_register_hook = dist._register_comm_hook
+        torch_install_futures = dist.Reducer._install_post_backward_futures
+        torch_set_work = dist.Reducer._set_forward_pass_work_handle
+        replacements += [
             (dist, {"_register_comm_hook": register_hook, "_register_builtin_comm_hook": refuse}),
             (dist.Reducer, {"_install_post_backward_futures": install_futures}),
             (dist.Reducer, {"_set_forward_pass_work_handle": set_work}),
         ]
     with ExitStack() as stack:
-        for owner, inside in meanings:
-            stack.enter_context(replaced(owner, inside, lambda: outstanding_of_thread() is not None))
+        for owner, functions in replacements:
+            stack.enter_context(replaced(owner, functions, lambda: outstanding_of_thread() is not None))
         yield

@@ -12,15 +12,15 @@ from harness.errors import require
 
 def device_of(rank: int, first: Compute, from_rank: Mapping[int, Compute]) -> Compute:
     """Return the device of a rank."""
-    begins = [each for each in from_rank if each <= rank]
-    return from_rank[max(begins)] if begins else first
+    first_ranks = [first_rank for first_rank in from_rank if first_rank <= rank]
+    return from_rank[max(first_ranks)] if first_ranks else first
 
 
 def check_kinds(first: Compute, from_rank: Mapping[int, Compute]) -> None:
     """Refuse kinds of devices that one protocol cannot connect, and an entry that hides `hardware.compute`."""
-    for rank, each in from_rank.items():
+    for rank, device in from_rank.items():
         rule = "must name ranks above 0, which has hardware.compute"
         require(rank > 0, "hardware.compute_from_rank", rule, rank)
-        are_gpus = first.streams and each.streams and type(each) is type(first)
+        are_gpus = first.streams and device.streams and type(device) is type(first)
         rule = "must be a GPU, as hardware.compute must: use hardware.stragglers for CPUs of different speeds"
-        require(are_gpus, f"hardware.compute_from_rank.{rank}", rule, type(each).__name__)
+        require(are_gpus, f"hardware.compute_from_rank.{rank}", rule, type(device).__name__)

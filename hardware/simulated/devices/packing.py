@@ -69,7 +69,9 @@ class Packer:
         elif account.steps and account.steps[-1].at_s == inf:
             return  # the device has not reached the last step of the timeline
         else:
-            ends_s = [each.at_s for each in account.steps[-1:]] + [each.end_s for each in account.exchanges[-1:]]
+            ends_s = [step.at_s for step in account.steps[-1:]] + [
+                exchange.end_s for exchange in account.exchanges[-1:]
+            ]
             account.packed_from_s = max(ends_s)
         self._old_s = self._engine.current.local_s
 
@@ -90,7 +92,7 @@ class Packer:
             spans_s += self._device.collectives
         cuts_s = np.unique(np.clip(spans_s, begin_s, end_s))
         activities = [*account.streams, account.communicating, account.issuing, account.waiting]
-        packed = pack_intervals([each.until(end_s) for each in activities], cuts_s)
+        packed = pack_intervals([activity.until(end_s) for activity in activities], cuts_s)
         for activity, intervals in zip(activities, packed, strict=True):
             activity.replace_between(begin_s, end_s, intervals)
 
@@ -102,14 +104,14 @@ def pack_intervals(activities: Sequence[np.ndarray], cuts_s: np.ndarray) -> list
     >>> [each.tolist() for each in pack_intervals([computing, computing + 1], np.array([0.0, 8.0]))]
     [[[2.0, 4.0], [6.0, 8.0]], [[4.0, 6.0], [6.0, 8.0]]]
     """
-    clipped = [np.clip(each[each[:, 1] > cuts_s[0]], cuts_s[0], cuts_s[-1]) for each in activities]
-    edges_s = np.unique(np.concatenate([cuts_s, *(each.ravel() for each in clipped)]))
+    clipped = [np.clip(intervals[intervals[:, 1] > cuts_s[0]], cuts_s[0], cuts_s[-1]) for intervals in activities]
+    edges_s = np.unique(np.concatenate([cuts_s, *(intervals.ravel() for intervals in clipped)]))
     begins_s = edges_s[:-1]
 
     def count_passed(times_s: np.ndarray) -> np.ndarray:
         return np.searchsorted(np.sort(times_s), begins_s, side="right")
 
-    is_active = [count_passed(each[:, 0]) > count_passed(each[:, 1]) for each in clipped]
+    is_active = [count_passed(intervals[:, 0]) > count_passed(intervals[:, 1]) for intervals in clipped]
     kinds = np.array([*is_active, count_passed(cuts_s)])  # (activities + 1, pieces)
     order = np.lexsort(kinds)
     kinds = kinds[:, order]
@@ -124,8 +126,8 @@ def _forget_collectives(device: StreamDevice, end_s: float) -> None:
     """Drop the first collectives, as far as they have ended by `end_s` and no stream still owes time to them."""
     count = 0
     for span_s in device.collectives:
-        owing = (each for each in device.all_streams if each.made_up <= count)
-        if span_s[1] > end_s or any(each.computing.within(*span_s) for each in owing):
+        owing = (stream for stream in device.all_streams if stream.made_up <= count)
+        if span_s[1] > end_s or any(stream.computing.within(*span_s) for stream in owing):
             break
         count += 1
     del device.collectives[:count]

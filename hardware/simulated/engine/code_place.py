@@ -48,27 +48,34 @@ def is_the_users(path: str) -> bool:
 
 def frames(activities: Iterable[Activity]) -> dict[Activity, FrameType]:
     """Return the innermost frame of each activity that has begun and not ended."""
-    known = sys._current_frames()
-    alive = {a: a.thread.ident or 0 for a in activities if a.thread is not None and not a.finished}
-    return {activity: known[ident] for activity, ident in alive.items() if ident in known}
+    frame_by_thread = sys._current_frames()
+    thread_ids = {
+        activity: activity.thread.ident or 0
+        for activity in activities
+        if activity.thread is not None and not activity.finished
+    }
+    return {activity: frame_by_thread[ident] for activity, ident in thread_ids.items() if ident in frame_by_thread}
 
 
 def find_places(activities: Sequence[Activity]) -> dict[Activity, object]:
     """Return where in the user's code each activity is."""
-    at = frames(activities)
-    return {each: code_place(at.get(each)) if each.where is None else each.where() for each in activities}
+    innermost = frames(activities)
+    return {
+        activity: code_place(innermost.get(activity)) if activity.where is None else activity.where()
+        for activity in activities
+    }
 
 
 def describe_waits(activities: Sequence[Activity]) -> str:
     """Describe what every activity waits for and at which line. Activities with equal waits are grouped."""
-    at = find_places(activities)
+    places = find_places(activities)
     waiting: dict[str, list[str]] = {}
     for activity in activities:
         reason = activity.waits_for if isinstance(activity.waits_for, str) else activity.waits_for()
-        waiting.setdefault(f"{reason}{at[activity]}", []).append(activity.name)
+        waiting.setdefault(f"{reason}{places[activity]}", []).append(activity.name)
     return "; ".join(
-        f"{names[0]} waits for {what}" if len(names) == 1 else f"{', '.join(names)} wait for {what}"
-        for what, names in waiting.items()
+        f"{names[0]} waits for {reason}" if len(names) == 1 else f"{', '.join(names)} wait for {reason}"
+        for reason, names in waiting.items()
     )
 
 

@@ -24,13 +24,13 @@ class Meeting:
     def meet(self, rank: int, num_workers: int) -> None:
         """Wait until all workers, ranks 0 to `num_workers` - 1, have called this method."""
         self._engine.sync()
-        here = self._here
-        all_here = self._all_here
-        here.append(rank)
-        if len(here) == num_workers:
+        arrived = self._here
+        all_arrived = self._all_here
+        arrived.append(rank)
+        if len(arrived) == num_workers:
             self._here, self._all_here = [], Signal()
-            self._engine.happen(all_here)
-        self._engine.wait(all_here, partial(self._missing, here, num_workers))
+            self._engine.happen(all_arrived)
+        self._engine.wait(all_arrived, partial(self._missing, arrived, num_workers))
 
     def _missing(self, here: list[int], num_workers: int) -> str:
         return f"a barrier, which ranks {sorted(set(range(num_workers)) - set(here))} have not reached"
@@ -102,13 +102,13 @@ class Locks:
         if lock.holder is None:
             lock.holder = rank
             return
-        entry = self._engine.current.local_s, rank, next(self._sequence), Signal()
-        heapq.heappush(lock.queue, entry)
+        waiter = self._engine.current.local_s, rank, next(self._sequence), Signal()
+        heapq.heappush(lock.queue, waiter)
         try:
-            self._engine.wait(entry[-1], lambda: f"lock {name!r}, which rank {lock.holder} holds")
+            self._engine.wait(waiter[-1], lambda: f"lock {name!r}, which rank {lock.holder} holds")
         except Died:
-            if entry in lock.queue:
-                lock.queue.remove(entry)
+            if waiter in lock.queue:
+                lock.queue.remove(waiter)
                 heapq.heapify(lock.queue)
             raise
 

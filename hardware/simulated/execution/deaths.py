@@ -53,9 +53,11 @@ def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Wo
     if has_servers:  # the rank that has counted last has the newest weights; a later one is a server with a shard
         workers = sorted(workers, key=lambda worker: (-worker._observer.samples, worker.rank))
     models = (worker._last_observed() for worker in workers)
-    model = next((each for each in models if each is not None), None)
-    evaluated = max((seen.samples for seen in execution.observations if not seen.is_probe), default=0)
-    if model is not None and samples > evaluated:
+    model = next((model for model in models if model is not None), None)
+    evaluated_samples = max(
+        (observation.samples for observation in execution.observations if not observation.is_probe), default=0
+    )
+    if model is not None and samples > evaluated_samples:
         buffers = execution.observations[-1].buffers if execution.observations else {}
         if has_servers:
             buffers = workers[0].state._runtime["the models' buffers"].changed()

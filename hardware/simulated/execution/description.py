@@ -103,7 +103,7 @@ class Description(Hardware):
     @property
     def devices(self) -> list[Compute]:
         """The kinds of devices, in the order of their ranks."""
-        return [self.compute, *(each for _, each in sorted(self.compute_from_rank.items()))]
+        return [self.compute, *(device for _, device in sorted(self.compute_from_rank.items()))]
 
     @property
     def _gpus_of_first_host(self) -> int:
@@ -158,8 +158,8 @@ class Description(Hardware):
 
     @override
     def even(self) -> Self:
-        others = {rank: replace(each, jitter="none") for rank, each in self.compute_from_rank.items()}
-        steady = replace(self, compute=replace(self.compute, jitter="none"), compute_from_rank=others)
+        steady_devices = {rank: replace(device, jitter="none") for rank, device in self.compute_from_rank.items()}
+        steady = replace(self, compute=replace(self.compute, jitter="none"), compute_from_rank=steady_devices)
         network = replace(self.network, background={}, changes={})
         return replace(steady, network=network, stragglers={}, slowdowns={}, deaths={})
 

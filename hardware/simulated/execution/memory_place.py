@@ -49,15 +49,15 @@ class MemoryPlace(Place):
                 "hardware with shared memory, such as sim_numa2"
             )
         machine.engine.sync()
-        own = SharedTensor(tensor, machine.memory.home if node is None and machine.memory is not None else node)
+        offered = SharedTensor(tensor, machine.memory.home if node is None and machine.memory is not None else node)
         if name not in machine.tensors:
             with machine.engine.uncharged():
-                machine.tensors[name] = SharedTensor(torch.empty_like(tensor.detach()), own.node)
+                machine.tensors[name] = SharedTensor(torch.empty_like(tensor.detach()), offered.node)
         shared = machine.tensors[name]
-        if str(shared) != str(own):
+        if str(shared) != str(offered):
             raise UserError(
                 f"worker.memory.shared({name!r}) must be given one dtype, shape and node by all workers, got {shared} "
-                f"and {own} from rank {self.rank}"
+                f"and {offered} from rank {self.rank}"
             )
         if self.rank == 0:
             with machine.engine.uncharged():
@@ -157,10 +157,10 @@ class MemoryPlace(Place):
         if machine.models is not None:
             row_s, row_nonzero_s = machine.models.row_s(self.rank, kernel, samples, whole.nbytes)
             stall_s = machine.models.forgotten_s(self.rank, kernel, whole, samples)
-        own = cost.of(kernel)
-        each_s = own.sample_s + access.delay_s + row_s
-        nonzero_s = own.nonzero_s + row_nonzero_s
-        self.timelines.charge(0.0, len(samples) * each_s + nonzeros * nonzero_s + stall_s)
+        kernel_cost = cost.of(kernel)
+        sample_s = kernel_cost.sample_s + access.delay_s + row_s
+        nonzero_s = kernel_cost.nonzero_s + row_nonzero_s
+        self.timelines.charge(0.0, len(samples) * sample_s + nonzeros * nonzero_s + stall_s)
 
     def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
         """Merge a replica, and charge the pass over the tensors and the cache lines that move between cores.
@@ -177,7 +177,7 @@ class MemoryPlace(Place):
                 super().merge(model, known, common, share)
             return
         assert models is not None
-        shared = [each for each in (model, known, common) if models.shares_storage(each)]
+        shared = [tensor for tensor in (model, known, common) if models.shares_storage(tensor)]
         engine.catch_up()
         read_s = models.read_s(self.rank, shared)
         self.timelines.charge(0.0, read_s)

@@ -134,8 +134,8 @@ class SimulatedPlace(MemoryPlace):
     def totals(self) -> dict[str, Any]:
         fabric = self._machine.fabric
         models = self._machine.models
-        own = {SENT: fabric.sent_bytes[self.rank], THROUGH_HOST: fabric.host_bytes[self.rank]}
-        return {key: int(size) for key, size in own.items()} | (models.totals() if models and not self.rank else {})
+        sizes = {SENT: fabric.sent_bytes[self.rank], THROUGH_HOST: fabric.host_bytes[self.rank]}
+        return {key: int(size) for key, size in sizes.items()} | (models.totals() if models and not self.rank else {})
 
     @override
     def read_sent_bytes(self, ranks: Sequence[int]) -> int:

@@ -77,7 +77,7 @@ class _Offload(DispatchMode):
     """Runs large matmuls and convolutions on the GPU, and returns the results with the strides of CPU results."""
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if types or func not in _OFFLOADED or not _is_worth_it([each for each in args if torch.is_tensor(each)]):
+        if types or func not in _OFFLOADED or not _is_worth_it([arg for arg in args if torch.is_tensor(arg)]):
             return func(*args, **(kwargs or {}))
         with torch.backends.cudnn.flags(enabled=True, deterministic=True, allow_tf32=False):
             results = func(*tree_map_only(torch.Tensor, torch.Tensor.cuda, args), **(kwargs or {}))
@@ -86,6 +86,8 @@ class _Offload(DispatchMode):
 
 def _is_worth_it(inputs: list[torch.Tensor]) -> bool:
     """Return whether the inputs are large dense floats, and not channels-last, which decides the result's layout."""
-    dense = all(each.is_cpu and each.layout is torch.strided and each.is_floating_point() for each in inputs)
-    plain = dense and all(each.dim() < 4 or each.is_contiguous() for each in inputs)
-    return plain and sum(each.numel() for each in inputs) >= MIN_ELEMENTS
+    are_dense_floats = all(
+        tensor.is_cpu and tensor.layout is torch.strided and tensor.is_floating_point() for tensor in inputs
+    )
+    have_plain_layout = are_dense_floats and all(tensor.dim() < 4 or tensor.is_contiguous() for tensor in inputs)
+    return have_plain_layout and sum(tensor.numel() for tensor in inputs) >= MIN_ELEMENTS

@@ -44,10 +44,14 @@ def since(machine: Machine, start_s: float) -> Machine:
     """Return the machine with the times of its slowdowns and link changes counted from `start_s`."""
     if not start_s:
         return machine
-    own: Any = machine
-    slowdowns = {rank: _shifted(factors, start_s) for rank, factors in own.slowdowns.items()}
-    changes = {link: _shifted(factors, start_s) for link, factors in own.network.changes.items()}
-    return replace(own, slowdowns=slowdowns, network=replace(own.network, changes=changes) if changes else own.network)
+    hardware: Any = machine
+    slowdowns = {rank: _shifted(factors, start_s) for rank, factors in hardware.slowdowns.items()}
+    changes = {link: _shifted(factors, start_s) for link, factors in hardware.network.changes.items()}
+    return replace(
+        hardware,
+        slowdowns=slowdowns,
+        network=replace(hardware.network, changes=changes) if changes else hardware.network,
+    )
 
 
 def _shifted(factors: Mapping[float, float], start_s: float) -> dict[float, float]:

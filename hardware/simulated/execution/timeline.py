@@ -38,19 +38,23 @@ def _timeline(name: str, account: Account) -> WorkerTimeline:
     steps_s = [step.at_s - origin_s for step in account.steps if step.at_s < inf]
     computing_s = [account.on_run_clock(stream) for stream in account.streams]
     exchanges = [
-        each._replace(came_s=each.came_s - origin_s, begin_s=each.begin_s - origin_s, end_s=each.end_s - origin_s)
-        for each in account.exchanges
+        exchange._replace(
+            came_s=exchange.came_s - origin_s, begin_s=exchange.begin_s - origin_s, end_s=exchange.end_s - origin_s
+        )
+        for exchange in account.exchanges
     ]
-    waits = [each._replace(begin_s=each.begin_s - origin_s, end_s=each.end_s - origin_s) for each in account.waits]
-    kept = ([each.end_s for each in exchanges], [each.end_s for each in waits], steps_s)
+    waits = [wait._replace(begin_s=wait.begin_s - origin_s, end_s=wait.end_s - origin_s) for wait in account.waits]
+    event_times_s = ([exchange.end_s for exchange in exchanges], [wait.end_s for wait in waits], steps_s)
     return WorkerTimeline(
         name=name,
         steps_s=steps_s,
         computing_s=computing_s,
         exchanges=exchanges,
         waits=waits,
-        finish_s=max([0.0, *(times_s[-1] for times_s in kept if times_s), *_ends(computing_s)]),
-        known_until_s=min((times_s[-1] for times_s in kept if len(times_s) == account.events_kept), default=inf),
+        finish_s=max([0.0, *(times_s[-1] for times_s in event_times_s if times_s), *_ends(computing_s)]),
+        known_until_s=min(
+            (times_s[-1] for times_s in event_times_s if len(times_s) == account.events_kept), default=inf
+        ),
     )
 
 

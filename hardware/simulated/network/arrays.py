@@ -81,26 +81,26 @@ def idle(network: Network, names: list[str], bandwidth: np.ndarray) -> State:
         bandwidth: the bandwidth of each link in bytes/s, shape (links,).
     """
     index = {name: i for i, name in enumerate(names)}
-    taken = np.zeros(len(names))
+    background = np.zeros(len(names))
     for name, rate in network.background.items():
         if name in index:
-            taken[index[name]] = rate
+            background[index[name]] = rate
     links = np.zeros(len(names), LINK)
-    links["capacity"] = bandwidth - taken
+    links["capacity"] = bandwidth - background
     links["head"] = -1
     changes = sorted(
-        (time_s, index[name], max(0.0, bandwidth[index[name]] * factor - taken[index[name]]))
+        (time_s, index[name], max(0.0, bandwidth[index[name]] * factor - background[index[name]]))
         for name, factors in network.changes.items()
         if name in index
         for time_s, factor in factors.items()
     )
     change_s, change_link, change_capacity = np.array(changes, float).reshape(-1, 3).T
     integers = partial(np.zeros, dtype=np.int64)
-    count = integers(9)
-    count[FREE] = _TRANSFERS
+    counts = integers(9)
+    counts[FREE] = _TRANSFERS
     return State(
         clock=np.array([0.0, np.inf]),
-        counts=count,
+        counts=counts,
         links=links,
         transfers=np.zeros(_TRANSFERS, TRANSFER),
         heap=integers(_TRANSFERS),
@@ -148,12 +148,12 @@ def more_transfers(s: State) -> State:
 
 def more_hops(s: State, hops: int) -> State:
     """Return the state with room for routes of this many hops."""
-    before = s.nodes.shape[1]
-    if hops <= before:
+    old_hops = s.nodes.shape[1]
+    if hops <= old_hops:
         return s
     nodes = np.zeros((len(s.nodes), hops, 2), np.int64)
-    nodes[:, :before] = _renumbered(s.nodes, before, hops)
-    s.links["head"] = _renumbered(s.links["head"], before, hops)
+    nodes[:, :old_hops] = _renumbered(s.nodes, old_hops, hops)
+    s.links["head"] = _renumbered(s.links["head"], old_hops, hops)
     return s._replace(nodes=nodes)
 
 
@@ -209,9 +209,9 @@ def moved(s: State, begins: np.ndarray, shifts: np.ndarray) -> None:
 
 @inlined
 def _before(s, a, b):
-    one = s.transfers[a]
-    other = s.transfers[b]
-    return one.key < other.key or (one.key == other.key and one.sequence < other.sequence)
+    first = s.transfers[a]
+    second = s.transfers[b]
+    return first.key < second.key or (first.key == second.key and first.sequence < second.sequence)
 
 
 @inlined

@@ -68,8 +68,8 @@ class Network(Component, ABC):
     @property
     def unusual_meanings(self) -> dict[str, str]:
         """The settings whose meaning differs from other topologies, each with a phrase that explains the meaning."""
-        usual = "in sim_ethernet and sim_dgx it is the latency of a whole route"
-        return {"latency_s": f"{self.latency_meaning}; {usual}"} if self.latency_meaning else {}
+        usual_meaning = "in sim_ethernet and sim_dgx it is the latency of a whole route"
+        return {"latency_s": f"{self.latency_meaning}; {usual_meaning}"} if self.latency_meaning else {}
 
     @abstractmethod
     def wires(self, num_devices: int) -> Wires:

@@ -22,15 +22,15 @@ def find_shortest_paths(source: str, directed: list[tuple]) -> dict[str, tuple[s
     Args:
         directed: a tuple (from, to, latency in s, bytes/s) for each link.
     """
-    near: dict[str, list[tuple[str, float]]] = {}
-    for a, b, latency_s, _ in directed:
-        near.setdefault(a, []).append((b, latency_s))
+    neighbours: dict[str, list[tuple[str, float]]] = {}
+    for start, end, latency_s, _ in directed:
+        neighbours.setdefault(start, []).append((end, latency_s))
     paths: dict[str, tuple[str, ...]] = {}
     heap: list[tuple[float, int, tuple[str, ...]]] = [(0.0, 1, (source,))]
     while heap:
         length_s, hops, path = heappop(heap)
         if path[-1] not in paths:
             paths[path[-1]] = path
-            for node, latency_s in near.get(path[-1], []):
+            for node, latency_s in neighbours.get(path[-1], []):
                 heappush(heap, (length_s + latency_s, hops + 1, (*path, node)))
     return paths

@@ -46,7 +46,7 @@ def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes:
     >>> [(one.sources.tolist(), one.destinations.tolist(), float(one.payload_bytes[0])) for one in plan.steps()]
     [([0, 2, 1, 3], [2, 0, 3, 1], 2.0), ([0, 1, 2, 3], [1, 0, 3, 2], 4.0)]
     """
-    per_host, per_site = (np.unique(each, return_counts=True)[1] for each in (hosts, sites))
+    per_host, per_site = (np.unique(labels, return_counts=True)[1] for labels in (hosts, sites))
     if np.ptp(per_host) or np.ptp(per_site):
         if kind == "all_reduce":
             return hierarchical_all_reduce(sites, payload_bytes)
@@ -71,8 +71,8 @@ def _rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, num_ste
 
 
 def _through_the_first(num_ranks: int, groups: list[np.ndarray], payload_bytes: float) -> Plan:
-    inward = step((int(i), int(group[0]), payload_bytes) for group in groups for i in group[1:])
-    first = [np.array([group[0] for group in groups])]
-    between = _rings(num_ranks, first, payload_bytes / len(groups), 2 * (len(groups) - 1))
+    inward = step((int(rank), int(group[0]), payload_bytes) for group in groups for rank in group[1:])
+    first_ranks = [np.array([group[0] for group in groups])]
+    between = _rings(num_ranks, first_ranks, payload_bytes / len(groups), 2 * (len(groups) - 1))
     outward = plans.backwards(inward)
     return plans.one_by_one(num_ranks, Plan(num_ranks, ((inward, 1),)), between, Plan(num_ranks, ((outward, 1),)))

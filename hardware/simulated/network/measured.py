@@ -83,16 +83,16 @@ def count_bus_bytes(kind: str, num_ranks: int, payload_bytes: float) -> float:
 
 def select_timings(measured: Sequence[Timings], kind: str, num_hosts: int, num_ranks: int) -> list[Timings]:
     """Return the timings that apply to a group, one for each number of ranks, in ascending order."""
-    found = [each for each in measured if (each.num_hosts > 1) == (num_hosts > 1) and each.kind in (kind, *RINGS)]
+    tables = [table for table in measured if (table.num_hosts > 1) == (num_hosts > 1) and table.kind in (kind, *RINGS)]
     if kind not in RINGS:
-        found = [each for each in found if each.kind == kind] or found
-    if found and num_hosts > 1:
-        counts = {each.ranks_per_host for each in found}
+        tables = [table for table in tables if table.kind == kind] or tables
+    if tables and num_hosts > 1:
+        counts = {table.ranks_per_host for table in tables}
         per_host = min((count for count in counts if count * num_hosts >= num_ranks), default=max(counts))
-        found = [each for each in found if each.ranks_per_host == per_host]
+        tables = [table for table in tables if table.ranks_per_host == per_host]
     by_ranks: dict[int, Timings] = {}
-    for each in sorted(found, key=lambda each: (each.num_ranks, (kind, *RINGS).index(each.kind))):
-        by_ranks.setdefault(each.num_ranks, each)
+    for table in sorted(tables, key=lambda table: (table.num_ranks, (kind, *RINGS).index(table.kind))):
+        by_ranks.setdefault(table.num_ranks, table)
     return list(by_ranks.values())
 
 
@@ -100,9 +100,11 @@ def interpolate_timings(
     selected: Sequence[Timings], num_ranks: int, payload_bytes: float, assumed_s: float = 0.0
 ) -> tuple[float, float]:
     """Return the result of `Timings.split_time` for a group of this many ranks."""
-    counts = np.log([each.num_ranks for each in selected])
-    latencies_s, rates = zip(*(each.split_time(payload_bytes, assumed_s) for each in selected), strict=True)
-    return float(np.interp(np.log(num_ranks), counts, latencies_s)), float(np.interp(np.log(num_ranks), counts, rates))
+    log_ranks = np.log([table.num_ranks for table in selected])
+    latencies_s, rates = zip(*(table.split_time(payload_bytes, assumed_s) for table in selected), strict=True)
+    return float(np.interp(np.log(num_ranks), log_ranks, latencies_s)), float(
+        np.interp(np.log(num_ranks), log_ranks, rates)
+    )
 
 
 class MeasuredPlans:
@@ -120,8 +122,8 @@ class MeasuredPlans:
         for (kind, is_across), (num_hosts, payload_bytes) in sorted(self._uncovered.items()):
             where = f"{num_hosts} hosts" if is_across else "one host"
             phrase = f"{TESTS[kind]} on {where} up to {_format_size(payload_bytes)}"
-            tables = [each for each in measured if (each.kind, each.num_hosts > 1) == (kind, is_across)]
-            ends = [_format_size(each.sizes_bytes[-1]) for each in tables if not each.reaches(payload_bytes)]
+            tables = [table for table in measured if (table.kind, table.num_hosts > 1) == (kind, is_across)]
+            ends = [_format_size(table.sizes_bytes[-1]) for table in tables if not table.reaches(payload_bytes)]
             phrases.append(f"{phrase} (its table ends at {ends[0]})" if ends else phrase)
         return phrases
 
@@ -152,7 +154,7 @@ class MeasuredPlans:
         assumed_s = modelled.setup_s + (num_hosts > 1) * modelled.overhead_s
         latency_s, rate = interpolate_timings(selected, num_ranks, tested_bytes, assumed_s)
         efficiency = rate * self._time_byte(kind, tested)
-        if num_hosts == 1 and not any((each.kind, each.num_ranks) == (kind, num_ranks) for each in selected):
+        if num_hosts == 1 and not any((table.kind, table.num_ranks) == (kind, num_ranks) for table in selected):
             efficiency = min(efficiency, self._limit_efficiency(modelled, kind, payload_bytes))
         if _may_overstate_links(selected, kind, num_hosts, num_ranks):
             efficiency = min(efficiency, 1.0)
@@ -186,9 +188,9 @@ def _is_covered(selected: Sequence[Timings], kind: str, num_ranks: int, payload_
     """Return whether the tables that time an exchange are of its own kind, and reach about its size."""
     if payload_bytes <= _SMALL_BYTES:  # its latency is about that of the other kinds
         return True
-    below = [each for each in selected if each.num_ranks <= num_ranks][-1:]
-    above = [each for each in selected if each.num_ranks >= num_ranks][:1]
-    return bool(selected) and all(each.kind == kind and each.reaches(payload_bytes) for each in below + above)
+    below = [table for table in selected if table.num_ranks <= num_ranks][-1:]
+    above = [table for table in selected if table.num_ranks >= num_ranks][:1]
+    return bool(selected) and all(table.kind == kind and table.reaches(payload_bytes) for table in below + above)
 
 
 def _format_size(size_bytes: float) -> str:
@@ -200,7 +202,7 @@ def _may_overstate_links(selected: Sequence[Timings], kind: str, num_hosts: int,
     first, *larger = selected
     is_tree = first.kind == "all_reduce" and first.num_hosts == 2 < first.num_ranks
     is_same = (kind, num_hosts, num_ranks) == (first.kind, first.num_hosts, first.num_ranks)
-    return is_tree and not is_same and all(num_ranks < each.num_ranks for each in larger)
+    return is_tree and not is_same and all(num_ranks < table.num_ranks for table in larger)
 
 
 def _send_at_once(kind: str, hosts: np.ndarray, sent_bytes: float, inside_frac: float = 0.0) -> Plan:

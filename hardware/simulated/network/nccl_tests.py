@@ -52,21 +52,21 @@ def read_timings(path: Path) -> list[Timings]:
     Raises:
         UserError: if there is no table, or one that does not say what was measured.
     """
-    found: dict[tuple[str, int, int], dict[float, list[float]]] = defaultdict(lambda: defaultdict(list))
-    files = sorted(each for each in path.rglob("*") if each.is_file()) if path.is_dir() else [path]
+    times_by_group: dict[tuple[str, int, int], dict[float, list[float]]] = defaultdict(lambda: defaultdict(list))
+    files = sorted(file for file in path.rglob("*") if file.is_file()) if path.is_dir() else [path]
     for file in files:
         for test in _split_tests(_read_text(file)):
             _check_test(test, file)
             kind = _find_kind(test, file) if len(test.ranks) > 1 else ""
-            num_hosts = len({each["host"] for each in test.ranks.values()})
+            num_hosts = len({rank["host"] for rank in test.ranks.values()})
             for row in test.rows if kind else ():
-                found[kind, num_hosts, len(test.ranks)][float(row["size"])].append(1e-6 * float(row["time"]))
-    if not found:
+                times_by_group[kind, num_hosts, len(test.ranks)][float(row["size"])].append(1e-6 * float(row["time"]))
+    if not times_by_group:
         fix = f"name the output of any of {', '.join(_KINDS)}"
         raise UserError(f"measured.collectives={path} has no table of nccl-tests on several GPUs: {fix}")
     return [
         Timings(*group, sorted(times_s), [median(times_s[size]) for size in sorted(times_s)])
-        for group, times_s in sorted(found.items())
+        for group, times_s in sorted(times_by_group.items())
     ]
 
 
@@ -83,10 +83,10 @@ def _read_text(file: Path) -> str:
 def _join_rows(text: str) -> Iterator[str]:
     """Yield the lines without NCCL's log. A row is printed in three pieces, and the log may begin after each."""
     pieces: list[str] = []
-    for line in (_LOG.sub("", each) for each in text.splitlines()):
+    for line in (_LOG.sub("", raw_line) for raw_line in text.splitlines()):
         start = _ROW_START.search(line)
         results = _RESULT.findall(line, start.end() if start else 0)
-        if pieces and (start or len(pieces) > 2 or any(each.search(line) for each in (_NAME, _RANK, _HEADER))):
+        if pieces and (start or len(pieces) > 2 or any(pattern.search(line) for pattern in (_NAME, _RANK, _HEADER))):
             yield " ".join(pieces)
             pieces = []
         if start and len(results) < 2:
@@ -127,7 +127,7 @@ def _check_test(test: _Test, file: Path) -> None:
     lacks_ranks = len(test.ranks) == 1 and float(last["busbw"]) not in (0.0, float(last["algbw"]))
     if lacks_ranks or len(test.ranks) != 1 + max(test.ranks, default=0):
         raise UserError(f"{start} without all its lines 'Rank ... on HOST': keep the whole output of nccl-tests")
-    if len({each["group"] for each in test.ranks.values()}) > 1:
+    if len({rank["group"] for rank in test.ranks.values()}) > 1:
         raise UserError(f"{start} of several groups: run nccl-tests without NCCL_TESTS_SPLIT and its mask")
     if "cputime" in test.header:
         raise UserError(f"{start} of CPU times: run nccl-tests without --report_cputime")
@@ -158,8 +158,8 @@ def _find_kind(test: _Test, file: Path) -> str:
     if is_checked:
         return "all_to_all" if lacks_in_place else "all_gather"
     letters = re.sub("[^a-z]", "", file.name.lower())
-    named = [kind for kind in ("all_gather", "all_to_all") if kind.replace("_", "") in letters]
-    if len(named) != 1:
+    kinds_in_name = [kind for kind in ("all_gather", "all_to_all") if kind.replace("_", "") in letters]
+    if len(kinds_in_name) != 1:
         fix = "put it into a file with all_gather or alltoall in its name"
         raise UserError(f"measured.collectives={file} has a table that may be of either of two collectives: {fix}")
-    return named[0]
+    return kinds_in_name[0]

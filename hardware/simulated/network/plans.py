@@ -91,8 +91,10 @@ class Plan:
             payload_bytes: the size of each transfer, shape (transfers,).
             routed_s: the latency of each transfer's route, shape (transfers,).
         """
-        waits = (payload_bytes > self.window_bytes) & (routed_s > 0)
-        most = np.where(waits, self.window_bytes / self.efficiency / np.where(waits, 2 * routed_s, 1.0), np.inf)
+        waits_for_acks = (payload_bytes > self.window_bytes) & (routed_s > 0)
+        most = np.where(
+            waits_for_acks, self.window_bytes / self.efficiency / np.where(waits_for_acks, 2 * routed_s, 1.0), np.inf
+        )
         if self.gap_s:
             return np.where(payload_bytes > 0, np.minimum(most, payload_bytes / self.efficiency / self.gap_s), most)
         return most
@@ -178,8 +180,8 @@ def pipelined(ring: Plan, segments: int, in_flight: int) -> Plan:
     if not 1 <= in_flight <= segments:
         raise ValueError(f"in_flight must be in [1, {segments}], got {in_flight}")
     rounds = tuple(
-        (Step(one.sources, one.destinations, one.payload_bytes / segments), times * segments)
-        for one, times in ring.rounds
+        (Step(step.sources, step.destinations, step.payload_bytes / segments), times * segments)
+        for step, times in ring.rounds
     )
     return replace(ring, rounds=rounds, depth=in_flight)
 
@@ -209,7 +211,7 @@ def pairwise_all_to_all(num_ranks: int, payload_bytes: float) -> Plan:
     """
     part = payload_bytes / num_ranks
     steps = [step((i, (i + k) % num_ranks, part) for i in range(num_ranks)) for k in range(1, num_ranks)]
-    return Plan(num_ranks, tuple((one, 1) for one in steps))
+    return Plan(num_ranks, tuple((step, 1) for step in steps))
 
 
 def unequal_all_to_all(parts: np.ndarray) -> Plan:
@@ -224,7 +226,7 @@ def unequal_all_to_all(parts: np.ndarray) -> Plan:
     for k in range(1, len(parts)):
         targets = (ranks + k) % len(parts)
         steps.append(Step(ranks, targets, parts[ranks, targets].astype(np.float64)))
-    return Plan(len(parts), tuple((one, 1) for one in steps))
+    return Plan(len(parts), tuple((step, 1) for step in steps))
 
 
 def at_once(plan: Plan) -> Plan:
@@ -232,7 +234,7 @@ def at_once(plan: Plan) -> Plan:
     steps = list(plan.steps())
     if not steps:
         return plan
-    columns = zip(*((one.sources, one.destinations, one.payload_bytes) for one in steps), strict=True)
+    columns = zip(*((step.sources, step.destinations, step.payload_bytes) for step in steps), strict=True)
     return Plan(plan.num_ranks, ((Step(*map(np.concatenate, columns)), 1),))
 
 
@@ -252,7 +254,7 @@ def dissemination_barrier(num_ranks: int) -> Plan:
     """Return the plan in which rank i notifies rank i + 2^k at step k."""
     reaches = [2**k for k in range((num_ranks - 1).bit_length())]
     steps = [step((i, (i + reach) % num_ranks, 0.0) for i in range(num_ranks)) for reach in reaches]
-    return Plan(num_ranks, tuple((one, 1) for one in steps))
+    return Plan(num_ranks, tuple((step, 1) for step in steps))
 
 
 def direct_gather(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan:
@@ -288,13 +290,13 @@ def backwards(one: Step) -> Step:
 def notified(plan: Plan) -> Plan:
     """Return the plan preceded by a step in which all receivers notify their senders that they are ready."""
     notices = at_once(reverse(plan))
-    empty = ((Step(one.sources, one.destinations, 0.0 * one.payload_bytes), times) for one, times in notices.rounds)
+    empty = ((Step(step.sources, step.destinations, 0.0 * step.payload_bytes), times) for step, times in notices.rounds)
     return one_by_one(plan.num_ranks, replace(notices, rounds=tuple(empty)), plan)
 
 
 def reverse(plan: Plan) -> Plan:
     """Return the plan with every transfer in the opposite direction, the last step first."""
-    return replace(plan, rounds=tuple((backwards(one), times) for one, times in reversed(plan.rounds)))
+    return replace(plan, rounds=tuple((backwards(step), times) for step, times in reversed(plan.rounds)))
 
 
 def one_by_one(num_ranks: int, *parts: Plan) -> Plan:

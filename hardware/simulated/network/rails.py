@@ -24,21 +24,23 @@ def on_rails(ring: Plan, hosts: np.ndarray) -> Plan:
         ring: a plan in whose every step all ranks send a part to the next rank.
         hosts: the host of each rank, shape (ranks,).
     """
-    found = rings(hosts)
-    if len(found) == 1:
+    ring_ranks = rings(hosts)
+    if len(ring_ranks) == 1:
         return ring
-    sources, destinations, fractions = edges([[*ranks, ranks[0]] for ranks in found])
-    rounds = tuple((Step(sources, destinations, one.payload_bytes[0] * fractions), times) for one, times in ring.rounds)
-    return replace(ring, rounds=rounds, rings=len(found))
+    sources, destinations, fractions = edges([[*ranks, ranks[0]] for ranks in ring_ranks])
+    rounds = tuple(
+        (Step(sources, destinations, step.payload_bytes[0] * fractions), times) for step, times in ring.rounds
+    )
+    return replace(ring, rounds=rounds, rings=len(ring_ranks))
 
 
 def rings(hosts: np.ndarray) -> list[list[int]]:
     """Return the ranks of each ring in order. With one host or one rail, there is one ring through all ranks."""
     groups = [np.flatnonzero(hosts == host).tolist() for host in dict.fromkeys(hosts.tolist())]
-    number = min(map(len, groups))
-    if 1 in (number, len(groups)):
+    num_rings = min(map(len, groups))
+    if 1 in (num_rings, len(groups)):
         return [list(range(len(hosts)))]
-    return [[rank for group in groups for rank in [*group[first:], *group[:first]]] for first in range(number)]
+    return [[rank for group in groups for rank in [*group[first:], *group[:first]]] for first in range(num_rings)]
 
 
 def edges(paths: list[list[int]]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:

@@ -34,12 +34,12 @@ class WithServers(Network):
             return np.append(np.arange(self.servers.start), per_host * further_hosts)
         hosts = self.network.hosts(self.servers.start)
         workers_by_host = [np.flatnonzero(hosts == host) for host in np.unique(hosts)[: len(self.servers)]]
-        shared = []
+        server_devices = []
         for number in range(len(self.servers)):
             turn, host = divmod(number, len(workers_by_host))
             workers = workers_by_host[host]
-            shared.append(workers[turn % len(workers)])
-        return np.insert(np.arange(num_ranks - len(self.servers)), self.servers.start, shared)
+            server_devices.append(workers[turn % len(workers)])
+        return np.insert(np.arange(num_ranks - len(self.servers)), self.servers.start, server_devices)
 
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
@@ -74,9 +74,9 @@ class WithServers(Network):
 
         names = [f"server{number}.{port}" for port in ("out", "in") for number in range(count)]
         bytes_per_s = LOOPBACK_BYTES_PER_S
-        others = devices[hosts != hosts[0]]
-        if len(others):  # a host reaches itself no more slowly than it reaches the next one
-            (links,) = outer.route(devices[:1], others[:1])
+        remote_devices = devices[hosts != hosts[0]]
+        if len(remote_devices):  # a host reaches itself no more slowly than it reaches the next one
+            (links,) = outer.route(devices[:1], remote_devices[:1])
             bytes_per_s = max(bytes_per_s, outer.bandwidth_bytes_per_s[links[links >= 0]].min())
         latency_s = np.append(outer.latency_s, np.full(2 * count, LOOPBACK_LATENCY_S))
         bandwidth = np.append(outer.bandwidth_bytes_per_s, np.full(2 * count, bytes_per_s))

@@ -314,10 +314,10 @@ def _reach(s, link):
     s.links[link].mark = mark
     num_links = 1
     num_members = 0
-    at = 0
-    while at < num_links:
-        node = s.links[s.component[at]].head
-        at += 1
+    num_visited = 0
+    while num_visited < num_links:
+        node = s.links[s.component[num_visited]].head
+        num_visited += 1
         while node >= 0:
             t = node // hops
             hop = node % hops
@@ -327,10 +327,10 @@ def _reach(s, link):
                 s.members[num_members] = t
                 num_members += 1
                 for other in range(transfer.hops):
-                    near = s.routes[transfer.route + other]
-                    if s.links[near].mark != mark:
-                        s.links[near].mark = mark
-                        s.component[num_links] = near
+                    neighbour = s.routes[transfer.route + other]
+                    if s.links[neighbour].mark != mark:
+                        s.links[neighbour].mark = mark
+                        s.component[num_links] = neighbour
                         num_links += 1
             node = s.nodes[t, hop, 0]
     return num_links, num_members

@@ -82,18 +82,21 @@ class Torus(Network):
 
     def _route(self, sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
         size = prod(self.shape)
-        at, to = np.array(np.unravel_index(sources, self.shape)), np.array(np.unravel_index(destinations, self.shape))
+        position, target = (
+            np.array(np.unravel_index(sources, self.shape)),
+            np.array(np.unravel_index(destinations, self.shape)),
+        )
         hops = [np.empty((len(sources), 0), np.int64)]
         for dimension, length in enumerate(self.shape):
-            ahead = (to[dimension] - at[dimension]) % length
+            ahead = (target[dimension] - position[dimension]) % length
             forward = 2 * ahead <= length
-            left = np.where(forward, ahead, length - ahead)
-            for hop in range(int(left.max(initial=0))):
-                host = np.ravel_multi_index(tuple(at), self.shape)
+            num_hops = np.where(forward, ahead, length - ahead)
+            for hop in range(int(num_hops.max(initial=0))):
+                host = np.ravel_multi_index(tuple(position), self.shape)
                 link = (2 * dimension + np.where(forward, 0, 1)) * size + host
-                hops.append(np.where(hop < left, link, -1)[:, None])
-                step = np.where(hop < left, np.where(forward, 1, -1), 0)
-                at[dimension] = (at[dimension] + step) % length
+                hops.append(np.where(hop < num_hops, link, -1)[:, None])
+                step = np.where(hop < num_hops, np.where(forward, 1, -1), 0)
+                position[dimension] = (position[dimension] + step) % length
         return np.concatenate(hops, 1)
 
 
@@ -173,13 +176,13 @@ class Rails(Network):
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
             per_host = self.devices_per_host
-            over = sources // per_host * per_host + destinations % per_host  # source's host, destination's rail
-            same_host, same_device = sources // per_host == destinations // per_host, over == sources
+            relay = sources // per_host * per_host + destinations % per_host  # source's host, destination's rail
+            same_host, same_device = sources // per_host == destinations // per_host, relay == sources
             return np.stack(
                 [
                     np.where(same_device, -1, sources),
-                    np.where(same_device, -1, slots + over),
-                    np.where(same_host, -1, 2 * slots + over),
+                    np.where(same_device, -1, slots + relay),
+                    np.where(same_host, -1, 2 * slots + relay),
                     np.where(same_host, -1, 3 * slots + destinations),
                 ],
                 1,
@@ -231,13 +234,13 @@ class Sites(GroupedNetwork):
         rails = Rails({}, {}, self.devices_per_host, *inside, self.latency_s, self.bandwidth_bytes_per_s)
         slots = self._find_slots(num_devices)
         local, sites = rails.wires(int(slots[-1]) + 1), self.sites(num_devices)
-        first, num_sites = len(local.names), int(sites.max()) + 1
+        first_site_link, num_sites = len(local.names), int(sites.max()) + 1
         names = local.names + [f"site{site}.{port}" for port in ("up", "down") for site in range(num_sites)]
         latency_s = np.append(local.latency_s, np.repeat([self.site_latency_s, 0.0], num_sites))
         bandwidth = np.append(local.bandwidth_bytes_per_s, np.full(2 * num_sites, self.site_bandwidth_bytes_per_s))
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-            between = np.stack([first + sites[sources], first + num_sites + sites[destinations]], 1)
+            between = np.stack([first_site_link + sites[sources], first_site_link + num_sites + sites[destinations]], 1)
             between[sites[sources] == sites[destinations]] = -1
             hops = local.route(slots[sources], slots[destinations])  # the last hop is the destination's NIC
             return np.column_stack([hops[:, :-1], between, hops[:, -1]])
@@ -330,7 +333,7 @@ class Edges(Network):
             require(is_edge(edge), "hardware.network.edges", rule, edge)
             twins = [other for other in self.edges if set(other[:2]) == set(edge[:2])]
             require(len(twins) == 1, "hardware.network.edges", "must name each pair of ends once", twins)
-        names = Counter(f"{a}-{b}" for one, other, *_ in self.edges for a, b in ((one, other), (other, one)))
+        names = Counter(f"{a}-{b}" for end, other, *_ in self.edges for a, b in ((end, other), (other, end)))
         name, times = max(names.items(), key=itemgetter(1), default=("", 1))
         rule = "must have ends that give each link, named one-other, a name of its own"
         require(times == 1, "hardware.network.edges", rule, name)
@@ -357,7 +360,7 @@ class Edges(Network):
         inside = {f"host{host}": self.inside_latency_s for host in range(num_hosts)}
         if self.inside_per_device:
             ports = ("out", self.inside_latency_s), ("in", 0.0)
-            inside = {f"device{i}.{port}": each_s for port, each_s in ports for i in range(num_devices)}
+            inside = {f"device{i}.{port}": port_s for port, port_s in ports for i in range(num_devices)}
         names = list(inside) + [f"{a}-{b}" for a, b, _, _ in directed]
         latency_s = list(inside.values()) + [edge[2] for edge in directed]
         bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [edge[3] for edge in directed]
@@ -367,8 +370,8 @@ class Edges(Network):
         def links(source: int, destination: int) -> list[int]:
             a, b = (f"host{device // self.devices_per_host}" for device in (source, destination))
             if a == b:
-                own = [source, num_devices + destination]
-                return own if self.inside_per_device else [source // self.devices_per_host]
+                device_links = [source, num_devices + destination]
+                return device_links if self.inside_per_device else [source // self.devices_per_host]
             if b not in paths[a]:
                 raise UserError(
                     f"hardware.network.edges must connect all hosts, got no route from {a} to {b} for "

@@ -118,11 +118,11 @@ def _heights(parents: dict[int, int]) -> dict[int, int]:
     heights: dict[int, int] = dict.fromkeys({*parents, *parents.values()}, 0)
     for node in parents:
         height = 0
-        at = node
-        while at in parents:
+        ancestor = node
+        while ancestor in parents:
             height = height + 1
-            at = parents[at]
-            heights[at] = max(heights[at], height)
+            ancestor = parents[ancestor]
+            heights[ancestor] = max(heights[ancestor], height)
     return heights
 
 
@@ -159,4 +159,4 @@ def _folded(num_ranks: int, payload_bytes: float, exchanges: list[tuple[int, flo
         if inner < num_ranks:
             yield step((i - inner, i, payload_bytes) for i in range(inner, num_ranks))
 
-    return Plan(num_ranks, tuple((one, 1) for one in steps()))
+    return Plan(num_ranks, tuple((step, 1) for step in steps()))

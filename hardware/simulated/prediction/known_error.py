@@ -76,32 +76,32 @@ def find_unchecked(program: Program, period: float, has_slow_links: bool) -> lis
     algorithm = program.algorithm
     compression = getattr(program.algorithm, "compression", None)
     is_like_byteps = getattr(algorithm, "answers_buckets", False) and algorithm.known_settings.servers_on != "devices"
-    found = {
+    features = {
         Feature.OWN_ALGORITHM: not is_ours(type(algorithm).__module__),
         Feature.SERVERS_LIKE_BYTEPS if is_like_byteps else Feature.SERVERS: algorithm.servers() > 0,
         Feature.REPLICAS: not algorithm.servers() and (program.has_replicas or period > 1),
         Feature.COMPRESSION: not getattr(compression, "is_exact", True),
         Feature.SLOW_LINKS: has_slow_links,
     }
-    return [feature for feature, applies in found.items() if applies]
+    return [feature for feature, applies in features.items() if applies]
 
 
 def find_beyond_dense(program: Program) -> list[Feature]:
     """Return the features by which a run's step differs from that of a dense model in 16 bits."""
-    found = {
+    features = {
         Feature.FLOAT8: bool(program.preflight.float8),
         Feature.CONTEXT_PARALLELISM: any(axis.name == "context" and axis.size > 1 for axis in program.preflight.axes),
         Feature.EXPERTS: program.problem.is_fake and bool(experts_in(model_to_look_at(program.problem))),
     }
-    return [feature for feature, applies in found.items() if applies]
+    return [feature for feature, applies in features.items() if applies]
 
 
 def classify_model(program: Program) -> str:
     """Return the kind of a program's model, if steps of that kind were measured; else ""."""
     modules = list(model_to_look_at(program.problem).modules())
-    if any("attention" in type(each).__name__.lower() for each in modules):
+    if any("attention" in type(module).__name__.lower() for module in modules):
         return _TRANSFORMER
-    return _CONVOLUTIONAL if any(isinstance(each, nn.Conv2d) for each in modules) else ""
+    return _CONVOLUTIONAL if any(isinstance(module, nn.Conv2d) for module in modules) else ""
 
 
 class Cluster(NamedTuple):
@@ -138,35 +138,35 @@ def known_error(
         host_frac: the fraction of a step in which devices wait for their hosts to issue work.
         unchecked, beyond, model: the results of `find_unchecked`, `find_beyond_dense` and `classify_model`.
     """
-    names = {each.gpu.name if each.kernels and each.gpu else "" for each in devices}
+    gpu_names = {device.gpu.name if device.kernels and device.gpu else "" for device in devices}
     is_split = any(axis.size > 1 and not axis.own_batches for axis in axes)
-    known: KnownError | str
+    error: KnownError | str
     if set(unchecked) == {Feature.REPLICAS, Feature.SLOW_LINKS} and model == _CONVOLUTIONAL and cluster.uses_tcp:
         return {"predicted/error_basis": "unknown: of separate replicas, only a few steps of gossip were checked"}
     is_published = set(unchecked) - {Feature.SERVERS_LIKE_BYTEPS} == {Feature.SLOW_LINKS}
     if unchecked and not (is_published and model == _CONVOLUTIONAL and cluster.uses_tcp):
-        known = " or ".join(unchecked)
-    elif len(names) > 1 or "" in names:
-        known = "such devices"
+        error = " or ".join(unchecked)
+    elif len(gpu_names) > 1 or "" in gpu_names:
+        error = "such devices"
     elif Feature.EXPERTS in beyond:
         return {"predicted/error_basis": "unknown: too few predictions with experts were compared with measurements"}
     elif host_frac > _HOST_FRAC and not cluster.has_step:
-        known = HOST_BOUND
+        error = HOST_BOUND
     elif model == _CONVOLUTIONAL and not (is_split or beyond):
-        known = _find_for_convolutions(names.pop(), cluster, Feature.SERVERS_LIKE_BYTEPS in unchecked)
+        error = _find_for_convolutions(gpu_names.pop(), cluster, Feature.SERVERS_LIKE_BYTEPS in unchecked)
     elif model == _TRANSFORMER:
-        known = _find_for_transformers(names.pop(), is_split, beyond, cluster)
+        error = _find_for_transformers(gpu_names.pop(), is_split, beyond, cluster)
     else:
-        known = "such a model"
-    if isinstance(known, str):
-        return {"predicted/error_basis": f"unknown: no prediction with {known} was compared with measurements"}
-    is_better = cluster.has_collectives or (cluster.has_step and known is not _GIVEN_STEP)
+        error = "such a model"
+    if isinstance(error, str):
+        return {"predicted/error_basis": f"unknown: no prediction with {error} was compared with measurements"}
+    is_better = cluster.has_collectives or (cluster.has_step and error is not _GIVEN_STEP)
     return {
-        "predicted/step_error_frac": known.median,
-        "predicted/step_error_frac_max": known.worst,
-        "predicted/step_error_frac_low": known.low,
-        "predicted/step_error_frac_high": known.high,
-        "predicted/error_basis": known.basis + ("; they had fewer measurements than yours" if is_better else ""),
+        "predicted/step_error_frac": error.median,
+        "predicted/step_error_frac_max": error.worst,
+        "predicted/step_error_frac_low": error.low,
+        "predicted/step_error_frac_high": error.high,
+        "predicted/error_basis": error.basis + ("; they had fewer measurements than yours" if is_better else ""),
     }
 
 

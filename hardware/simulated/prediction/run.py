@@ -37,10 +37,10 @@ def predict(hardware: Description, program: Program, progress: Callable[[int], N
         execution = _run_until_replay_holds(hardware, program, progress, follower)
     if program.has_replicas and isinstance(execution.failure, CannotCollapse) and hardware.collapse == "auto":
         return predict(replace(hardware, collapse="none"), program, progress, follower)
-    more = None if execution.failure else longer(program, execution.metrics, hardware.workers_offered)
-    if more is None:
+    longer_program = None if execution.failure else longer(program, execution.metrics, hardware.workers_offered)
+    if longer_program is None:
         return execution
-    return predict(hardware, more, lambda done: progress(min(done, program.budget_samples)), follower)
+    return predict(hardware, longer_program, lambda done: progress(min(done, program.budget_samples)), follower)
 
 
 def _run_until_replay_holds(
@@ -84,17 +84,17 @@ def _build_simulation(hardware: Description, program: Program, replays: bool) ->
         return build_prediction(changed, seed, named, num_servers, symmetry, replays, is_asynchronous, has_rounds)
 
     present = since(hardware, program.attempt.spent.total_s)
-    named = name_ranks(hardware, program)
+    name_of = name_ranks(hardware, program)
     token = BUILDER.set(build)
     try:
-        simulation = present.simulation(program.seed, named, num_servers=count_servers(program))
+        simulation = present.simulation(program.seed, name_of, num_servers=count_servers(program))
     finally:
         BUILDER.reset(token)
     if isinstance(simulation, PredictedSimulation):
         return simulation
     fix = "let it return the result of `Simulated.simulation`"
     warnings.warn(f"{type(hardware).__qualname__}.simulation has no effect on a prediction: {fix}", stacklevel=1)
-    return build(present, program.seed, named, count_servers(program))
+    return build(present, program.seed, name_of, count_servers(program))
 
 
 class _WithFakeTensors(Follower):

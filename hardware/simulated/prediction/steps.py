@@ -99,40 +99,40 @@ class Predicted:
 
     def metrics(self, program: Program) -> dict[str, Any]:
         """Return the predictions, by key of docs/reference/metrics.md."""
-        found = {"predicted/simulated_ranks": len(self.steps) + len(self.servers)} | self._memory()
+        metrics = {"predicted/simulated_ranks": len(self.steps) + len(self.servers)} | self._memory()
         try:
             windows, times = self._of_rounds(program) if program.preflight.rounds else self._of_steps(program)
         except Unknown as reason:
-            return found | {"predicted/unknown": str(reason)}
+            return metrics | {"predicted/unknown": str(reason)}
         if not times:
             return {}
-        found |= times | self._fractions(windows, program) | self._rates(times["predicted/step_s"], program)
+        metrics |= times | self._fractions(windows, program) | self._rates(times["predicted/step_s"], program)
         unchecked = find_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
         devices = list(map(self.device_of, self.steps))
-        host_frac = found["predicted/host_frac"]
+        host_frac = metrics["predicted/host_frac"]
         beyond = find_beyond_dense(program)
         model = classify_model(program)
-        return found | known_error(devices, program.preflight.axes, host_frac, unchecked, beyond, model, self.cluster)
+        return metrics | known_error(devices, program.preflight.axes, host_frac, unchecked, beyond, model, self.cluster)
 
     def _of_steps(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
         """Return the window of each worker, and the times in them; no times if steps take none."""
         steps = list(self.steps.values())
         period = period_of(steps, program, self.num_ranks, self.symmetry)
         windows = windows_of(steps, self.finish_s, period, program)
-        count = min(each.steps for each in windows)
+        count = min(window.steps for window in windows)
         if program.algorithm.synchronous:
-            step_s = (max(each.end_s for each in windows) - max(each.begin_s for each in windows)) / count
+            step_s = (max(window.end_s for window in windows) - max(window.begin_s for window in windows)) / count
         else:  # the workers' rates add up
-            step_s = harmonic_mean([(each.end_s - each.begin_s) / each.steps for each in windows])
-        found: dict[str, Any] = {"predicted/step_s": step_s, "predicted/steps": count}
+            step_s = harmonic_mean([(window.end_s - window.begin_s) / window.steps for window in windows])
+        times: dict[str, Any] = {"predicted/step_s": step_s, "predicted/steps": count}
         if program.preflight.period is not None or period > 1:
-            found["predicted/period"] = period
+            times["predicted/period"] = period
         if period > 1:
-            fastest_s = [each.fastest_s(window) for each, window in zip(steps, windows, strict=True)]
+            fastest_s = [worker.fastest_s(window) for worker, window in zip(steps, windows, strict=True)]
             inner_s = max(fastest_s) if program.algorithm.synchronous else harmonic_mean(fastest_s)
             exchange_s = period * (step_s - inner_s) if step_s > inner_s * (1 + 1e-9) else 0.0  # rounding
-            found |= {"predicted/inner_step_s": inner_s, "predicted/exchange_s": exchange_s}
-        return windows, found if step_s > 0 else {}
+            times |= {"predicted/inner_step_s": inner_s, "predicted/exchange_s": exchange_s}
+        return windows, times if step_s > 0 else {}
 
     def _of_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
         """Return the same for a server's rounds. The first period is left out, and the last, which the budget cuts."""
@@ -160,9 +160,11 @@ class Predicted:
 
     def _fractions(self, windows: Sequence[Window], program: Program) -> dict[str, float]:
         """Return how the workers spent their time."""
-        spans_s = [each.end_s - each.begin_s for each in windows]
+        spans_s = [window.end_s - window.begin_s for window in windows]
         if program.algorithm.synchronous:  # stages of a pipeline begin and end their steps at different times
-            spans_s = [max(each.end_s for each in windows) - max(each.begin_s for each in windows)] * len(windows)
+            spans_s = [max(window.end_s for window in windows) - max(window.begin_s for window in windows)] * len(
+                windows
+            )
         splits = [steps.split(window) for steps, window in zip(self.steps.values(), windows, strict=True)]
 
         def mean(name: str) -> float:
@@ -178,30 +180,34 @@ class Predicted:
     def _rates(self, step_s: float, program: Program) -> dict[str, float]:
         """Return the samples of a step, and the tokens and FLOPs of a worker in a second."""
         problem = program.problem
-        found = {"predicted/step_samples": self.samples}
+        rates = {"predicted/step_samples": self.samples}
         samples_per_s = self.samples / step_s / program.workers(self.num_ranks)
         if problem.tokens_per_sample is not None:
-            found["predicted/tokens_per_s_per_device"] = problem.tokens_per_sample * samples_per_s
+            rates["predicted/tokens_per_s_per_device"] = problem.tokens_per_sample * samples_per_s
         devices = map(self.device_of, self.steps)  # each stands for equally many ranks
-        peaks = [each.peak(each.precision_of(program.compute_dtype)) for each in devices]
+        peaks = [device.peak(device.precision_of(program.compute_dtype)) for device in devices]
         if problem.flops_per_sample is not None and None not in peaks:
-            found["predicted/mfu"] = problem.flops_per_sample * samples_per_s / fmean(peaks)
-        return found
+            rates["predicted/mfu"] = problem.flops_per_sample * samples_per_s / fmean(peaks)
+        return rates
 
     def _memory(self) -> dict[str, Any]:
         """Return the peaks, and the memory of the fullest worker by kind, if its algorithm has declared its passes."""
         memory = self.steps[self._fullest].device.memory
-        held = self.device_of(self._fullest).memory_bytes
+        capacity_bytes = self.device_of(self._fullest).memory_bytes
         kinds = getattr(memory, "kinds", {})
         kinds = kinds and kinds | {"activations": memory.peak_bytes - sum(kinds.values())}
-        found = {f"predicted/memory/{kind}_bytes": nbytes for kind, nbytes in kinds.items()}
-        found["predicted/peak_memory_bytes_max"] = max(steps.device.memory.peak_bytes for steps in self.steps.values())
+        metrics = {f"predicted/memory/{kind}_bytes": nbytes for kind, nbytes in kinds.items()}
+        metrics["predicted/peak_memory_bytes_max"] = max(
+            steps.device.memory.peak_bytes for steps in self.steps.values()
+        )
         if self.servers:
             rank = max(self.servers, key=lambda rank: self.servers[rank].device.memory.peak_bytes)
-            found["predicted/server_memory_bytes_max"] = peak_bytes = self.servers[rank].device.memory.peak_bytes
+            metrics["predicted/server_memory_bytes_max"] = peak_bytes = self.servers[rank].device.memory.peak_bytes
             if (server_bytes := self.device_of(rank).memory_bytes) is not None:
-                found["predicted/server_free_bytes"] = int(server_bytes) - peak_bytes
-        return found | ({} if held is None else {"predicted/memory/free_bytes": int(held) - memory.peak_bytes})
+                metrics["predicted/server_free_bytes"] = int(server_bytes) - peak_bytes
+        return metrics | (
+            {} if capacity_bytes is None else {"predicted/memory/free_bytes": int(capacity_bytes) - memory.peak_bytes}
+        )
 
     @property
     def _fullest(self) -> int:
@@ -213,11 +219,11 @@ class Predicted:
         """Return an error if the device's memory is too small, with advice; else None."""
         rank = self._fullest
         memory = self.steps[rank].device.memory
-        held = self.device_of(rank).memory_bytes
-        if held is None or memory.peak_bytes <= held:
+        capacity = self.device_of(rank).memory_bytes
+        if capacity is None or memory.peak_bytes <= capacity:
             return None
-        use = MemoryUse(memory.peak_bytes, memory.kept_bytes, held, memory.kept_bytes - memory.begun_bytes)
+        use = MemoryUse(memory.peak_bytes, memory.kept_bytes, capacity, memory.kept_bytes - memory.begun_bytes)
         needs = f"{memory.peak_bytes / GIB:.4g} GiB, of which {memory.kept_bytes / GIB:.4g} GiB stay from step to step"
-        has = f"{use.missing_bytes / GIB:.4g} GiB more than hardware.compute.memory_bytes, {held / GIB:.4g} GiB"
+        has = f"{use.missing_bytes / GIB:.4g} GiB more than hardware.compute.memory_bytes, {capacity / GIB:.4g} GiB"
         advice = use.advice(program.savings(program.workers(self.num_ranks), use))
         return DoesNotFit(f"out of modelled memory: rank {rank} needs {needs}, {has}: {advice}", memory.peak_bytes)

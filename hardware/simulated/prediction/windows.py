@@ -48,8 +48,8 @@ def ignore_statistics(steps: Sequence["Steps"], program: Program) -> None:
     """Leave small payloads out of these steps, so that they cannot hide a rarer exchange."""
     exchanges_in_every_step = program.algorithm.uses_standard_step and not program.algorithm.decentralised
     if not exchanges_in_every_step:
-        for each in steps:
-            each.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
+        for worker in steps:
+            worker.sent.scalars_bytes = max(SCALARS_BYTES, STATISTICS * whole_layout(program.problem)[-1].stop)
 
 
 def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmetry: Symmetry | None) -> int:
@@ -63,28 +63,32 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
     """
     if program.preflight.period is not None:
         return program.preflight.period
-    count = min(len(each.begins) for each in steps)
+    count = min(len(worker.begins) for worker in steps)
     first = min(program.preflight.startup_steps, max(0, count - 1))
-    sent = [each.sent.steps[first + 1 : len(each.begins) + 1] for each in steps]  # entry 0 precedes the first step
-    groups = groups_in(one for of_rank in sent for one in of_rank)
+    sent = [
+        worker.sent.steps[first + 1 : len(worker.begins) + 1] for worker in steps
+    ]  # entry 0 precedes the first step
+    groups = groups_in(step for rank_steps in sent for step in rank_steps)
     if symmetry is not None:
         groups = [_with_translations(group[0], symmetry) for group in groups]
     if not are_connected(groups, program.workers(num_ranks), num_ranks):
-        seen = "some workers sent nothing to the others"
+        finding = "some workers sent nothing to the others"
     elif period := _common_period(sent, program.algorithm.synchronous):
         return period
     else:
-        seen = "the communication did not repeat"
+        finding = "the communication did not repeat"
     fix = "raise the budget to two periods, or " if program.budget_samples >= program.most_samples else ""
     fix += "return Preflight(period=...) from the algorithm's `preflight` (1 if all steps are equal)"
-    raise Unknown(f"no step time is predicted: in the {count} steps that were run {seen}: {fix}")
+    raise Unknown(f"no step time is predicted: in the {count} steps that were run {finding}: {fix}")
 
 
 def _common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int | None:
     if is_synchronous:
         return find_period(list(zip(*sent, strict=False)))
-    periods = [find_period([one.size_bytes for one in of_rank]) for of_rank in sent]  # peers may be drawn at random
-    return None if None in periods else int(np.lcm.reduce([each or 1 for each in periods]))
+    periods = [
+        find_period([step.size_bytes for step in rank_steps]) for rank_steps in sent
+    ]  # peers may be drawn at random
+    return None if None in periods else int(np.lcm.reduce([period or 1 for period in periods]))
 
 
 def _with_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
@@ -105,12 +109,12 @@ def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int,
     first = program.preflight.startup_steps
     windows = []
     to_the_end = program.preflight.period is None and period == 1 and not program.algorithm.servers()
-    for each, end_s in zip(steps, finish_s, strict=True):
-        times_s = [begin.at_s for begin in each.begins] + ([end_s] if to_the_end else [])
-        start = min(first, max(0, len(each.begins) - 1)) if to_the_end else first
+    for worker, end_s in zip(steps, finish_s, strict=True):
+        times_s = [begin.at_s for begin in worker.begins] + ([end_s] if to_the_end else [])
+        start = min(first, max(0, len(worker.begins) - 1)) if to_the_end else first
         count = (len(times_s) - 1 - start) // period * period
         if count <= 0:
-            needs = f"a period of {period} needs {first + period + 1} steps, and a worker took {len(each.begins)}"
+            needs = f"a period of {period} needs {first + period + 1} steps, and a worker took {len(worker.begins)}"
             is_spent = program.budget_samples >= program.most_samples
             fix = "raise the budget, or leave it out" if is_spent else "the others are too much faster"
             raise Unknown(f"no step time is predicted: {needs}: {fix}")
@@ -125,10 +129,13 @@ def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program
     batches = program.preflight.batch_of(0, program.workers(num_ranks))[1]
     step_samples = program.algorithm.count_batch_samples(program.problem) * batches
     steps = program.budget_samples // step_samples
-    more = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
-    run = max(1, steps * metrics["predicted/simulated_ranks"] - metrics["sim/replayed_steps"])
-    cost = REPLAYED_WORK if metrics["sim/replayed_steps"] else 1
-    if more > MOST_STEPS or run + cost * (more * metrics["predicted/simulated_ranks"] - run) > MOST_WORK:
+    more_steps = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
+    steps_run = max(1, steps * metrics["predicted/simulated_ranks"] - metrics["sim/replayed_steps"])
+    step_cost = REPLAYED_WORK if metrics["sim/replayed_steps"] else 1
+    if (
+        more_steps > MOST_STEPS
+        or steps_run + step_cost * (more_steps * metrics["predicted/simulated_ranks"] - steps_run) > MOST_WORK
+    ):
         return None
-    budget = min(more * step_samples, program.most_samples)
+    budget = min(more_steps * step_samples, program.most_samples)
     return replace(program, budget_samples=budget, milestones=[budget])

@@ -87,9 +87,9 @@ class Lines(NamedTuple):
 @inlined
 def _keep(lines: Any, core: int, line: int) -> None:
     """Put a line into a core's cache, evicting another one."""
-    _, gone = use(lines.cached, core, lines.set_of[line], line)
-    if gone < NOWHERE:
-        remove_sharer(lines, lines.wide, gone, core)
+    _, evicted = use(lines.cached, core, lines.set_of[line], line)
+    if evicted < NOWHERE:
+        remove_sharer(lines, lines.wide, evicted, core)
 
 
 @inlined
@@ -100,22 +100,22 @@ def pass_row(lines: Any, core: int, row_lines: Any, nonzeros: int) -> None:
         return
     for _ in range(lines_passing(row_lines, nonzeros)):
         lines.passed[core] += np.uint64(1)
-        _, gone = use(lines.cached, core, lines.passed[core] % sets, lines.passed[core])
-        if gone < NOWHERE:
-            remove_sharer(lines, lines.wide, gone, core)
+        _, evicted = use(lines.cached, core, lines.passed[core] % sets, lines.passed[core])
+        if evicted < NOWHERE:
+            remove_sharer(lines, lines.wide, evicted, core)
 
 
 @inlined
 def _read_held_for_ever(lines: Any, core: int, line: int) -> float:
     """Do what `read_line` does if no cache ever evicts, without branches: hits and misses alternate unpredictably."""
     owner = lines.state[line].owner
-    held = holds_line(lines, lines.wide, line, core)
+    is_held = holds_line(lines, lines.wide, line, core)
     written = owner < len(lines.cached)
     alone = holds_line_alone(lines, lines.wide, line, owner)
-    moves = lines.migrates & written & (not held) & alone
+    moves = lines.migrates & written & (not is_held) & alone
     add_sharer(lines, lines.wide, line, core, moves)
     lines.state[line].owner = np.uint64(core) if moves else owner
-    return 0.0 if held else lines.fetch_s[core, owner]
+    return 0.0 if is_held else lines.fetch_s[core, owner]
 
 
 @inlined
@@ -145,16 +145,16 @@ def write_line(lines: Any, core: int, line: int) -> tuple[float, bool]:
         drop_other_copies(lines, lines.wide, line, core)
         _keep(lines, core, line)
     owner = lines.state[line].owner
-    held = holds_line(lines, lines.wide, line, core)
+    is_held = holds_line(lines, lines.wide, line, core)
     shared = has_other_sharers(lines, lines.wide, line, core)
     claim_s = time_claim_s(lines, lines.wide, line, core)
     add_sharer(lines, lines.wide, line, core, True)
     lines.state[line].owner = np.uint64(core)
     fetch_s = lines.fetch_s[core, owner]  # all are looked up, one is used: no branches, as above
     forgotten_s = lines.forgotten_s[core, core]
-    clash = (not held) & shared & (owner < np.uint64(len(lines.cached))) & (owner != np.uint64(core))
+    clash = (not is_held) & shared & (owner < np.uint64(len(lines.cached))) & (owner != np.uint64(core))
     miss_s = fetch_s if clash else forgotten_s
-    return (claim_s if held else miss_s), clash
+    return (claim_s if is_held else miss_s), clash
 
 
 @inlined
@@ -250,13 +250,13 @@ def _read_ranges_s(lines: Any, core: int, ranges: np.ndarray, now_s: float) -> f
     """Read ranges of lines, whose misses overlap like those of one sample; return the stall in seconds."""
     lines = borrowed(lines)
     totals = np.zeros(len(ranges))
-    dearest = 0.0
+    longest_s = 0.0
     for number in range(len(ranges)):
         for line in range(ranges[number, 0], ranges[number, 1]):
             cost = read_line(lines, core, line)
             totals[number] += cost
-            dearest = max(dearest, arrival_s(lines, line, cost, now_s))
-    return max(dearest, totals.sum() / lines.outstanding_misses)
+            longest_s = max(longest_s, arrival_s(lines, line, cost, now_s))
+    return max(longest_s, totals.sum() / lines.outstanding_misses)
 
 
 @njit(nogil=True, cache=True)
@@ -264,13 +264,13 @@ def _write_ranges_s(lines: Any, core: int, ranges: np.ndarray, now_s: float) -> 
     """Write ranges of lines, whose misses overlap like those of one sample; return the stall in seconds."""
     lines = borrowed(lines)
     totals = np.zeros(len(ranges))
-    dearest = 0.0
+    longest_s = 0.0
     for number in range(len(ranges)):
         for line in range(ranges[number, 0], ranges[number, 1]):
             cost, _ = write_line(lines, core, line)
             totals[number] += cost
-            dearest = max(dearest, arrival_s(lines, line, cost, now_s))
-    return max(dearest, totals.sum() / lines.outstanding_misses)
+            longest_s = max(longest_s, arrival_s(lines, line, cost, now_s))
+    return max(longest_s, totals.sum() / lines.outstanding_misses)
 
 
 class CacheLines:
@@ -357,9 +357,9 @@ class CacheLines:
         if model.nbytes * (memory.threads_per_core if memory.pairs else 1) <= memory.cache_bytes:
             return 0.0
         cache = self._own.setdefault(memory.core(rank), CoreCache(memory.cache_bytes, memory.line_bytes))
-        found = cache.misses(model, kernel, samples)
-        each_s = memory.shared_cache_s
-        return float(np.maximum(each_s * (found > 0), found * each_s / memory.outstanding_misses).sum())
+        misses = cache.misses(model, kernel, samples)
+        miss_s = memory.shared_cache_s
+        return float(np.maximum(miss_s * (misses > 0), misses * miss_s / memory.outstanding_misses).sum())
 
     def _limit(self, count: int) -> None:
         """Switch to caches of finite size. Until now each core kept all that it read of `count` lines."""
@@ -374,5 +374,5 @@ class CacheLines:
 
     def _remote(self, rank: int, ranks: Sequence[int]) -> int:
         """Return a bit for each core that is on another socket than the rank."""
-        own = self._memory.socket(rank)
-        return sum(1 << core for core, other in enumerate(ranks) if self._memory.socket(other) != own)
+        socket = self._memory.socket(rank)
+        return sum(1 << core for core, other in enumerate(ranks) if self._memory.socket(other) != socket)

@@ -59,23 +59,23 @@ def use(cached: Any, core: int, number: int, line: int) -> tuple[bool, int]:
     """
     carried = line
     for way in range(cached.shape[2]):
-        here = cached[core, number, way]
+        present = cached[core, number, way]
         cached[core, number, way] = carried
-        there = here == line
-        if there or here == NOWHERE:
-            return there, NOWHERE
-        carried = here
+        is_hit = present == line
+        if is_hit or present == NOWHERE:
+            return is_hit, NOWHERE
+        carried = present
     return False, carried
 
 
 @inlined
 def drop(cached: Any, core: int, number: int, line: int) -> None:
     """Remove a line from a set. The lines behind it move up, since `use` stops at the first empty place."""
-    found = False
+    is_reached = False
     last = cached.shape[2] - 1
     for way in range(last + 1):
-        found |= cached[core, number, way] == line
-        if found:
+        is_reached |= cached[core, number, way] == line
+        if is_reached:
             cached[core, number, way] = cached[core, number, way + 1] if way < last else NOWHERE
 
 
@@ -93,7 +93,7 @@ def lines_passing(each: Any, nonzeros: int) -> int:
 @njit(nogil=True, cache=True)
 def _misses(cached: Any, set_of: Any, base: int, shift: int, block: int, each: Any, rows: Any) -> np.ndarray:
     indptr, indices, samples = rows
-    found = np.zeros(len(samples), np.int64)
+    misses = np.zeros(len(samples), np.int64)
     passed = NOWHERE
     num_sets = np.uint64(cached.shape[1])
     for visit in range(len(samples)):
@@ -107,8 +107,8 @@ def _misses(cached: Any, set_of: Any, base: int, shift: int, block: int, each: A
             last = first + np.uint64(block - 1)
             for line in range(first >> np.uint64(shift), (last >> np.uint64(shift)) + np.uint64(1)):
                 hit, _ = use(cached, 0, set_of[line], np.uint64(base) + np.uint64(line))
-                found[visit] += not hit
-    return found
+                misses[visit] += not hit
+    return misses
 
 
 class CoreCache:

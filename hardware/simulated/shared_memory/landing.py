@@ -54,7 +54,7 @@ class Landing(DispatchMode):
 
     def _postpone_cast(self, args: tuple, kwargs: dict) -> torch.Tensor:
         """Return a cast without suspending the rank. If it reads a shared model or follows one that does, it is due."""
-        is_due = any(self._casts or self._models.shares_storage(each) for each in _plain_tensors(args[0]))
+        is_due = any(self._casts or self._models.shares_storage(tensor) for tensor in _plain_tensors(args[0]))
         if self._engine.current.uncharged or not is_due:
             return _CAST(*args, **kwargs)
         with _disable_current_modes():
@@ -105,10 +105,10 @@ class Landing(DispatchMode):
 def _find_picked_rows(func: Any, args: tuple) -> dict[torch.Tensor, np.ndarray]:
     """Return the distinct rows that an operator touches in its table, if it does not touch the whole table."""
     with _DisableTorchDispatch():  # looking at the indices costs no virtual time
-        found = find_table_rows(func, args)
-        if found is None:
+        table_rows = find_table_rows(func, args)
+        if table_rows is None:
             return {}
-        table, indices = found
+        table, indices = table_rows
         rows = np.unique(indices.numpy()).astype(np.int64)
     return {table: rows[(rows >= 0) & (rows < len(table))]}  # the operator itself refuses other indices
 

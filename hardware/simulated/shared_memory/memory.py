@@ -245,6 +245,6 @@ class SharedMemory(Component):
             node: the socket whose memory holds the rows; None for the default placement.
         """
         home = self.home if node is None else node
-        own = self.socket(rank)
-        remote_share = (self.sockets - 1) / self.sockets if home is None else float(home != own)
+        socket = self.socket(rank)
+        remote_share = (self.sockets - 1) / self.sockets if home is None else float(home != socket)
         return remote_share * (1 / self.remote_bytes_per_s - 1 / self.local_bytes_per_s)

@@ -91,9 +91,9 @@ def put_back(values, additions, weights, written, base, touched, block, loaded):
         lost += now - then if late else 0
         written[base + j].additions = then if late else now
         if block == 1:
-            value = weights[j]
-            kept = values[position]
-            weights[j] = kept if late else value
+            present_value = weights[j]
+            loaded_value = values[position]
+            weights[j] = loaded_value if late else present_value
     if block > 1:
         for position in range(np.uint64(len(touched))):
             j = np.uint64(np.uint32(touched[position]))

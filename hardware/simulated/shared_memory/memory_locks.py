@@ -106,9 +106,9 @@ def may_write(worker, lines, touched, locks, costs):
             return -1.0
         locks.free_s[j] = np.inf
         worker.taken += 1
-    one = np.uint64(1)
+    block = np.uint64(1)
     now_s = worker.next_s
-    stall_s = add_atomically_s(lines, locks.first_line, worker.core, touched, one, locks.line_shift, now_s)
+    stall_s = add_atomically_s(lines, locks.first_line, worker.core, touched, block, locks.line_shift, now_s)
     return stall_s + costs.atomic_s * len(touched)  # the cost of acquiring the locks; a release is a plain store
 
 

@@ -31,12 +31,12 @@ class RowCache:
         indptr = kernel.indptr.numpy()
         address = kernel.indices.data_ptr()
         visited = self._visited.setdefault(address, np.zeros(len(indptr) - 1, bool))
-        held = visited[samples]
-        new = samples[~held]
+        were_cached = visited[samples]
+        new = samples[~were_cached]
         visited[new] = True
         sample_bytes, nonzero_bytes = row_bytes(kernel)
         self._room_bytes -= len(new) * sample_bytes + int((indptr[new + 1] - indptr[new]).sum()) * nonzero_bytes
-        return held if self._room_bytes >= model_bytes else np.zeros(len(samples), bool)
+        return were_cached if self._room_bytes >= model_bytes else np.zeros(len(samples), bool)
 
 
 class RowCaches:
@@ -46,11 +46,11 @@ class RowCaches:
         self._cores = [memory.core(rank) for rank in range(num_ranks)]
         self._complexes = [memory.find_complex(rank) for rank in range(num_ranks)]
         self._own = {core: RowCache(memory.cache_bytes) for core in self._cores}
-        self._shared = {each: RowCache(memory.shared_cache_bytes) for each in self._complexes}
+        self._shared = {core_complex: RowCache(memory.shared_cache_bytes) for core_complex in self._complexes}
 
     def visit(self, rank: int, kernel: Kernel, samples: torch.Tensor, model_bytes: int) -> tuple[float, float]:
         """Visit rows; return the fraction in the core's own cache, and the fraction only in the shared cache."""
         visited = kernel, samples.numpy(), model_bytes
-        own = self._own[self._cores[rank]].visit(*visited)
-        shared = self._shared[self._complexes[rank]].visit(*visited) & ~own
-        return float(own.mean()), float(shared.mean())
+        private = self._own[self._cores[rank]].visit(*visited)
+        shared = self._shared[self._complexes[rank]].visit(*visited) & ~private
+        return float(private.mean()), float(shared.mean())

@@ -205,10 +205,12 @@ class SharedModels:
         saved = 1.0 - self._memory.sequential_rows
         if self._sequential[rank] or kernel.row_data is None or len(samples) == 0:
             return row_s, nonzero_s - saved * own_s * self._sequential[rank]
-        own, shared = self._rows.visit(rank, kernel, samples, model_bytes)
-        beyond = 1.0 - own - shared
+        private_frac, shared_frac = self._rows.visit(rank, kernel, samples, model_bytes)
+        uncached_frac = 1.0 - private_frac - shared_frac
         saved_s = saved * min(own_s, self._kernel_cost.nonzero_s)
-        return beyond * row_s, beyond * nonzero_s - saved_s * (own + shared * self._memory.shared_cache_saves)
+        return uncached_frac * row_s, uncached_frac * nonzero_s - saved_s * (
+            private_frac + shared_frac * self._memory.shared_cache_saves
+        )
 
     def totals(self) -> dict[str, Any]:
         """Return the counts of the kernels' updates so far, in the form that checkpoints store."""
@@ -245,10 +247,10 @@ class SharedModels:
 
     def _adopt(self, kernel: Kernel, model: Model, access: Access) -> None:
         """Prepare to run a kernel; all kernels that run at the same time must be the same."""
-        like = None if isinstance(model, SplitModel) else model.dtype
+        dtype = None if isinstance(model, SplitModel) else model.dtype
         current = self._setup
         same = current is not None and current.kernel.agrees(kernel) and current.access.agrees(access)
-        if current is not None and same and current.like == like:
+        if current is not None and same and current.like == dtype:
             return
         if current is not None and np.isfinite(self._workers["next_s"]).any():
             raise UserError(
@@ -256,7 +258,7 @@ class SharedModels:
                 f"simulated memory is shared, got {kernel!r} while {current.kernel!r} runs: let all workers finish "
                 "one before another begins"
             )
-        self._setup = _Setup(kernel, access, like, ())
+        self._setup = _Setup(kernel, access, dtype, ())
         self._setup = replace(self._setup, native=self._compose(self._setup, model))
 
     def _compose(self, setup: _Setup, model: Model) -> tuple:
@@ -265,9 +267,9 @@ class SharedModels:
         memory = self._memory
         assert self._kernel_cost is not None  # the caller has checked this
         cost = self._kernel_cost.of(kernel)
-        like = native_model(model)
+        example = native_model(model)
         slots = model.slots.numpy() if isinstance(model, SplitModel) else np.empty(0, np.int32)
-        number = model.cold if isinstance(model, SplitModel) else model
+        weights = model.cold if isinstance(model, SplitModel) else model
         costs = Costs(
             sample_s=cost.sample_s,
             nonzero_s=memory.sequential_rows * cost.nonzero_s,
@@ -280,7 +282,7 @@ class SharedModels:
             lock_s=float(memory.lock_s),
             spin_s=float(memory.spin_s),
             yield_s=float(memory.yield_s),
-            line_shift=np.uint64((memory.line_bytes // number.itemsize).bit_length() - 1),
+            line_shift=np.uint64((memory.line_bytes // weights.itemsize).bit_length() - 1),
             block=np.uint64(kernel.block),
             row_lines=row_lines(kernel, memory.line_bytes),
             crowding=memory.crowding(0, len(self._workers)),
@@ -288,13 +290,13 @@ class SharedModels:
         longest = int(np.diff(kernel.indptr.numpy()).max())
         num_ranks = len(self._workers)
         self._scratch = np.zeros((num_ranks, kernel.scratch_bytes), np.uint8)
-        self._workers["scratch"] = [each.ctypes.data for each in self._scratch]
+        self._workers["scratch"] = [row.ctypes.data for row in self._scratch]
         loaded = Loaded(
-            np.zeros((num_ranks, longest * kernel.block), number[:0].numpy().dtype),
+            np.zeros((num_ranks, longest * kernel.block), weights[:0].numpy().dtype),
             np.zeros((num_ranks, longest), np.int64),
             np.zeros((num_ranks, longest + 1), np.int32),
         )
-        return kernel.native(), like, slots, float(access.quantum), loaded, self._locks(access), costs
+        return kernel.native(), example, slots, float(access.quantum), loaded, self._locks(access), costs
 
     def _locks(self, access: Access) -> Locks:
         words = access.words

@@ -55,7 +55,7 @@ class Writer:
         self.inside = ""
         self.charges_s: list[float] = []
         self.num_exchanges = 0
-        self._handles = {id(known): Handle(position) for position, known in enumerate(objects)}
+        self._handles = {id(target): Handle(position) for position, target in enumerate(objects)}
         self._marks: dict[Signal, int] = {}  # the latest marks with their numbers, the oldest first
         self._num_marks = 0
 

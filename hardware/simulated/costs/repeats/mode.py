@@ -88,27 +88,31 @@ class _Repeating(DispatchMode):
     @contextmanager
     def entered(self) -> Iterator[None]:
         """Charge the operators of the calling thread in a block."""
-        sees = self._meter.sees_views, self._meter.sees_waits
-        with self._meter.prepared(), self, self._native.watching(self, self._charge, self._fail, *sees, self._tally):
+        sees_flags = self._meter.sees_views, self._meter.sees_waits
+        with (
+            self._meter.prepared(),
+            self,
+            self._native.watching(self, self._charge, self._fail, *sees_flags, self._tally),
+        ):
             yield
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        left, self._left = self._left, None
-        if left is None:
+        pending, self._left = self._left, None
+        if pending is None:
             if func is DETACH and type(args[0]) is Tensor:  # autograd calls the mode itself, for each saved tensor
                 self._skips()  # it is free, but may be the first operator of a node that has a price
                 return args[0].detach()
             _intercept(self._native, func)
             return self._meter.__torch_dispatch__(func, types, args, kwargs)
         output = self._native.computed()
-        if isinstance(left, BaseException):
-            raise left
+        if isinstance(pending, BaseException):
+            raise pending
         price = self._meter.price(func, args, kwargs or {}, output)
         prices = self._prices[self._steps.is_stepping]
         if len(prices) == KEPT_PRICES:
             prices.clear()
-        if left != UNNUMBERED:
-            prices[left] = price
+        if pending != UNNUMBERED:
+            prices[pending] = price
         self._meter.charge(price)
         return output
 

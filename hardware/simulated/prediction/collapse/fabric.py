@@ -110,8 +110,8 @@ class CollapsedChannel(Channel):
     @override
     def _combine(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
         if any(call.inputs or call.outputs for call in collective.calls.values()):
-            what = f"{collective.description} needs values of ranks that are not simulated"
-            _refuse(self._fabric.engine, f"{what}: {HINT}, or let its tensors be fake")
+            problem = f"{collective.description} needs values of ranks that are not simulated"
+            _refuse(self._fabric.engine, f"{problem}: {HINT}, or let its tensors be fake")
         super()._combine(collective, combine)
 
 

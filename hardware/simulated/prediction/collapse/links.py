@@ -165,9 +165,9 @@ class CollapsedLinks:
         if not self._has_subgroups or self._all_spreads_s <= _NEGLIGIBLE * (self._env.now - self._together_s):
             return ""
         leaders = self._leaders.copy()
-        for (one, its_links), (other, their_links) in combinations(self._colours.items(), 2):
-            if (its_links & their_links).any():  # a group without the leader may begin earlier and delay it
-                leaders &= np.frombuffer(one, bool) == np.frombuffer(other, bool)
+        for (colour, links), (other_colour, other_links) in combinations(self._colours.items(), 2):
+            if (links & other_links).any():  # a group without the leader may begin earlier and delay it
+                leaders &= np.frombuffer(colour, bool) == np.frombuffer(other_colour, bool)
         if leaders.any():
             return ""
         return (
@@ -178,8 +178,8 @@ class CollapsedLinks:
     def _look_up(self, plan: Plan, devices: np.ndarray) -> _Prepared:
         key = plan, devices.tobytes()
         if key not in self._prepared:
-            messages = plan.num_ranks == 2 and len(plan.rounds) == 1 and len(plan.rounds[0][0].sources) == 1
-            siblings = self._translated(devices) if messages else self._symmetry.siblings(devices)
+            is_message = plan.num_ranks == 2 and len(plan.rounds) == 1 and len(plan.rounds[0][0].sources) == 1
+            siblings = self._translated(devices) if is_message else self._symmetry.siblings(devices)
             self._check_hosts(siblings)
             self._prepared[key] = self._on_links(plan, devices, siblings)
         return self._prepared[key]
@@ -189,26 +189,28 @@ class CollapsedLinks:
 
     def _check_hosts(self, siblings: np.ndarray) -> None:
         """Refuse symmetric groups that lie differently on hosts, for which a library would choose different plans."""
-        for name, on in (("hosts", self._hosts[siblings]), ("sites", self._sites[siblings])):
-            first = (on[:, :, None] == on[:, None, :]).argmax(2) if on.shape[1] <= 64 else _first_places(on)
+        for name, places in (("hosts", self._hosts[siblings]), ("sites", self._sites[siblings])):
+            first = (
+                (places[:, :, None] == places[:, None, :]).argmax(2) if places.shape[1] <= 64 else _first_places(places)
+            )
             if (first != first[0]).any():
                 groups = f"symmetric groups, such as {siblings[0].tolist()[:4]} ..."
                 raise CannotCollapse(f"collapse: {groups}, are placed differently on {name}: {HINT}")
 
     def _on_links(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> _Prepared:
         classes = self._symmetry.classes[devices]
-        present = devices[classes == devices]
-        everyone = self._symmetry.translated(present[:, None], np.arange(self._symmetry.size)[None, :])
-        made = quotient(plan, siblings, self._fine.cut_for(devices), self._wires, self._kinds)
-        if made is None:
+        simulated = devices[classes == devices]
+        everyone = self._symmetry.translated(simulated[:, None], np.arange(self._symmetry.size)[None, :])
+        reduced = quotient(plan, siblings, self._fine.cut_for(devices), self._wires, self._kinds)
+        if reduced is None:
             self._check_rotation(plan, devices, siblings)
             return self._all_together(plan, siblings, everyone)
 
         def links_of(ranks: np.ndarray) -> np.ndarray:
-            return _links_of(made.program, np.isin(made.ranks, self._fine.classes[ranks]))
+            return _links_of(reduced.program, np.isin(reduced.ranks, self._fine.classes[ranks]))
 
-        ends = np.searchsorted(made.ranks, self._fine.classes[everyone])
-        return _Prepared(ends, made.links, self._colours_of(siblings, everyone[0], links_of), made.program)
+        ends = np.searchsorted(reduced.ranks, self._fine.classes[everyone])
+        return _Prepared(ends, reduced.links, self._colours_of(siblings, everyone[0], links_of), reduced.program)
 
     def _check_rotation(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> None:
         """End the run if a plan that cannot be reduced could have been without `rotate`."""
@@ -242,11 +244,11 @@ class CollapsedLinks:
         kinds: dict[bytes, list[int]] = {}
         for number, row in enumerate(np.sort(self._fine.classes[siblings], axis=1)):
             kinds.setdefault(np.unique(row).tobytes(), []).append(number)
-        found = []
+        colours = []
         for rows in kinds.values():
             ranks = siblings[rows].ravel()
-            found.append((np.isin(of_class, ranks).tobytes(), links_of(ranks)))
-        return found
+            colours.append((np.isin(of_class, ranks).tobytes(), links_of(ranks)))
+        return colours
 
     def _solved(self, plan: Plan, siblings: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return how long each rank of all siblings takes if nothing else is in flight, and what the links carry."""
@@ -321,8 +323,8 @@ class _Gathered:
             self._left[owner] -= 1
         if not any(self._left):
             self._judge(self._number, self._taken_s)
-        if over := sorted({owner for owner in owners if not self._left[owner]}):
-            self._ended(np.array(over))
+        if finished := sorted({owner for owner in owners if not self._left[owner]}):
+            self._ended(np.array(finished))
 
 
 class _Quiet:
@@ -345,18 +347,18 @@ def _side_by_side(plan: Plan, times: int) -> Plan:
         return Step(sources, (shifts[:, None] + one.destinations).ravel(), np.tile(one.payload_bytes, times))
 
     hosts = None if plan.hosts is None else np.tile(plan.hosts, times)
-    rounds = tuple((of_all(one), repeats) for one, repeats in plan.rounds)
+    rounds = tuple((of_all(step), repeats) for step, repeats in plan.rounds)
     return replace(plan, num_ranks=times * plan.num_ranks, rounds=rounds, hosts=hosts)
 
 
 def _links_of(program: Program, sources: np.ndarray) -> np.ndarray:
     """Return the links over which these ranks of a program send."""
-    found = [np.zeros(0, np.int64)]
+    routes = [np.zeros(0, np.int64)]
     for offsets in program.offsets:
         for rank in np.flatnonzero(sources):
             for send in program.sends[offsets[rank] : offsets[rank + 1]]:
-                found.append(program.routes[send["route"] : send["route"] + send["hops"]])
-    return np.unique(np.concatenate(found))
+                routes.append(program.routes[send["route"] : send["route"] + send["hops"]])
+    return np.unique(np.concatenate(routes))
 
 
 def _first_places(hosts: np.ndarray) -> np.ndarray:

@@ -88,11 +88,15 @@ def quotient(plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires,
         wires: the network's links.
         kinds: the kinds of links so far, which the plan may join.
     """
-    found = [_Transfers.of(step, plan, siblings, symmetry, wires) for step, _ in plan.rounds]
-    if not all(each is not None and each.join(kinds) for each in found):
+    rounds = [_Transfers.of(step, plan, siblings, symmetry, wires) for step, _ in plan.rounds]
+    if not all(transfers is not None and transfers.join(kinds) for transfers in rounds):
         return None
     ranks = np.unique(symmetry.classes[siblings])
-    tables = [each.sends(np.searchsorted(ranks, symmetry.classes), kinds) for each in found if each is not None]
+    tables = [
+        transfers.sends(np.searchsorted(ranks, symmetry.classes), kinds)
+        for transfers in rounds
+        if transfers is not None
+    ]
     if any(table is None for table in tables):
         return None
     return _assembled(plan, ranks, [table for table in tables if table is not None])
@@ -124,8 +128,8 @@ class _Transfers:
         destinations = siblings[:, step.destinations].ravel()
         payload_bytes = np.tile(step.payload_bytes, len(siblings))
         elements = symmetry.elements[sources]
-        back = symmetry.moved_back(destinations, elements)
-        kind = symmetry.classes[sources] * symmetry.num_ranks + back
+        offsets = symmetry.moved_back(destinations, elements)
+        kind = symmetry.classes[sources] * symmetry.num_ranks + offsets
         order = np.lexsort((elements, kind))
         if len(order) % symmetry.size:
             return None
@@ -143,8 +147,8 @@ class _Transfers:
         if ((routes < 0) != (routes[:, :1] < 0)).any() or (latency_s != latency_s[:, :1]).any():
             return None
         most = plan.most_bytes_per_s(payload_bytes, routed_s)
-        first = payload_bytes[order[:, 0]], latency_s[:, 0], most[order[:, 0]]
-        return _Transfers(sources[order], destinations[order], *first, routes, plan.efficiency)
+        columns = payload_bytes[order[:, 0]], latency_s[:, 0], most[order[:, 0]]
+        return _Transfers(sources[order], destinations[order], *columns, routes, plan.efficiency)
 
     def join(self, kinds: LinkKinds) -> bool:
         """Record which links the translations map to each other; return whether these links could be joined."""

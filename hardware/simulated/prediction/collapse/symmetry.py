@@ -45,7 +45,7 @@ class Symmetry:
         self._steps = np.array(
             [step if axis.alike else axis.size for axis, step in zip(axes, steps or [1] * len(axes), strict=True)]
         )
-        self._moves = tuple(int(n) for n in np.array(self._shape) // self._steps)  # along each axis
+        self._moves = tuple(int(count) for count in np.array(self._shape) // self._steps)  # along each axis
         self.num_ranks = prod(self._shape)
         self.size = prod(self._moves)
         places = np.stack(np.unravel_index(np.arange(self.num_ranks), self._shape), 1)  # (ranks, axes)
@@ -72,18 +72,18 @@ class Symmetry:
             return cut.siblings(group)
         classes = self.classes[group]
         elements = self.elements[group]
-        own = np.sort(elements[classes == classes[0]])
-        for each in np.unique(classes):
-            if not np.array_equal(np.sort(elements[classes == each]), own):
+        group_elements = np.sort(elements[classes == classes[0]])
+        for first_rank in np.unique(classes):
+            if not np.array_equal(np.sort(elements[classes == first_rank]), group_elements):
                 raise CannotCollapse(
                     f"collapse: ranks {_some(group)} form a group that the mesh does not repeat: {HINT}"
                 )
-        if len(own) == self.size:
+        if len(group_elements) == self.size:
             return np.sort(group)[None]
         everywhere = np.arange(self.size)
-        first = self._sum(everywhere[:, None], own[None, :]).min(1)
+        first = self._sum(everywhere[:, None], group_elements[None, :]).min(1)
         distinct, counts = np.unique(first, return_counts=True)
-        if own[0] != 0 or (counts != len(own)).any():
+        if group_elements[0] != 0 or (counts != len(group_elements)).any():
             raise CannotCollapse(
                 f"collapse: ranks {_some(group)} form a group that overlaps with an equivalent one: {HINT}"
             )
@@ -130,7 +130,7 @@ class Symmetry:
 
     def _sum(self, one: np.ndarray, other: np.ndarray) -> np.ndarray:
         moves = np.array(self._moves)
-        digits = [np.stack(np.unravel_index(each, self._moves), -1) for each in (one, other)]
+        digits = [np.stack(np.unravel_index(elements, self._moves), -1) for elements in (one, other)]
         return self._number((digits[0] + digits[1]) % moves)
 
     def _vector(self, elements: np.ndarray) -> np.ndarray:
@@ -149,13 +149,13 @@ def joined(axes: Sequence[Axis]) -> list[Axis]:
     >>> [each.size for each in joined([Axis(2, alike=True), Axis(4, alike=True, continues=True), Axis(3)])]
     [8, 3]
     """
-    found = list[Axis]()
+    merged = list[Axis]()
     for axis in axes:
-        if found and axis.continues and axis.alike and found[-1].alike:
-            found[-1] = replace(found[-1], size=found[-1].size * axis.size)
+        if merged and axis.continues and axis.alike and merged[-1].alike:
+            merged[-1] = replace(merged[-1], size=merged[-1].size * axis.size)
         else:
-            found.append(axis)
-    return found
+            merged.append(axis)
+    return merged
 
 
 def keeping(symmetry: Symmetry, hosts: np.ndarray, *sites: np.ndarray) -> Symmetry:
@@ -163,12 +163,12 @@ def keeping(symmetry: Symmetry, hosts: np.ndarray, *sites: np.ndarray) -> Symmet
     ranks = np.arange(symmetry.num_ranks)
     steps = []
     for position, axis in enumerate(symmetry.axes):
-        strides = prod(each.size for each in symmetry.axes[position + 1 :])
+        strides = prod(later.size for later in symmetry.axes[position + 1 :])
         place = ranks // strides % axis.size
         divisors = [step for step in range(1, axis.size + 1) if axis.size % step == 0] if axis.alike else [axis.size]
         for step in divisors:
             moved = ranks + ((place + step) % axis.size - place) * strides
-            if all(_is_one_to_one(each, each[moved]) for each in (hosts, *sites)):
+            if all(_is_one_to_one(labels, labels[moved]) for labels in (hosts, *sites)):
                 steps.append(step)
                 break
     return Symmetry(symmetry.axes, steps)
@@ -180,5 +180,5 @@ def _is_one_to_one(before: np.ndarray, after: np.ndarray) -> bool:
 
 
 def _some(group: np.ndarray) -> str:
-    named = ", ".join(map(str, group[:4].tolist()))
-    return f"[{named}{', ...' if len(group) > 4 else ''}]"
+    first_ranks = ", ".join(map(str, group[:4].tolist()))
+    return f"[{first_ranks}{', ...' if len(group) > 4 else ''}]"

@@ -72,9 +72,9 @@ class Blocks:
         """Prepare the blocks of a module that is about to be called."""
         if root not in self.modules:
             self.modules.update(root.modules())
-            uses = Counter(id(each) for _, each in root.named_parameters(remove_duplicate=False))
+            uses = Counter(id(parameter) for _, parameter in root.named_parameters(remove_duplicate=False))
             for block in _blocks(root):
-                if all(uses[id(each)] == 1 for each in block.parameters()):
+                if all(uses[id(parameter)] == 1 for parameter in block.parameters()):
                     block.forward = Block(self, block)
 
     def accumulate(self, parameter: Any, like: Like, matmul_s: float | None) -> None:
@@ -109,7 +109,7 @@ def _is_plain(parameter: Any) -> bool:
 def _blocks(module: nn.Module) -> Iterator[nn.Module]:
     for child in module.children():
         is_listed = isinstance(module, nn.Sequential | nn.ModuleList) and not isinstance(child, nn.ModuleList)
-        has_shards = any(is_sharded(each) for each in child.modules() if each is not child)
+        has_shards = any(is_sharded(inner) for inner in child.modules() if inner is not child)
         if is_listed and not has_shards and next(child.parameters(), None) is not None:
             yield child
         else:
@@ -123,7 +123,7 @@ class Block:
         self.blocks = blocks
         self._module = module
         self.__wrapped__ = module.forward
-        self._slots = [(each._parameters, name) for each in module.modules() for name in each._parameters]
+        self._slots = [(inner._parameters, name) for inner in module.modules() for name in inner._parameters]
         self._modules = list(module.modules())
         self._positions = positions(module)
         self._number: int | None = None
@@ -135,22 +135,26 @@ class Block:
         is_free = blocks.player.device.engine.current.uncharged
         if blocks.called is None or is_free or not args or torch._C._current_graph_task_id() != -1:
             return forward(*args, **kwargs)
-        parameters = [each for owner, name in self._slots if (each := owner[name]) is not None and each.requires_grad]
+        parameters = [
+            parameter
+            for owner, name in self._slots
+            if (parameter := owner[name]) is not None and parameter.requires_grad
+        ]
         end_before(args, list(kwargs.values()))
         may_replay = blocks.replays and blocks.may_replay and not watchers.must_see_operators()
-        found = self._recorded(args, kwargs, parameters) if may_replay else ""
-        if isinstance(found, str):
+        recorded = self._recorded(args, kwargs, parameters) if may_replay else ""
+        if isinstance(recorded, str):
             return between_ends(partial(forward, *args, **kwargs), args[0], parameters)
-        if self in blocks.called and found.backward:
+        if self in blocks.called and recorded.backward:
             blocks.give_up("a block is called twice in a pass, so that autograd sums its gradients first")
         blocks.called.add(self)
         blocks.replayed += 1
-        if not found.output.requires_grad:
-            blocks.player.play(found.forward)
-            watchers.collect(output := blocks.player.new(found.output), 0)
+        if not recorded.output.requires_grad:
+            blocks.player.play(recorded.forward)
+            watchers.collect(output := blocks.player.new(recorded.output), 0)
             return output
-        held = _Held(blocks, found, parameters, _inputs(args, kwargs))
-        return _Output.apply(_Replayed.apply(args[0], blocks.anchor, held), held)
+        call = _Held(blocks, recorded, parameters, _inputs(args, kwargs))
+        return _Output.apply(_Replayed.apply(args[0], blocks.anchor, call), call)
 
     def _recorded(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
         library = self.blocks.library
@@ -160,7 +164,7 @@ class Block:
         try:
             if self._number is None:
                 self._number = library.numbers.setdefault(self._signature(), len(library.numbers))
-            others = Signature(position).of((args[1:], kwargs))
+            other_arguments = Signature(position).of((args[1:], kwargs))
         except NotRepeatable as reason:
             return library.passes.setdefault(str(reason), str(reason))
         autocast = torch.is_autocast_enabled("cpu") and torch.get_autocast_dtype("cpu")
@@ -168,13 +172,19 @@ class Block:
             torch.is_grad_enabled(),
             autocast,
             watchers.collected() is None,
-            *[each.training for each in self._modules],
+            *[module.training for module in self._modules],
         )
-        key = self._number, Like.of(args[0]), others, modes, *[(each.shape, each.dtype) for each in parameters]
+        key = (
+            self._number,
+            Like.of(args[0]),
+            other_arguments,
+            modes,
+            *[(parameter.shape, parameter.dtype) for parameter in parameters],
+        )
         if key not in library.passes or (key in library.by_position and (key, self._positions) not in library.passes):
             with positions_read(self._module) as readers:
-                found = self._record_dry_run(args, kwargs, parameters)
-            library.passes[key] = library.passes[key, self._positions] = found
+                recorded = self._record_dry_run(args, kwargs, parameters)
+            library.passes[key] = library.passes[key, self._positions] = recorded
             if readers:
                 library.by_position.add(key)
         return library.passes[(key, self._positions) if key in library.by_position else key]
@@ -184,18 +194,18 @@ class Block:
 
     def _record_dry_run(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
         inputs = _inputs(args, kwargs)
-        if any(each is args[0] or each.requires_grad for each in inputs[1:]):
+        if any(tensor is args[0] or tensor.requires_grad for tensor in inputs[1:]):
             return "several of its inputs need gradients"
 
         def forward(*tensors: torch.Tensor) -> Any:
-            rest = iter(tensors)
-            own_args, own_kwargs = tree_map_only(FakeTensor, lambda _: next(rest), (args, kwargs))
-            return self.__wrapped__(*own_args, **own_kwargs)
+            remaining = iter(tensors)
+            dry_args, dry_kwargs = tree_map_only(FakeTensor, lambda _: next(remaining), (args, kwargs))
+            return self.__wrapped__(*dry_args, **dry_kwargs)
 
         try:
             before = self._signature()
-            found = DryRun(self.blocks.player).record(forward, list(map(Like.of, inputs)), parameters)
-            return found if self._signature() == before else "it changes its own attributes"
+            recorded = DryRun(self.blocks.player).record(forward, list(map(Like.of, inputs)), parameters)
+            return recorded if self._signature() == before else "it changes its own attributes"
         except NotRepeatable as reason:
             return str(reason)
 
@@ -203,7 +213,7 @@ class Block:
 def _inputs(args: tuple, kwargs: dict[str, Any]) -> list[Any]:
     if len(args) == 1 and not kwargs:
         return list(args)
-    return [each for each in tree_leaves((args, kwargs)) if isinstance(each, FakeTensor)]
+    return [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, FakeTensor)]
 
 
 class _Held:
@@ -214,7 +224,7 @@ class _Held:
         self.found = found
         self.parameters = parameters
         self.storages: dict[Release, torch.UntypedStorage] = {
-            number: each.untyped_storage() for number, each in enumerate(inputs) if number in found.saves
+            number: tensor.untyped_storage() for number, tensor in enumerate(inputs) if number in found.saves
         }
         self.stand_in: torch.UntypedStorage | None = None
         self.saved_bytes = found.forward.net_bytes
@@ -240,20 +250,20 @@ class _Replayed(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, _: None) -> tuple[torch.Tensor | None, None, None]:
-        held = ctx.held
-        blocks = held.blocks
-        found = held.found
-        if "gradient" not in held.storages:
+        call = ctx.held
+        blocks = call.blocks
+        recorded = call.found
+        if "gradient" not in call.storages:
             blocks.give_up("a block gets no gradient, or goes backward twice")
-        held.saved_bytes = 0
-        for tape, handover in found.backward:
+        call.saved_bytes = 0
+        for tape, handover in recorded.backward:
             blocks.player.play(tape)
             if isinstance(handover, tuple):
-                blocks.accumulate(held.parameters[handover[0]], *handover[1:])
+                blocks.accumulate(call.parameters[handover[0]], *handover[1:])
             elif handover is not None:
-                del held.storages[handover]
-        held.storages.clear()
-        return None if found.input_gradient is None else blocks.player.new(found.input_gradient), None, None
+                del call.storages[handover]
+        call.storages.clear()
+        return None if recorded.input_gradient is None else blocks.player.new(recorded.input_gradient), None, None
 
 
 class _Output(torch.autograd.Function):
@@ -273,10 +283,10 @@ class _Output(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, gradient: torch.Tensor | None) -> tuple[None, None]:
-        held = ctx.held
+        call = ctx.held
         if gradient is not None:
             end_before(gradient)
-            if not held.found.gradient.is_laid_out_as(gradient):
-                held.blocks.give_up("the gradient of a block's output is not contiguous")
-            held.storages["gradient"] = gradient.untyped_storage()
+            if not call.found.gradient.is_laid_out_as(gradient):
+                call.blocks.give_up("the gradient of a block's output is not contiguous")
+            call.storages["gradient"] = gradient.untyped_storage()
         return None, None

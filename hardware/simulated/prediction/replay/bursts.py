@@ -57,8 +57,8 @@ class Burst:
         self._steps: list[_Run | _Exchange] = []
         self._sizes: dict[Collective, tuple[int, str]] = {}
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
-            some = list(group)
-            self._steps += [self._run(some)] if is_charge else self._exchanges(some, launch_s, alone)
+            stretch = list(group)
+            self._steps += [self._run(stretch)] if is_charge else self._exchanges(stretch, launch_s, alone)
 
     def _run(self, charges: list[Any]) -> _Run:
         ready_s = 0.0
@@ -76,16 +76,16 @@ class Burst:
     ) -> Iterator[_Exchange]:
         for entry in entries:
             collective = entry.collective
-            found = None
+            timing = None
             if isinstance(entry, Start):
-                found = alone(collective)
-                assert found is not None
+                timing = alone(collective)
+                assert timing is not None
                 if collective not in self._sizes:
                     self._sizes[collective] = collective.call.sent_bytes, str(collective.call)
                 self.host_s += launch_s
                 self.sent_bytes += self._sizes[collective][0]
-                self.counts[found] += 1
-            yield _Exchange(self.host_s, collective, found)
+                self.counts[timing] += 1
+            yield _Exchange(self.host_s, collective, timing)
 
     def evaluate(self, stream: Stream, host_s: float, numbers: Iterator[int]) -> None:
         """Advance a stream by this burst, which the host began to issue at `host_s`.
@@ -98,12 +98,12 @@ class Burst:
         account = device.account
         ends_s = dict[Collective, float]()
         lane_s = 0.0
-        others = [each for each in device.kernels._streams if each is not stream]
+        other_streams = [other for other in device.kernels._streams if other is not stream]
         device.kernels._streams[stream] = None  # so that the kernels of other streams find these
         for step in self._steps:
             if isinstance(step, _Run):
                 end_s = stream.end_s
-                is_alone = not others or all([each.end_s <= end_s for each in others])
+                is_alone = not other_streams or all([other.end_s <= end_s for other in other_streams])
                 if step.total_s and is_alone and end_s >= host_s + step.ready_s:
                     stream.end_s = end_s + step.total_s
                     computed(end_s, stream.end_s)
@@ -141,11 +141,11 @@ def compiled(
         alone: returns what a collective takes alone; None if collectives stay entries.
     """
     kinds = (Charge, Start, Wait) if alone is not None and _are_alone(entries, alone) else (Charge,)
-    found: list[Burst | Entry] = []
+    compiled_entries: list[Burst | Entry] = []
     for (fits, _), group in groupby(entries, lambda entry: (isinstance(entry, kinds), entry.stream)):
-        some = list(group)
-        found += [Burst(some, launch_s, alone or (lambda _: None))] if fits else some
-    return found
+        stretch = list(group)
+        compiled_entries += [Burst(stretch, launch_s, alone or (lambda _: None))] if fits else stretch
+    return compiled_entries
 
 
 def _computes(entry: Entry) -> bool:
@@ -155,17 +155,19 @@ def _computes(entry: Entry) -> bool:
 def _are_alone(entries: Sequence[Entry], alone: Callable[[Collective], Alone | None]) -> bool:
     """Return whether one stream does all the work, with one group at a time, and no event lies inside a collective."""
     collectives = {entry.collective for entry in entries if isinstance(entry, Start)}
-    working = {entry.stream for entry in entries if isinstance(entry, Start | Wait) or _computes(entry)}
-    if not collectives or len(working) > 1:
+    busy_streams = {entry.stream for entry in entries if isinstance(entry, Start | Wait) or _computes(entry)}
+    if not collectives or len(busy_streams) > 1:
         return False
     pending: set[Collective] = set()
     for entry in entries:
         if isinstance(entry, Start):
-            if any(each.group != entry.collective.group for each in pending):
+            if any(collective.group != entry.collective.group for collective in pending):
                 return False
             pending.add(entry.collective)
         elif isinstance(entry, Wait) and entry.collective in pending:
             pending.remove(entry.collective)
-        elif isinstance(entry, Wait) or (pending and (not isinstance(entry, Charge) or entry.stream not in working)):
+        elif isinstance(entry, Wait) or (
+            pending and (not isinstance(entry, Charge) or entry.stream not in busy_streams)
+        ):
             return False
-    return all(alone(each) is not None for each in collectives)
+    return all(alone(collective) is not None for collective in collectives)

@@ -48,16 +48,20 @@ class TapedMemory(DeviceMemory):
 
     def sort(self, modules: Iterable[nn.Module]) -> None:
         """Find `kinds` at the end of a step's backward passes, when gradients are complete and activations gone."""
-        weights = [each for module in modules for each in module._parameters.values() if each is not None]
-        of_weights = _keys(weights)
-        of_gradients = _keys(each.grad for each in weights if each.is_leaf)
-        state = sum(nbytes for key, nbytes in self._kept.items() if key not in of_weights and key not in of_gradients)
-        weights_bytes = sum(self._sizes.get(key, 0) for key in of_weights)
-        gradients_bytes = sum(self._sizes.get(key, 0) for key in of_gradients)
-        if any(each.is_leaf and each.requires_grad and each.grad is None for each in weights):  # FSDP has taken them
-            gradients_bytes = max(0, self.now_bytes - weights_bytes - state)
+        weights = [weight for module in modules for weight in module._parameters.values() if weight is not None]
+        weight_keys = _keys(weights)
+        gradient_keys = _keys(weight.grad for weight in weights if weight.is_leaf)
+        state_bytes = sum(
+            nbytes for key, nbytes in self._kept.items() if key not in weight_keys and key not in gradient_keys
+        )
+        weights_bytes = sum(self._sizes.get(key, 0) for key in weight_keys)
+        gradients_bytes = sum(self._sizes.get(key, 0) for key in gradient_keys)
+        if any(
+            weight.is_leaf and weight.requires_grad and weight.grad is None for weight in weights
+        ):  # FSDP has taken them
+            gradients_bytes = max(0, self.now_bytes - weights_bytes - state_bytes)
         if self._sorted_in < self.steps or weights_bytes >= self.kinds["weights"]:  # before FSDP frees a stage
-            self.kinds = {"weights": weights_bytes, "gradients": gradients_bytes, "optimizer": state}
+            self.kinds = {"weights": weights_bytes, "gradients": gradients_bytes, "optimizer": state_bytes}
         self._sorted_in = self.steps
 
     @override
@@ -95,7 +99,7 @@ class TapedMemory(DeviceMemory):
 
 
 def _keys(tensors: Iterable[Any]) -> set[int]:
-    return {storage_key(getattr(each, "_local_tensor", each)) for each in tensors if each is not None}
+    return {storage_key(getattr(tensor, "_local_tensor", tensor)) for tensor in tensors if tensor is not None}
 
 
 class TapedStream(Stream):
@@ -143,9 +147,9 @@ class TapedDevice(StreamDevice):
     @contextmanager
     def recording(self, is_dry_run: bool = False, is_step: bool = False) -> Iterator[Recording]:
         """Record the work of a block. A dry run leaves no trace on the clock, in the memory or in another recording."""
-        before = self.writing
+        outer = self.writing
         peak_bytes = self.memory.peak_bytes
-        known = set(self.memory._sizes) if is_dry_run else set()
+        old_keys = set(self.memory._sizes) if is_dry_run else set()
         self.writing = self.memory.recording = recording = Recording(is_dry_run, is_step)
         begun_bytes = self.memory.now_bytes
         try:
@@ -153,24 +157,24 @@ class TapedDevice(StreamDevice):
             if recording.pending:
                 recording.spoil("it leaves a collective in flight")
         finally:
-            self.writing = self.memory.recording = before
+            self.writing = self.memory.recording = outer
             if is_dry_run:
                 self.memory.recording = None
-                for key in self.memory._sizes.keys() - known:  # what it has left behind
+                for key in self.memory._sizes.keys() - old_keys:  # what it has left behind
                     self.memory._change(key, 0)
-                self.memory.recording = before
+                self.memory.recording = outer
                 self.memory.peak_bytes = peak_bytes
-            elif before is not None:
-                before.include(recording, self.memory.now_bytes - begun_bytes)
+            elif outer is not None:
+                outer.include(recording, self.memory.now_bytes - begun_bytes)
 
     @contextmanager
     def unrecorded(self) -> Iterator[None]:
         """Keep the calls of a block off the tape."""
-        before, self.writing = self.writing, None
+        recording, self.writing = self.writing, None
         try:
             yield
         finally:
-            self.writing = before
+            self.writing = recording
 
     def start(
         self, collective: Collective | Message, tensors: Sequence[torch.Tensor], call: Callable[[], Any]

@@ -70,25 +70,27 @@ class DryRun:
         Raises:
             NotRepeatable: if they leave something behind, or do what a tape cannot hold.
         """
-        like = likes[0]
-        anchor = like._replace(dtype=torch.float32, shape=torch.Size(), stride=(), storage_bytes=4, offset=0).new()
-        anchor.requires_grad_(like.requires_grad)
+        first_input = likes[0]
+        anchor = first_input._replace(
+            dtype=torch.float32, shape=torch.Size(), stride=(), storage_bytes=4, offset=0
+        ).new()
+        anchor.requires_grad_(first_input.requires_grad)
         with (
             self._player.device.recording(is_dry_run=True) as self._recording,
             without_python_randomness(self._recording),
         ):
             try:
-                found, end = self._forward(forward, likes, anchor)
+                recorded, end = self._forward(forward, likes, anchor)
                 if end is not None:
-                    self._found = found
-                    self._backward(end, [anchor] if like.requires_grad else [], parameters)
+                    self._found = recorded
+                    self._backward(end, [anchor] if first_input.requires_grad else [], parameters)
             finally:
                 end_before()
                 self._cut(None)
                 self._found = None
             if self._recording.made:
                 raise NotRepeatable("it keeps tensors")
-        return found
+        return recorded
 
     def _forward(
         self, forward: Callable[..., Any], likes: Sequence[Like], anchor: torch.Tensor
@@ -97,7 +99,7 @@ class DryRun:
         version = inputs._version
         recording = self._recording
         before_bytes = watchers.collected_bytes()
-        output = forward(inputs, *[self._watch(number, like) for number, like in enumerate(likes) if number])
+        output = forward(inputs, *[self._watch(number, layout) for number, layout in enumerate(likes) if number])
         end_before(output)
         if not is_fake(output) or output._is_view() or inputs._version != version:
             raise NotRepeatable("it returns no new tensor, or changes its input")
@@ -107,23 +109,25 @@ class DryRun:
             if recording.tape.net_bytes != held_bytes:
                 raise NotRepeatable("autocast keeps its weights")
         self._hand_over(output)
-        found = BlockPass(recording.tape, Like.of(output))
+        recorded = BlockPass(recording.tape, Like.of(output))
         recording.tape = Tape()
-        found.collected_bytes = max(0, watchers.collected_bytes() - before_bytes - found.output.storage_bytes)
+        recorded.collected_bytes = max(0, watchers.collected_bytes() - before_bytes - recorded.output.storage_bytes)
         self._watched["output"] = weakref.ref(output.untyped_storage(), lambda _: self._cut("output"))
         end = None
         if output.requires_grad:
             dense = torch.empty(output.shape, dtype=output.dtype, device="meta")
-            found.gradient = found.output._replace(stride=dense.stride(), offset=0, storage_bytes=dense.nbytes)
+            recorded.gradient = recorded.output._replace(stride=dense.stride(), offset=0, storage_bytes=dense.nbytes)
             scalar = Like.of(anchor).new
-            end = _Ends.apply(output, scalar, partial(_ignoring, partial(self._watch, "gradient", found.gradient)))
+            end = _Ends.apply(output, scalar, partial(_ignoring, partial(self._watch, "gradient", recorded.gradient)))
         del inputs, output
-        found.saves = {name for name, storage in self._watched.items() if storage() is not None}
+        recorded.saves = {name for name, storage in self._watched.items() if storage() is not None}
         recording.tape = Tape()
-        return found, end
+        return recorded, end
 
     def _backward(self, end: torch.Tensor, anchors: list[torch.Tensor], parameters: Sequence[torch.Tensor]) -> None:
-        hooks = [each.register_hook(partial(self._complete, number)) for number, each in enumerate(parameters)]
+        hooks = [
+            parameter.register_hook(partial(self._complete, number)) for number, parameter in enumerate(parameters)
+        ]
         try:
             with torch.autocast("cpu", enabled=False):
                 torch.autograd.grad(end, [*anchors, *parameters], Like.of(end).new(), allow_unused=True)
@@ -163,14 +167,14 @@ class DryRun:
 @contextmanager
 def without_python_randomness(recording: Recording) -> Iterator[None]:
     """Spoil a recording if its work draws from the generators of Python or NumPy, whose numbers may steer it."""
-    python = random.getstate()
-    numpy: Any = np.random.get_state()
+    python_state = random.getstate()
+    numpy_state: Any = np.random.get_state()
     yield
     _, keys, position, *_ = np.random.get_state()
-    if python != random.getstate() or position != numpy[2] or not np.array_equal(keys, numpy[1]):
+    if python_state != random.getstate() or position != numpy_state[2] or not np.array_equal(keys, numpy_state[1]):
         if recording.is_dry_run:
-            random.setstate(python)
-            np.random.set_state(numpy)
+            random.setstate(python_state)
+            np.random.set_state(numpy_state)
         recording.spoil("it draws random numbers in Python")
 
 

@@ -31,9 +31,9 @@ def between_ends(forward: Callable[[], Any], inputs: Any, parameters: Sequence[A
     output = forward()
     if is_fusing():
         end_before(output)
-        for each in (inputs, output):
-            if isinstance(each, torch.Tensor) and each.grad_fn is not None:
-                each.register_hook(end_before)
+        for tensor in (inputs, output):
+            if isinstance(tensor, torch.Tensor) and tensor.grad_fn is not None:
+                tensor.register_hook(end_before)
         for parameter in parameters:
             if parameter.is_leaf and end_before not in (parameter._backward_hooks or {}).values():
                 parameter.register_hook(end_before)

@@ -77,8 +77,8 @@ class ReservedLinks(CollapsedLinks):
             prepared = self._look_up(plan, devices)
             neighbours = np.isin(self._hosts, hosts := self._hosts[devices])
             classes = self._symmetry.classes
-            is_own = len(devices) > 1 and np.ptp(classes[neighbours]) == 0
-            taken_s = self._links.solved(prepared.program)[0] if is_own and prepared.program is not None else None
+            is_one_class = len(devices) > 1 and np.ptp(classes[neighbours]) == 0
+            taken_s = self._links.solved(prepared.program)[0] if is_one_class and prepared.program is not None else None
             links = frozenset(prepared.links.tolist())
             for users in (self._users[link] for link in links):
                 users.add(key[1])
@@ -89,17 +89,17 @@ class ReservedLinks(CollapsedLinks):
 
     def reserve(self, rank: int, counts: Counter[Alone], begin_s: float, end_s: float) -> None:
         """Note that a rank has carried out these collectives between two times, as if they were alone."""
-        key = rank, frozenset().union(*(each.links for each in counts))
-        for each, times in counts.items():
-            self._links.count(each.program, times)
-            self._between_s[key] += 0.0 if each.is_inside else times * each.taken_s
+        key = rank, frozenset().union(*(alone.links for alone in counts))
+        for alone, times in counts.items():
+            self._links.count(alone.program, times)
+            self._between_s[key] += 0.0 if alone.is_inside else times * alone.taken_s
         self._reserved[key].append((begin_s, end_s))
 
     def were_alone(self) -> bool:
         """Return whether no other exchange has used reserved links, or shared the device of a rank that reserved."""
         met_s = defaultdict[int, float](float)
-        for (rank, reserved), listed in self._reserved.items():
-            windows = np.array(listed)
+        for (rank, reserved), intervals in self._reserved.items():
+            windows = np.array(intervals)
             between_s = self._between_s[rank, reserved]
             for key, uses in self._uses.items():
                 devices = np.frombuffer(key[1], np.int64)
@@ -107,10 +107,10 @@ class ReservedLinks(CollapsedLinks):
                 is_message = plan.num_ranks == 2 and len(plan.rounds) == 1 and len(plan.rounds[0][0].sources) == 1
                 if reserved.isdisjoint(self._prepared[key].links.tolist()) and (is_message or rank not in devices):
                     continue
-                if len(met := _overlapping(windows, np.array(uses).reshape(-1, 2))):
+                if len(overlaps := _overlapping(windows, np.array(uses).reshape(-1, 2))):
                     if not (is_message and between_s):
                         return False
-                    met_s[rank] += np.diff(met).sum() * between_s / np.diff(windows).sum()
+                    met_s[rank] += np.diff(overlaps).sum() * between_s / np.diff(windows).sum()
         return max(met_s.values(), default=0.0) <= _TOLERATED * self._env.now
 
     @override

@@ -55,9 +55,9 @@ class ReplayedPasses(Repeats):
         for number, micro_batch in enumerate(micro_batches):
             key = owner, len(micro_batch)
             self.advance(number / len(micro_batches))
-            follows_its_like = number > 0 and len(micro_batch) == len(micro_batches[number - 1])
+            follows_equal_size = number > 0 and len(micro_batch) == len(micro_batches[number - 1])
             is_last = last_differs and number == len(micro_batches) - 1
-            is_usual = self.blocks.replays and follows_its_like and not is_last
+            is_usual = self.blocks.replays and follows_equal_size and not is_last
             end_before()
             if is_usual and isinstance(tape := self._tapes.get(key), Tape):
                 self.player.play(tape, is_pass=True)
@@ -122,7 +122,9 @@ class _ReplayedStage(StagePasses):
         is_usual = self._passes.blocks.replays and micro_batch > 0
         end_before()
         if part == "forward":
-            is_whole = "forward" in self._parts and not any(isinstance(each, str) for each in self._parts.values())
+            is_whole = "forward" in self._parts and not any(
+                isinstance(recorded, str) for recorded in self._parts.values()
+            )
             self._replayed[micro_batch] = is_usual and is_whole
             passes.replayed += is_usual and is_whole
         else:
@@ -140,19 +142,19 @@ class _ReplayedStage(StagePasses):
         return result
 
     def _play(self, part: str) -> Any:
-        found = self._parts.get(part, "it has not been recorded")
+        recorded = self._parts.get(part, "it has not been recorded")
         player = self._passes.player
-        if isinstance(found, str):
-            self._passes.blocks.give_up(f"the {part} part of a stage's pass cannot be replayed: {found}")
-        assert not isinstance(found, str)
-        player.play(found[0], is_pass=True)
+        if isinstance(recorded, str):
+            self._passes.blocks.give_up(f"the {part} part of a stage's pass cannot be replayed: {recorded}")
+        assert not isinstance(recorded, str)
+        player.play(recorded[0], is_pass=True)
 
         def made(like: Any) -> Any:
             if isinstance(like, Like):
                 return player.new(like).requires_grad_(like.requires_grad)
             return None if like is None else tuple(map(made, like))
 
-        return made(found[1])
+        return made(recorded[1])
 
 
 def _written(compute: Callable[[], Result]) -> Result:
@@ -168,4 +170,4 @@ def _described(result: Any, recording: Recording) -> Any:
             recording.spoil("the pass returns a tensor that it did not allocate")
             return None
         return Like.of(result)
-    return tuple(_described(each, recording) for each in result) if isinstance(result, tuple) else None
+    return tuple(_described(part, recording) for part in result) if isinstance(result, tuple) else None

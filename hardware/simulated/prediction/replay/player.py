@@ -51,7 +51,7 @@ class Player:
 
     def position(self, group: dist.ProcessGroup) -> int | None:
         """Return the position of a group among those of this rank; None if torch does not list it."""
-        return next((number for number, each in enumerate(self._world.pg_map) if each is group), None)
+        return next((number for number, listed in enumerate(self._world.pg_map) if listed is group), None)
 
     def meet(self, meet: Callable[..., dist.Work], group: SimulatedGroup, *arguments: Any, **options: Any) -> dist.Work:
         """Record a call of `SimulatedGroup._meet`, which is `meet`."""
@@ -61,9 +61,9 @@ class Player:
         if options or position is None or not call.is_fake:
             self.device.spoil(f"it calls {call}")
             return meet(group, *arguments, **options)
-        tensors = {name: [Like.of(each).new() for each in getattr(call, name)] for name in ("matched", "inputs")}
-        kept = replace(call, **tensors, outputs=(), factor=None)
-        collective = Collective(position, kept, kind, payload_bytes, root[0] if root else 0)
+        tensors = {name: [Like.of(tensor).new() for tensor in getattr(call, name)] for name in ("matched", "inputs")}
+        taped_call = replace(call, **tensors, outputs=(), factor=None)
+        collective = Collective(position, taped_call, kind, payload_bytes, root[0] if root else 0)
         return self.device.start(collective, call.outputs, partial(meet, group, *arguments))
 
     def post(
@@ -73,7 +73,7 @@ class Player:
         call = partial(post, messages, sends, tensor, *rest)
         recording = self.device.writing
         groups: Any = self._world.pg_map
-        position = next((number for number, each in enumerate(groups) if each._messages is messages), None)
+        position = next((number for number, group in enumerate(groups) if group._messages is messages), None)
         if is_copied_in_background(tensor):
             self.device.spoil("it copies in the background")
             return call()
@@ -128,9 +128,9 @@ class Player:
             if isinstance(entry, Charge):
                 device.charge(entry.launch_s, entry.run_s)
             elif isinstance(entry, Start):
-                each = entry.collective
-                arguments = each.call, values.nothing, each.kind, each.payload_bytes, each.root
-                begun[each] = self._group(each)._meet(*arguments, dense=False)
+                collective = entry.collective
+                arguments = collective.call, values.nothing, collective.kind, collective.payload_bytes, collective.root
+                begun[collective] = self._group(collective)._meet(*arguments, dense=False)
                 if self._reserves:
                     self._fabric.links.issued += 1
             elif isinstance(entry, Post):
@@ -170,5 +170,5 @@ class Player:
             devices = self._group(collective)._channel._devices
             plan = fabric._plans.get(fabric.protocol, *key[1:], devices)
             self._alone_by_call[key] = fabric.links.alone(plan, devices) if len(devices) > 1 else None
-        found = self._alone_by_call[key]
-        return found if found and (found.is_inside or self._fabric.links.is_long_run) else None
+        alone = self._alone_by_call[key]
+        return alone if alone and (alone.is_inside or self._fabric.links.is_long_run) else None

@@ -74,16 +74,18 @@ class Replay:
         done = self._machine.counters["samples"]
         if not self.ranks:
             return done
-        step = program.algorithm.batch_size * program.preflight.batch_of(0, program.workers(self._machine.num_ranks))[1]
-        steps = sum(each.steps_done for each in self.ranks) / len(self.ranks)
-        return min(program.budget_samples, max(done, int(step * steps)))
+        step_samples = (
+            program.algorithm.batch_size * program.preflight.batch_of(0, program.workers(self._machine.num_ranks))[1]
+        )
+        steps = sum(passes.steps_done for passes in self.ranks) / len(self.ranks)
+        return min(program.budget_samples, max(done, int(step_samples * steps)))
 
     def metrics(self) -> dict[str, int]:
         """Return what was replayed, by key of docs/reference/metrics.md."""
         return {
-            "sim/replayed_steps": sum(each.steps.replayed for each in self.ranks),
-            "sim/replayed_passes": sum(each.replayed for each in self.ranks),
-            "sim/replayed_blocks": sum(each.blocks.replayed for each in self.ranks),
+            "sim/replayed_steps": sum(passes.steps.replayed for passes in self.ranks),
+            "sim/replayed_passes": sum(passes.replayed for passes in self.ranks),
+            "sim/replayed_blocks": sum(passes.blocks.replayed for passes in self.ranks),
         }
 
     @contextmanager

@@ -51,11 +51,11 @@ class Signature:
         if isinstance(thing, _CODE):
             return thing
         if isinstance(thing, list | tuple):
-            return type(thing), *[self.of(each) for each in thing]
+            return type(thing), *[self.of(part) for part in thing]
         if isinstance(thing, dict):
-            return dict, *[(self.of(key), self.of(each)) for key, each in thing.items()]
+            return dict, *[(self.of(key), self.of(value)) for key, value in thing.items()]
         if isinstance(thing, set | frozenset):
-            return frozenset([self.of(each) for each in thing])
+            return frozenset([self.of(member) for member in thing])
         if id(thing) in self._seen:
             return "again", self._seen[id(thing)][0]
         if len(self._seen) > _MOST_OBJECTS:
@@ -65,8 +65,8 @@ class Signature:
 
     def _object(self, thing: Any) -> Hashable:
         if isinstance(thing, FakeTensor):
-            like = Like.of(thing)  # parameters may lie anywhere in one flat vector
-            return like._replace(offset=0, storage_bytes=0) if isinstance(thing, nn.Parameter) else like
+            layout = Like.of(thing)  # parameters may lie anywhere in one flat vector
+            return layout._replace(offset=0, storage_bytes=0) if isinstance(thing, nn.Parameter) else layout
         if isinstance(thing, nn.Module):
             return self._module(thing, set()), *[self.of(list(getattr(thing, name).values())) for name in _HOOKS]
         if isinstance(thing, dist.ProcessGroup):
@@ -85,14 +85,14 @@ class Signature:
         return _Same(thing)
 
     def _module(self, module: nn.Module, left_out: set[str]) -> Hashable:
-        own = sorted(vars(module).keys() - _OF_EVERY_MODULE - left_out - {POSITION})
+        names = sorted(vars(module).keys() - _OF_EVERY_MODULE - left_out - {POSITION})
         kind: Any = type(module)
         if left_out and is_sharded(module):  # FSDP gives it a class of its own and state, which only its hooks use
             kind = kind.__bases__[-1]
-            own = [name for name in own if not name.startswith("__composable")]
+            names = [name for name in names if not name.startswith("__composable")]
         children = list(module._modules.values())  # the names of a Sequential's children are their positions
-        values = [children if name == "_modules" else vars(module)[name] for name in own]
-        return kind, *own, self.of(values)
+        values = [children if name == "_modules" else vars(module)[name] for name in names]
+        return kind, *names, self.of(values)
 
 
 class _Same:
@@ -115,7 +115,7 @@ def is_sharded(module: nn.Module) -> bool:
 
 def positions(module: nn.Module) -> tuple:
     """Return the values of `POSITION` in a module, which signatures leave out."""
-    return tuple(vars(each)[POSITION] for each in module.modules() if POSITION in vars(each))
+    return tuple(vars(inner)[POSITION] for inner in module.modules() if POSITION in vars(inner))
 
 
 @contextmanager
@@ -129,7 +129,7 @@ def positions_read(module: nn.Module) -> Iterator[list[nn.Module]]:
 
     spy = property(read, lambda owner, value: vars(owner).update({POSITION: value}))
     with ExitStack() as stack:
-        for kind in {type(each) for each in module.modules() if POSITION in vars(each)}:
+        for kind in {type(inner) for inner in module.modules() if POSITION in vars(inner)}:
             if POSITION in vars(kind):
                 readers.append(module)
             else:

@@ -51,9 +51,9 @@ class SolvedLinks(Links):
     @override
     def carried(self) -> np.ndarray:
         carried = super().carried()
-        for made, times in self._counts.items():
-            _, used, each = self._solved[made]
-            carried[:, used] += times * each
+        for program, times in self._counts.items():
+            _, used, carried_once = self._solved[program]
+            carried[:, used] += times * carried_once
         return carried
 
     @override

@@ -27,15 +27,16 @@ class Like(NamedTuple):
     def new(self) -> torch.Tensor:
         """Return a tensor with a storage of its own, which needs no gradient. No clock and no memory sees it."""
         with torch._C._DisableTorchDispatch():
-            made = torch.empty_strided(self.shape, self.stride, dtype=self.dtype, device="meta")
-            if self.offset or made.untyped_storage().nbytes() != self.storage_bytes:
-                made.set_(torch.UntypedStorage(self.storage_bytes, device="meta"), self.offset, self.shape, self.stride)
-        return self.mode.wrapped(made, self.device)
+            meta = torch.empty_strided(self.shape, self.stride, dtype=self.dtype, device="meta")
+            if self.offset or meta.untyped_storage().nbytes() != self.storage_bytes:
+                meta.set_(torch.UntypedStorage(self.storage_bytes, device="meta"), self.offset, self.shape, self.stride)
+        return self.mode.wrapped(meta, self.device)
 
     def is_laid_out_as(self, tensor: torch.Tensor) -> bool:
         """Return whether a tensor of this shape has these strides, where a stride matters."""
         return all(
-            size == 1 or one == two for size, one, two in zip(self.shape, self.stride, tensor.stride(), strict=True)
+            size == 1 or stride == other
+            for size, stride, other in zip(self.shape, self.stride, tensor.stride(), strict=True)
         )
 
 

@@ -26,7 +26,7 @@ def collected() -> weakref.WeakSet | None:
 
 def collected_bytes() -> int:
     """Return the size of these storages."""
-    return sum(each.nbytes() for each in collected() or ())
+    return sum(storage.nbytes() for storage in collected() or ())
 
 
 def collect(output: torch.Tensor, kept_bytes: int) -> torch.UntypedStorage | None:
