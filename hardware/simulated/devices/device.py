@@ -47,8 +47,8 @@ class ExchangeFailed(dist.DistBackendError, TimedOut):
         return _rebuilt, (type(self), str(self), vars(self))
 
 
-def _rebuilt(kind: type[ExchangeFailed], words: str, attributes: dict[str, object]) -> ExchangeFailed:
-    error = kind.__new__(kind, words)
+def _rebuilt(kind: type[ExchangeFailed], message: str, attributes: dict[str, object]) -> ExchangeFailed:
+    error = kind.__new__(kind, message)
     vars(error).update(attributes)
     return error
 
@@ -287,12 +287,12 @@ class HostDevice(Processor[Part], Device):
         began_s = self._engine.current.now()
         super()._block_host(part, timeout_s)
         if core.slice_s and not part.gives:
-            self._get_core(began_s + core.slice_s, offers=1 + part.is_from_anyone)
+            self._wait_for_core(began_s + core.slice_s, offers=1 + part.is_from_anyone)
         share = core.message_share if part.is_message else core.core_share
         if lost_s := share * self.account.computing.within(part.began_s, min(began_s, part.ended.at_s)):
             self._occupy(lost_s, for_exchange=True)  # the core catches up on the compute time that the exchange took
 
-    def _get_core(self, until_s: float, offers: int) -> None:
+    def _wait_for_core(self, until_s: float, offers: int) -> None:
         """Block a background activity until its worker waits, yields the core, or uses up its time slice.
 
         Args:

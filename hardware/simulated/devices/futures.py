@@ -95,7 +95,7 @@ class ExchangeFuture(torch.futures.Future):
         self.over = over
         self._work: dist.Work | None = work  # None once it is over, since it refers to this future
         self._followers: list[_Follower] = []
-        _at_the_end_of_backward(self._complete_or_raise)
+        _call_at_end_of_backward(self._complete_or_raise)
 
     def resolve(self, value: object) -> None:
         """Set the value, unless there is one."""
@@ -143,7 +143,7 @@ class ExchangeFuture(torch.futures.Future):
 
     def follow(self, follower: "_Follower") -> "_Follower":
         """Complete another future directly after this one."""
-        _at_the_end_of_backward(self._complete_or_raise)
+        _call_at_end_of_backward(self._complete_or_raise)
         if _has_value(self):
             follower.make()
         else:
@@ -153,7 +153,7 @@ class ExchangeFuture(torch.futures.Future):
     def add_done_callback(self, callback: Callable[[torch.futures.Future], None]) -> None:
         """Call `callback` when there is a value: immediately, unless this is a backward pass."""
         super().add_done_callback(callback)
-        if not _in_backward():
+        if not _is_in_backward():
             self.complete()
 
     def _complete_followers(self) -> None:
@@ -203,16 +203,16 @@ class _Follower(torch.futures.Future):
     def add_done_callback(self, callback: Callable[[torch.futures.Future], None]) -> None:
         """Call `callback` when there is a value: immediately, unless this is a backward pass."""
         super().add_done_callback(callback)
-        if not _in_backward():
+        if not _is_in_backward():
             self._first.complete()
 
 
-def _in_backward() -> bool:
+def _is_in_backward() -> bool:
     return torch._C._current_graph_task_id() >= 0
 
 
-def _at_the_end_of_backward(action: Callable[[], Any]) -> None:
-    if not _in_backward():
+def _call_at_end_of_backward(action: Callable[[], Any]) -> None:
+    if not _is_in_backward():
         return
     if torch._C._current_autograd_node() is None:  # at the end: callbacks are being called
         action()
@@ -224,37 +224,37 @@ def _at_the_end_of_backward(action: Callable[[], Any]) -> None:
 def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterator[None]:
     """Let torch itself complete futures and works of simulated ranks as the ranks do, until the context ends."""
 
-    def here() -> Outstanding:
+    def get_outstanding() -> Outstanding:
         outstanding = outstanding_of_thread()
         assert outstanding is not None
         return outstanding
 
-    def asking(ask: Callable[[_Future], Any]) -> Callable[[_Future], Any]:
-        def completed(future: _Future) -> Any:
-            here().complete(future)
-            return ask(future)
+    def complete_before(read: Callable[[_Future], Any]) -> Callable[[_Future], Any]:
+        def complete_and_read(future: _Future) -> Any:
+            get_outstanding().complete(future)
+            return read(future)
 
-        return completed
+        return complete_and_read
 
-    def by_the_end_of_backward(futures: Sequence[_Future]) -> None:
+    def complete_by_end_of_backward(futures: Sequence[_Future]) -> None:
         for future in futures:
-            _at_the_end_of_backward(partial(asking(_wait), future))
+            _call_at_end_of_backward(partial(complete_before(_wait), future))
 
     def register_hook(reducer: dist.Reducer, state: object, hook: Callable[..., _Future]) -> None:
         @wraps(hook)
-        def handed(state: object, bucket: dist.GradBucket) -> _Future:
+        def call_hook(state: object, bucket: dist.GradBucket) -> _Future:
             future = hook(state, bucket)
-            by_the_end_of_backward([future])
+            complete_by_end_of_backward([future])
             return future
 
-        torch_register_hook(reducer, state, handed)
+        torch_register_hook(reducer, state, call_hook)
 
     def install_futures(reducer: dist.Reducer, futures: list[torch.futures.Future]) -> None:
-        by_the_end_of_backward(futures)
+        complete_by_end_of_backward(futures)
         torch_install_futures(reducer, futures)
 
     def set_work(reducer: dist.Reducer, work: dist.Work, *options: Any) -> None:
-        here().works[id(reducer)] = work  # C++ keeps only its half, which lacks `wait`
+        get_outstanding().works[id(reducer)] = work  # C++ keeps only its half, which lacks `wait`
         torch_set_work(reducer, work, *options)
 
     def register_work(tensor: torch.Tensor, work: dist.Work) -> None:
@@ -266,12 +266,12 @@ def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterat
             "one of torch.distributed.algorithms.ddp_comm_hooks.default_hooks"
         )
 
-    future_methods: _Meanings = {"wait": asking(_wait), "value": asking(_value)}
-    future_methods |= {"done": lambda future: here().try_to_complete(future)}
-    works: _Meanings = {"_create_work_from_future": asking(native._create_work_from_future)}
+    future_methods: _Meanings = {"wait": complete_before(_wait), "value": complete_before(_value)}
+    future_methods |= {"done": lambda future: get_outstanding().try_to_complete(future)}
+    works: _Meanings = {"_create_work_from_future": complete_before(native._create_work_from_future)}
     replacements: list[tuple[Any, _Meanings]] = [
         (_Future, future_methods),
-        (torch._C, {"wait": asking(_wait)}),
+        (torch._C, {"wait": complete_before(_wait)}),
         (native, works | {"_register_work": register_work}),
     ]
     if missing(_DDP):

@@ -79,10 +79,10 @@ def describe_waits(activities: Sequence[Activity]) -> str:
     )
 
 
-def describe_failure(error: BaseException, what: str) -> TwinclockError:
-    """Return the error that users see for an exception in an activity or an event; `what` says which has failed."""
+def describe_failure(error: BaseException, subject: str) -> TwinclockError:
+    """Return the error that users see for an exception in an activity or an event; `subject` says which has failed."""
     if isinstance(error, TwinclockError):
         return error
     if isinstance(error, TimedOut):
-        return WorkerFailed(f"{what}: {error.sentence()}")
-    return wrap_failure(f"{what}: {read_of_values(error) or describe_error(error)}", error)
+        return WorkerFailed(f"{subject}: {error.sentence()}")
+    return wrap_failure(f"{subject}: {read_of_values(error) or describe_error(error)}", error)

@@ -30,10 +30,10 @@ class Meeting:
         if len(arrived) == num_workers:
             self._here, self._all_here = [], Signal()
             self._engine.happen(all_arrived)
-        self._engine.wait(all_arrived, partial(self._missing, arrived, num_workers))
+        self._engine.wait(all_arrived, partial(self._describe_wait, arrived, num_workers))
 
-    def _missing(self, here: list[int], num_workers: int) -> str:
-        return f"a barrier, which ranks {sorted(set(range(num_workers)) - set(here))} have not reached"
+    def _describe_wait(self, arrived: list[int], num_workers: int) -> str:
+        return f"a barrier, which ranks {sorted(set(range(num_workers)) - set(arrived))} have not reached"
 
 
 @dataclass

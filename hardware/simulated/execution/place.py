@@ -72,7 +72,7 @@ class SimulatedPlace(MemoryPlace):
         with torch_world.entered(self._world), group:
             activity = engine.current
             try:
-                with self._computing():
+                with self._charge_operators():
                     body()
                     self.timelines.futures.settle()
                 self.timelines.synchronize()
@@ -188,7 +188,7 @@ class SimulatedPlace(MemoryPlace):
 
         def body() -> None:
             engine.current.beside = worker
-            with torch_world.entered(self._world), self._computing():
+            with torch_world.entered(self._world), self._charge_operators():
                 activity()
             engine.sync()
             engine.happen(ended)
@@ -204,20 +204,20 @@ class SimulatedPlace(MemoryPlace):
 
     @override
     def meet(self, num_workers: int) -> None:
-        with self._waiting(MEETING):
+        with self._record_waiting(MEETING):
             self._machine.meeting.meet(self.rank, len(self._machine.fabric.simulated(np.arange(num_workers))))
             self._machine.engine.current.charge(self._machine.meeting_s)
 
     @override
     def barrier(self, num_ranks: int) -> None:
-        with self._waiting(MEETING):
+        with self._record_waiting(MEETING):
             self._machine.meeting.meet(self.rank, num_ranks)
 
     @contextmanager
     def lock(self, name: str) -> Iterator[None]:
         """Return a named lock. Acquiring it fetches its cache line from the core that held it last."""
         with ExitStack() as stack:
-            with self._waiting(LOCK):
+            with self._record_waiting(LOCK):
                 charge = partial(self.timelines.charge, 0.0)
                 stack.enter_context(self._machine.locks.held(name, self.rank, charge))
             yield
@@ -242,7 +242,7 @@ class SimulatedPlace(MemoryPlace):
         left_s = max(0.0, begin_s + seconds - machine.engine.current.now())
         if left_s in USUAL_S:  # the engine would take it for one of torch's timeouts, and wait for ever
             left_s /= 2
-        with self._waiting(IDLE), suppress(TimedOut):
+        with self._record_waiting(IDLE), suppress(TimedOut):
             machine.engine.wait(wake_up, "the end of its absence (faults.availability)", timeout_s=left_s)
 
     @override
@@ -308,7 +308,7 @@ class SimulatedPlace(MemoryPlace):
             self._machine.observations.append(monitor.keep(hold_or_spool(observation, monitor.folder)))
 
     @contextmanager
-    def _waiting(self, name: str) -> Iterator[None]:
+    def _record_waiting(self, name: str) -> Iterator[None]:
         """Show the time of this block as waiting in the timeline, except where the rank computes."""
         activity = self._machine.engine.current
         begin_s = activity.local_s
@@ -319,7 +319,7 @@ class SimulatedPlace(MemoryPlace):
         self.timelines.charge(factor * launch_s, factor * run_s)
 
     @contextmanager
-    def _computing(self) -> Iterator[None]:
+    def _charge_operators(self) -> Iterator[None]:
         """Charge this block's torch operators to the current activity. Operators on shared models run in turn."""
         activity = self._machine.engine.current
         models = self._machine.models

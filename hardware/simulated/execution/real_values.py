@@ -77,14 +77,14 @@ class _Offload(DispatchMode):
     """Runs large matmuls and convolutions on the GPU, and returns the results with the strides of CPU results."""
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if types or func not in _OFFLOADED or not _is_worth_it([arg for arg in args if torch.is_tensor(arg)]):
+        if types or func not in _OFFLOADED or not _is_worth_offloading([arg for arg in args if torch.is_tensor(arg)]):
             return func(*args, **(kwargs or {}))
         with torch.backends.cudnn.flags(enabled=True, deterministic=True, allow_tf32=False):
             results = func(*tree_map_only(torch.Tensor, torch.Tensor.cuda, args), **(kwargs or {}))
         return tree_map_only(torch.Tensor, lambda result: result.contiguous().cpu(), results)
 
 
-def _is_worth_it(inputs: list[torch.Tensor]) -> bool:
+def _is_worth_offloading(inputs: list[torch.Tensor]) -> bool:
     """Return whether the inputs are large dense floats, and not channels-last, which decides the result's layout."""
     are_dense_floats = all(
         tensor.is_cpu and tensor.layout is torch.strided and tensor.is_floating_point() for tensor in inputs

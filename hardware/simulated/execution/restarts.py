@@ -45,8 +45,8 @@ def since(machine: Machine, start_s: float) -> Machine:
     if not start_s:
         return machine
     hardware: Any = machine
-    slowdowns = {rank: _shifted(factors, start_s) for rank, factors in hardware.slowdowns.items()}
-    changes = {link: _shifted(factors, start_s) for link, factors in hardware.network.changes.items()}
+    slowdowns = {rank: _shift_times(factors, start_s) for rank, factors in hardware.slowdowns.items()}
+    changes = {link: _shift_times(factors, start_s) for link, factors in hardware.network.changes.items()}
     return replace(
         hardware,
         slowdowns=slowdowns,
@@ -54,10 +54,10 @@ def since(machine: Machine, start_s: float) -> Machine:
     )
 
 
-def _shifted(factors: Mapping[float, float], start_s: float) -> dict[float, float]:
+def _shift_times(factors: Mapping[float, float], start_s: float) -> dict[float, float]:
     """Shift a {start time: factor} mapping for a clock that starts at `start_s`.
 
-    >>> _shifted({1.0: 2.0, 3.0: 4.0, 9.0: 1.0}, 5.0)
+    >>> _shift_times({1.0: 2.0, 3.0: 4.0, 9.0: 1.0}, 5.0)
     {0.0: 4.0, 4.0: 1.0}
     """
     return {max(0.0, time_s - start_s): factor for time_s, factor in sorted(factors.items())}

@@ -47,7 +47,7 @@ class Simulation:
         self.machine = machine
         self.paces = paces
         self.places: Sequence[SimulatedPlace] = [
-            make_place(machine, rank, _device(machine, rank, pace, accelerator)) for rank, pace in paces.items()
+            make_place(machine, rank, _build_device(machine, rank, pace, accelerator)) for rank, pace in paces.items()
         ]
         for place in self.places:
             place.timelines.account.events_kept = events_kept(len(self.places))
@@ -139,7 +139,7 @@ class Simulation:
         return {name: links[name] for name in busiest if links[name].wire_bytes}
 
 
-def _device(machine: Machine, rank: int, pace: Pace, accelerator: type[StreamDevice]) -> Device:
+def _build_device(machine: Machine, rank: int, pace: Pace, accelerator: type[StreamDevice]) -> Device:
     protocol = machine.fabric.protocol
     compute = machine.compute_of(rank)
     if compute.streams:

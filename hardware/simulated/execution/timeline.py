@@ -24,15 +24,15 @@ def write(
         name_of: returns the display name of a rank.
     """
     by_rank = zip(range(len(accounts)) if ranks is None else ranks, accounts, strict=True)
-    return write_workers(path, "virtual", {rank: _timeline(name_of(rank), account) for rank, account in by_rank})
+    return write_workers(path, "virtual", {rank: _build_timeline(name_of(rank), account) for rank, account in by_rank})
 
 
 def workers_of(accounts: Sequence[Account]) -> dict[int, WorkerTimeline]:
     """Return the timelines of ranks 0, 1, 2, ..., which unlike accounts can be pickled."""
-    return {rank: _timeline(f"rank {rank}", account) for rank, account in enumerate(accounts)}
+    return {rank: _build_timeline(f"rank {rank}", account) for rank, account in enumerate(accounts)}
 
 
-def _timeline(name: str, account: Account) -> WorkerTimeline:
+def _build_timeline(name: str, account: Account) -> WorkerTimeline:
     origin_s = account.origin_s
     # A device that failed never reached some steps.
     steps_s = [step.at_s - origin_s for step in account.steps if step.at_s < inf]
@@ -51,12 +51,12 @@ def _timeline(name: str, account: Account) -> WorkerTimeline:
         computing_s=computing_s,
         exchanges=exchanges,
         waits=waits,
-        finish_s=max([0.0, *(times_s[-1] for times_s in event_times_s if times_s), *_ends(computing_s)]),
+        finish_s=max([0.0, *(times_s[-1] for times_s in event_times_s if times_s), *_find_ends_s(computing_s)]),
         known_until_s=min(
             (times_s[-1] for times_s in event_times_s if len(times_s) == account.events_kept), default=inf
         ),
     )
 
 
-def _ends(computing_s: Sequence[np.ndarray]) -> Iterator[float]:
+def _find_ends_s(computing_s: Sequence[np.ndarray]) -> Iterator[float]:
     return (float(intervals[:, 1].max()) for intervals in computing_s if len(intervals))

@@ -152,13 +152,13 @@ def more_hops(s: State, hops: int) -> State:
     if hops <= old_hops:
         return s
     nodes = np.zeros((len(s.nodes), hops, 2), np.int64)
-    nodes[:, :old_hops] = _renumbered(s.nodes, old_hops, hops)
-    s.links["head"] = _renumbered(s.links["head"], old_hops, hops)
+    nodes[:, :old_hops] = _renumber_nodes(s.nodes, old_hops, hops)
+    s.links["head"] = _renumber_nodes(s.links["head"], old_hops, hops)
     return s._replace(nodes=nodes)
 
 
-def _renumbered(nodes: np.ndarray, before: int, hops: int) -> np.ndarray:
-    return np.where(nodes >= 0, nodes // before * hops + nodes % before, nodes)
+def _renumber_nodes(nodes: np.ndarray, old_hops: int, hops: int) -> np.ndarray:
+    return np.where(nodes >= 0, nodes // old_hops * hops + nodes % old_hops, nodes)
 
 
 def wider_window(s: State) -> State:
@@ -208,7 +208,7 @@ def moved(s: State, begins: np.ndarray, shifts: np.ndarray) -> None:
 
 
 @inlined
-def _before(s, a, b):
+def _is_earlier(s, a, b):
     first = s.transfers[a]
     second = s.transfers[b]
     return first.key < second.key or (first.key == second.key and first.sequence < second.sequence)
@@ -243,7 +243,7 @@ def pop(s):
 def up(s, position):
     """Move the transfer at a position of the heap up to its place, and return the new position."""
     t = s.heap[position]
-    while position > 0 and _before(s, t, s.heap[(position - 1) // 2]):
+    while position > 0 and _is_earlier(s, t, s.heap[(position - 1) // 2]):
         _place(s, position, s.heap[(position - 1) // 2])
         position = (position - 1) // 2
     _place(s, position, t)
@@ -258,9 +258,9 @@ def down(s, position):
         child = 2 * position + 1
         if child >= s.counts[HEAP]:
             break
-        if child + 1 < s.counts[HEAP] and _before(s, s.heap[child + 1], s.heap[child]):
+        if child + 1 < s.counts[HEAP] and _is_earlier(s, s.heap[child + 1], s.heap[child]):
             child += 1
-        if not _before(s, s.heap[child], t):
+        if not _is_earlier(s, s.heap[child], t):
             break
         _place(s, position, s.heap[child])
         position = child

@@ -25,21 +25,23 @@ def broadcast(hosts: np.ndarray, payload_bytes: float, root: int, slices: int, i
     >>> [(one.sources.tolist(), one.destinations.tolist(), times) for one, times in plan.rounds]
     [([1], [2], 1), ([2], [0], 1), ([1, 2], [2, 0], 2)]
     """
-    return _along([_beginning(ring, root) for ring in rails.rings(hosts)], payload_bytes, slices, in_flight)
+    return _plan_along_chains(
+        [_rotate_to_root(ring, root) for ring in rails.rings(hosts)], payload_bytes, slices, in_flight
+    )
 
 
 def reduce(hosts: np.ndarray, payload_bytes: float, root: int, slices: int, in_flight: int) -> Plan:
     """Return the plan that sums slices along all rings, from the rank after the root to the root."""
-    chains = [_beginning(ring, root) for ring in rails.rings(hosts)]
-    return _along([[*chain[1:], root] for chain in chains], payload_bytes, slices, in_flight)
+    chains = [_rotate_to_root(ring, root) for ring in rails.rings(hosts)]
+    return _plan_along_chains([[*chain[1:], root] for chain in chains], payload_bytes, slices, in_flight)
 
 
-def _beginning(ring: list[int], root: int) -> list[int]:
+def _rotate_to_root(ring: list[int], root: int) -> list[int]:
     begin = ring.index(root)
     return ring[begin:] + ring[:begin]
 
 
-def _along(chains: list[list[int]], payload_bytes: float, slices: int, in_flight: int) -> Plan:
+def _plan_along_chains(chains: list[list[int]], payload_bytes: float, slices: int, in_flight: int) -> Plan:
     num_ranks = len(chains[0])
     size = payload_bytes / slices
     depth = min(in_flight, slices)

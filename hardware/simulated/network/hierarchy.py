@@ -23,11 +23,11 @@ def hierarchical_all_reduce(hosts: np.ndarray, payload_bytes: float) -> Plan:
     groups = [np.flatnonzero(hosts == host) for host in dict.fromkeys(hosts.tolist())]
     sizes = {len(group) for group in groups}
     if len(sizes) > 1:
-        return _through_the_first(len(hosts), groups, payload_bytes)
+        return _plan_through_first_ranks(len(hosts), groups, payload_bytes)
     (size,) = sizes
-    inside = _rings(len(hosts), groups, payload_bytes / size, size - 1)
+    inside = _plan_rings(len(hosts), groups, payload_bytes / size, size - 1)
     rails = [np.array([group[i] for group in groups]) for i in range(size)]
-    between = _rings(len(hosts), rails, payload_bytes / size / len(groups), 2 * (len(groups) - 1))
+    between = _plan_rings(len(hosts), rails, payload_bytes / size / len(groups), 2 * (len(groups) - 1))
     return plans.one_by_one(len(hosts), inside, between, inside)
 
 
@@ -56,12 +56,14 @@ def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes:
     for axis in (2, 1, 0):
         size = mesh.shape[axis]
         payload_bytes /= size
-        outward.append(_rings(len(hosts), list(np.moveaxis(mesh, axis, -1).reshape(-1, size)), payload_bytes, size - 1))
+        outward.append(
+            _plan_rings(len(hosts), list(np.moveaxis(mesh, axis, -1).reshape(-1, size)), payload_bytes, size - 1)
+        )
     levels = {"reduce_scatter": outward, "all_gather": outward[::-1], "all_reduce": outward + outward[::-1]}
     return plans.one_by_one(len(hosts), *levels[kind])
 
 
-def _rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, num_steps: int) -> Plan:
+def _plan_rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, num_steps: int) -> Plan:
     """Return the plan of one ring per group, all at the same time."""
     if num_steps == 0:
         return Plan(num_ranks, ())
@@ -70,9 +72,9 @@ def _rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, num_ste
     return Plan(num_ranks, ((Step(sources, destinations, np.full(len(sources), chunk_bytes)), num_steps),))
 
 
-def _through_the_first(num_ranks: int, groups: list[np.ndarray], payload_bytes: float) -> Plan:
+def _plan_through_first_ranks(num_ranks: int, groups: list[np.ndarray], payload_bytes: float) -> Plan:
     inward = step((int(rank), int(group[0]), payload_bytes) for group in groups for rank in group[1:])
     first_ranks = [np.array([group[0] for group in groups])]
-    between = _rings(num_ranks, first_ranks, payload_bytes / len(groups), 2 * (len(groups) - 1))
+    between = _plan_rings(num_ranks, first_ranks, payload_bytes / len(groups), 2 * (len(groups) - 1))
     outward = plans.backwards(inward)
     return plans.one_by_one(num_ranks, Plan(num_ranks, ((inward, 1),)), between, Plan(num_ranks, ((outward, 1),)))

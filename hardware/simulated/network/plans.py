@@ -154,7 +154,7 @@ def ring_all_reduce(num_ranks: int, payload_bytes: float) -> Plan:
     >>> len(list(plan.steps())), plan.rounds[0][0].payload_bytes
     (4, array([2., 2., 2.]))
     """
-    return _around_the_ring(num_ranks, payload_bytes, 2 * (num_ranks - 1))
+    return _plan_ring(num_ranks, payload_bytes, 2 * (num_ranks - 1))
 
 
 def ring_all_gather(num_ranks: int, payload_bytes: float) -> Plan:
@@ -162,7 +162,7 @@ def ring_all_gather(num_ranks: int, payload_bytes: float) -> Plan:
 
     A reduce-scatter has the same plan, with sums as parts.
     """
-    return _around_the_ring(num_ranks, payload_bytes, num_ranks - 1)
+    return _plan_ring(num_ranks, payload_bytes, num_ranks - 1)
 
 
 def pipelined(ring: Plan, segments: int, in_flight: int) -> Plan:
@@ -304,7 +304,7 @@ def one_by_one(num_ranks: int, *parts: Plan) -> Plan:
     return Plan(num_ranks, tuple(row for plan in parts for row in plan.rounds))
 
 
-def _around_the_ring(num_ranks: int, payload_bytes: float, num_steps: int) -> Plan:
+def _plan_ring(num_ranks: int, payload_bytes: float, num_steps: int) -> Plan:
     ranks = np.arange(num_ranks)
     once = Step(ranks, (ranks + 1) % num_ranks, np.full(num_ranks, payload_bytes / num_ranks))
     return Plan(num_ranks, ((once, num_steps),) if num_steps else ())

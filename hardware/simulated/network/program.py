@@ -43,7 +43,7 @@ class Program:
 
 def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
     """Return the program of a plan whose ranks are on these devices."""
-    tables = [_sends(step, plan, devices, wires) for step, _ in plan.rounds]
+    tables = [_tabulate_sends(step, plan, devices, wires) for step, _ in plan.rounds]
     empty = np.zeros(0, arrays.SEND), np.zeros(0, np.int64), np.zeros(plan.num_ranks, np.int64)
     sends, routes, counts = zip(*(tables or [empty]), strict=True)
     receives = [np.bincount(step.destinations, minlength=plan.num_ranks) for step, _ in plan.rounds]
@@ -77,7 +77,7 @@ def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
     """
     paces = []
     for index in range(len(made.until)):
-        pace = _pace(made, index, capacity)
+        pace = _time_round(made, index, capacity)
         if pace is None:
             return None
         paces.append(pace)
@@ -94,15 +94,15 @@ def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
     return last // depth * (tau + alpha) + last % depth * tau + tau + alpha
 
 
-def _pace(made: Program, index: int, capacity: np.ndarray) -> tuple[float, float] | None:
+def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[float, float] | None:
     """Return the seconds that transfers of a round take to leave and to arrive.
 
     Return None unless all transfers take the same time and share no link.
     """
-    offsets = made.offsets[index]
-    num_ranks = made.plan.num_ranks
-    sends = made.sends[offsets[0] : offsets[-1]]
-    if len(sends) != num_ranks or (np.diff(offsets) != 1).any() or (made.expect[index] != 2).any():
+    offsets = program.offsets[index]
+    num_ranks = program.plan.num_ranks
+    sends = program.sends[offsets[0] : offsets[-1]]
+    if len(sends) != num_ranks or (np.diff(offsets) != 1).any() or (program.expect[index] != 2).any():
         return None
     first = sends["wire_bytes"][0]
     latency_s = sends["latency_s"][0]
@@ -110,11 +110,11 @@ def _pace(made: Program, index: int, capacity: np.ndarray) -> tuple[float, float
         return None
     begin = int(sends["route"][0])
     end = int(sends["route"][-1] + sends["hops"][-1])
-    if (capacity[made.routes[begin:end]] <= 0).any():
+    if (capacity[program.routes[begin:end]] <= 0).any():
         return None
     if first == 0 or sends["hops"].max() == 0:
         return 0.0, float(latency_s)
-    links = made.routes[begin:end]
+    links = program.routes[begin:end]
     hops = sends["hops"]
     if hops.min() == 0 or np.bincount(links).max() > 1:
         return None
@@ -124,7 +124,9 @@ def _pace(made: Program, index: int, capacity: np.ndarray) -> tuple[float, float
     return float(first / rate[0]), float(latency_s)
 
 
-def _sends(step: Step, plan: Plan, devices: np.ndarray, wires: Wires) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _tabulate_sends(
+    step: Step, plan: Plan, devices: np.ndarray, wires: Wires
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return a step's transfers sorted by source, their concatenated routes, and the number that each rank sends."""
     order = np.argsort(step.sources, kind="stable")
     sources = step.sources[order]

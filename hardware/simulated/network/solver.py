@@ -43,16 +43,16 @@ def run(state, until_s):
     while True:
         while True:
             while s.counts[HEAP] and s.transfers[s.heap[0]].key <= s.clock[0]:
-                _happen(s, pop(s))
+                _process_event(s, pop(s))
             if s.counts[READY] == 0:
                 break
-            status = _issue(s, s.ready[s.counts[READY] - 1])
+            status = _issue_sends(s, s.ready[s.counts[READY] - 1])
             if status != PAUSED:
                 return status
         while s.counts[CHANGE] < len(s.change_s) and s.change_s[s.counts[CHANGE]] <= s.clock[0]:
             link = s.change_link[s.counts[CHANGE]]
             s.links[link].capacity = s.change_capacity[s.counts[CHANGE]]
-            _soil(s, link)
+            _mark_dirty(s, link)
             s.counts[CHANGE] += 1
         if s.counts[DIRTY]:
             _solve(s)
@@ -77,7 +77,7 @@ def start(state, job, at_s):
         s.ranks[slot].job = job
         for step in range(s.window.shape[1]):
             s.window[slot, step] = 0
-    t = _take(s)
+    t = _take_transfer(s)
     transfer = s.transfers[t]
     transfer.kind = STARTS
     transfer.source = job
@@ -86,7 +86,7 @@ def start(state, job, at_s):
 
 
 @inlined
-def _take(s):
+def _take_transfer(s):
     s.counts[FREE] -= 1
     t = s.free[s.counts[FREE]]
     s.transfers[t].sequence = s.counts[SEQUENCE]
@@ -95,13 +95,13 @@ def _take(s):
 
 
 @inlined
-def _give_back(s, t):
+def _free_transfer(s, t):
     s.free[s.counts[FREE]] = t
     s.counts[FREE] += 1
 
 
 @inlined
-def _happen(s, t):
+def _process_event(s, t):
     """Process an event: a job begins, or a transfer's last byte leaves or arrives."""
     transfer = s.transfers[t]
     if transfer.kind == STARTS:
@@ -109,7 +109,7 @@ def _happen(s, t):
         for slot in range(job.first + job.ranks - 1, job.first - 1, -1):
             _pass_arrived(s, slot)
             _queue(s, slot)
-        _give_back(s, t)
+        _free_transfer(s, t)
     elif transfer.kind == FLOWS:
         _detach(s, t)
         transfer.kind = TRAVELS
@@ -123,7 +123,7 @@ def _happen(s, t):
             s.window[slot, transfer.step & (s.window.shape[1] - 1)] += 1
             _pass_arrived(s, slot)
             _queue(s, slot)
-        _give_back(s, t)
+        _free_transfer(s, t)
 
 
 @inlined
@@ -164,7 +164,7 @@ def _move_prefix(s, slot):
 
 
 @inlined
-def _issue(s, slot):
+def _issue_sends(s, slot):
     """Begin all sends that the rule allows rank `slot`, the top of the stack, then take the rank off the stack."""
     rank = s.ranks[slot]
     job = s.jobs[rank.job]
@@ -182,7 +182,7 @@ def _issue(s, slot):
                 _wait_for(s, slot, other)
                 return PAUSED
         for send in range(first, last):
-            _begin(s, slot, send)
+            _begin_transfer(s, slot, send)
         rank.step += 1
     if rank.prefix == job.steps and rank.step == job.steps and not rank.over:
         rank.over = 1
@@ -206,9 +206,9 @@ def _wait_for(s, slot, other):
 
 
 @inlined
-def _begin(s, slot, index):
+def _begin_transfer(s, slot, index):
     send = s.sends[index]
-    t = _take(s)
+    t = _take_transfer(s)
     rank = s.ranks[slot]
     transfer = s.transfers[t]
     transfer.source = slot
@@ -259,7 +259,7 @@ def _attach(s, t, send):
         link.wire_bytes += send.wire_bytes
         link.load_s += send.wire_bytes / link.capacity if link.capacity > 0 else 0.0
         link.payload_bytes += send.payload_bytes
-        _soil(s, index)
+        _mark_dirty(s, index)
 
 
 @inlined
@@ -280,11 +280,11 @@ def _detach(s, t):
         link.flows -= 1
         if link.flows == 0:
             link.busy_s += s.clock[0] - link.since_s
-        _soil(s, index)
+        _mark_dirty(s, index)
 
 
 @inlined
-def _soil(s, link):
+def _mark_dirty(s, link):
     if not s.links[link].dirty:
         s.links[link].dirty = 1
         s.dirty[s.counts[DIRTY]] = link
@@ -299,14 +299,14 @@ def _solve(s):
         link = s.dirty[i]
         s.links[link].dirty = 0
         if s.links[link].mark != s.counts[MARK] and s.links[link].flows:
-            num_links, num_members = _reach(s, link)
-            _fill(s, num_links, num_members)
+            num_links, num_members = _collect_component(s, link)
+            _fill_rates(s, num_links, num_members)
             _set_rates(s, num_members)
     s.counts[DIRTY] = 0
 
 
 @inlined
-def _reach(s, link):
+def _collect_component(s, link):
     """Collect the links and transfers that are connected with `link` in `component` and `members`."""
     mark = s.counts[MARK]
     hops = s.nodes.shape[1]
@@ -337,7 +337,7 @@ def _reach(s, link):
 
 
 @inlined
-def _fill(s, num_links, num_members):
+def _fill_rates(s, num_links, num_members):
     """Determine the rates by progressive filling: repeatedly, the link with the least to offer settles its transfers.
 
     Transfers that cannot use that much get the most they can, and leave the rest to others.
@@ -362,7 +362,7 @@ def _fill(s, num_links, num_members):
             for i in range(num_members):
                 transfer = s.transfers[s.members[i]]
                 if transfer.new_rate < 0 and transfer.most <= rate:
-                    _settle(s, transfer, transfer.most)
+                    _settle_rate(s, transfer, transfer.most)
                     unsettled -= 1
             if unsettled < before:
                 continue
@@ -372,13 +372,13 @@ def _fill(s, num_links, num_members):
             hop = node % hops
             transfer = s.transfers[t]
             if transfer.new_rate < 0:
-                _settle(s, transfer, rate)
+                _settle_rate(s, transfer, rate)
                 unsettled -= 1
             node = s.nodes[t, hop, 0]
 
 
 @inlined
-def _settle(s, transfer, rate):
+def _settle_rate(s, transfer, rate):
     transfer.new_rate = rate
     for hop in range(transfer.hops):
         link = s.links[s.routes[transfer.route + hop]]

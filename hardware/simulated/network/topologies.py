@@ -42,7 +42,9 @@ class Switch(Network):
         """Return the links `host<i>.up` and `host<i>.down`."""
         latency_s = np.repeat([self.latency_s, 0.0], num_devices)
         bandwidth = np.full(2 * num_devices, self.bandwidth_bytes_per_s)
-        return Wires(_ports("host", num_devices), latency_s, bandwidth, lambda a, b: np.stack([a, num_devices + b], 1))
+        return Wires(
+            _name_ports("host", num_devices), latency_s, bandwidth, lambda a, b: np.stack([a, num_devices + b], 1)
+        )
 
 
 @dataclass(frozen=True)
@@ -128,7 +130,7 @@ class FatTree(GroupedNetwork):
         """Return the links `host<i>.up`, `host<i>.down`, `leaf<i>.up` and `leaf<i>.down`."""
         leaf_of = self._group_servers(np.arange(num_devices) // self.hosts_per_leaf, self.server_leaf)
         num_leaves = int(leaf_of.max()) + 1
-        names = _ports("host", num_devices) + _ports("leaf", num_leaves)
+        names = _name_ports("host", num_devices) + _name_ports("leaf", num_leaves)
         leaf_bandwidth = self.bandwidth_bytes_per_s * self.hosts_per_leaf / self.oversubscription
         bandwidth = np.repeat([self.bandwidth_bytes_per_s, leaf_bandwidth], [2 * num_devices, 2 * num_leaves])
 
@@ -169,7 +171,7 @@ class Rails(Network):
     def wires(self, num_devices: int) -> Wires:
         """Return `device<i>.out` and `device<i>.in` inside hosts, `card<i>.up` and `card<i>.down` between them."""
         slots = -(-num_devices // self.devices_per_host) * self.devices_per_host
-        names = [f"device{i}.{port}" for port in ("out", "in") for i in range(slots)] + _ports("card", slots)
+        names = [f"device{i}.{port}" for port in ("out", "in") for i in range(slots)] + _name_ports("card", slots)
         latency_s = np.repeat([self.inside_latency_s, 0.0, self.latency_s, 0.0], slots)
         inside, outside = self.inside_bandwidth_bytes_per_s, self.bandwidth_bytes_per_s
         bandwidth = np.repeat([inside, inside, outside, outside], slots)
@@ -294,7 +296,7 @@ class Star(GroupedNetwork):
         """Return the links `host<i>.up`, `host<i>.down`, `site<i>.up` and `site<i>.down`."""
         sites = len(self.up_bytes_per_s)
         site_of = self._group_servers(np.arange(num_devices) % sites, self.server_site)
-        names = _ports("host", num_devices) + _ports("site", sites)
+        names = _name_ports("host", num_devices) + _name_ports("site", sites)
         latency_s = np.concatenate([np.full(2 * num_devices, self.latency_s), self.latencies_s, self.latencies_s])
         hosts = np.full(2 * num_devices, self.bandwidth_bytes_per_s)
         bandwidth = np.concatenate([hosts, self.up_bytes_per_s, self.down_bytes_per_s])
@@ -367,7 +369,7 @@ class Edges(Network):
         index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}
         paths = {f"host{host}": find_shortest_paths(f"host{host}", directed) for host in range(num_hosts)}
 
-        def links(source: int, destination: int) -> list[int]:
+        def find_links(source: int, destination: int) -> list[int]:
             a, b = (f"host{device // self.devices_per_host}" for device in (source, destination))
             if a == b:
                 device_links = [source, num_devices + destination]
@@ -381,7 +383,7 @@ class Edges(Network):
             return [index[pair] for pair in pairwise(paths[a][b])]
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-            rows = [links(*pair) for pair in zip(sources.tolist(), destinations.tolist(), strict=True)]
+            rows = [find_links(*pair) for pair in zip(sources.tolist(), destinations.tolist(), strict=True)]
             table = np.full((len(rows), max(map(len, rows), default=0)), -1)
             for row, hops in zip(table, rows, strict=True):
                 row[: len(hops)] = hops
@@ -390,5 +392,5 @@ class Edges(Network):
         return Wires(names, np.array(latency_s), np.array(bandwidth), route)
 
 
-def _ports(kind: str, count: int) -> list[str]:
+def _name_ports(kind: str, count: int) -> list[str]:
     return [f"{kind}{i}.{port}" for port in ("up", "down") for i in range(count)]

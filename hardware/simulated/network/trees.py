@@ -12,7 +12,7 @@ from hardware.simulated.network.plans import Plan, Step, step
 def binomial_broadcast(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan:
     """Return the plan in which every rank that has the payload forwards it, which doubles the holders each step."""
     rounds = []
-    for reach in _reaches(num_ranks):
+    for reach in _list_reaches(num_ranks):
         pairs = [(i, i + reach) for i in range(min(reach, num_ranks - reach))]
         rounds.append((step(((a + root) % num_ranks, (b + root) % num_ranks, payload_bytes) for a, b in pairs), 1))
     return Plan(num_ranks, tuple(rounds))
@@ -26,7 +26,9 @@ def binomial_broadcast_at_once(num_ranks: int, payload_bytes: float, root: int =
     """
     rounds = []
     for hops in range((num_ranks - 1).bit_length()):
-        pairs = [(i, i + reach) for i in range(num_ranks) if i.bit_count() == hops for reach in _reaches(num_ranks)]
+        pairs = [
+            (i, i + reach) for i in range(num_ranks) if i.bit_count() == hops for reach in _list_reaches(num_ranks)
+        ]
         rows = [(a, b) for a, b in pairs if a < b - a and b < num_ranks]
         rounds.append((step(((a + root) % num_ranks, (b + root) % num_ranks, payload_bytes) for a, b in rows), 1))
     return Plan(num_ranks, tuple(rounds))
@@ -41,7 +43,7 @@ def binomial_scatter(num_ranks: int, payload_bytes: float, root: int = 0) -> Pla
     """Return the plan in which every rank that holds parts for other ranks passes on the more distant half."""
     part = payload_bytes / num_ranks
     rounds = []
-    for reach in reversed(_reaches(num_ranks)):
+    for reach in reversed(_list_reaches(num_ranks)):
         rows = [
             ((i + root) % num_ranks, (i + reach + root) % num_ranks, part * min(reach, num_ranks - i - reach))
             for i in range(0, num_ranks - reach, 2 * reach)
@@ -74,11 +76,11 @@ def double_tree(num_ranks: int, payload_bytes: float, num_chunks: int) -> Plan:
     of their half to their parent; then the same transfers go backwards.
     """
     size = payload_bytes / 2 / num_chunks
-    first = {node: parent for node, parent in _parents(0, num_ranks, None) if parent is not None}
-    second = {_mirrored(node, num_ranks): _mirrored(parent, num_ranks) for node, parent in first.items()}
+    first = {node: parent for node, parent in _walk_tree(0, num_ranks, None) if parent is not None}
+    second = {_mirror_rank(node, num_ranks): _mirror_rank(parent, num_ranks) for node, parent in first.items()}
     sends = []
     for parents in (first, second):
-        heights = _heights(parents)
+        heights = _find_heights(parents)
         sends += [(heights[node], node, parent) for node, parent in parents.items()]
     if not sends:
         return Plan(num_ranks, ())
@@ -90,11 +92,11 @@ def double_tree(num_ranks: int, payload_bytes: float, num_chunks: int) -> Plan:
     return plans.one_by_one(num_ranks, up, plans.reverse(up))
 
 
-def _reaches(num_ranks: int) -> list[int]:
+def _list_reaches(num_ranks: int) -> list[int]:
     return [2**k for k in range((num_ranks - 1).bit_length())]
 
 
-def _parents(begin: int, end: int, parent: int | None) -> Iterator[tuple[int, int | None]]:
+def _walk_tree(begin: int, end: int, parent: int | None) -> Iterator[tuple[int, int | None]]:
     """Yield the nodes of the in-order binary tree of the ranks from `begin` to `end`, with their parents.
 
     Its inner ranks are odd if `begin` is even.
@@ -102,11 +104,11 @@ def _parents(begin: int, end: int, parent: int | None) -> Iterator[tuple[int, in
     if begin < end:
         root = begin + (1 << ((end - begin).bit_length() - 1)) - 1
         yield root, parent
-        yield from _parents(begin, root, root)
-        yield from _parents(root + 1, end, root)
+        yield from _walk_tree(begin, root, root)
+        yield from _walk_tree(root + 1, end, root)
 
 
-def _mirrored(rank: int, num_ranks: int) -> int:
+def _mirror_rank(rank: int, num_ranks: int) -> int:
     """Return the rank that takes this rank's place in the second tree.
 
     The returned rank has the other parity, except for one rank if the number of ranks is odd.
@@ -114,7 +116,7 @@ def _mirrored(rank: int, num_ranks: int) -> int:
     return num_ranks - 1 - rank if num_ranks % 2 == 0 else (rank + 1) % num_ranks
 
 
-def _heights(parents: dict[int, int]) -> dict[int, int]:
+def _find_heights(parents: dict[int, int]) -> dict[int, int]:
     heights: dict[int, int] = dict.fromkeys({*parents, *parents.values()}, 0)
     for node in parents:
         height = 0
@@ -129,29 +131,31 @@ def _heights(parents: dict[int, int]) -> dict[int, int]:
 def recursive_doubling(num_ranks: int, payload_bytes: float) -> Plan:
     """Return the plan in which every rank exchanges the whole payload with the ranks at distance 1, 2, 4, ...
 
-    >>> [one.payload_bytes.tolist() for one in recursive_doubling(3, 8.0).steps()]
+    >>> [one.payload_bytes.tolist() for one in recursive_doubling(3, 8.0).make_steps()]
     [[8.0], [8.0, 8.0], [8.0]]
     """
-    return _folded(num_ranks, payload_bytes, [(2**k, payload_bytes) for k in range(_inner(num_ranks).bit_length() - 1)])
+    return _plan_exchanges(
+        num_ranks, payload_bytes, [(2**k, payload_bytes) for k in range(_count_inner_ranks(num_ranks).bit_length() - 1)]
+    )
 
 
 def halving_doubling(num_ranks: int, payload_bytes: float) -> Plan:
     """Return Rabenseifner's plan: reduce-scatter by halving vector and distance, all-gather by doubling both."""
-    inner = _inner(num_ranks)
+    inner = _count_inner_ranks(num_ranks)
     halving = [(inner >> k, payload_bytes / 2**k) for k in range(1, inner.bit_length())]
-    return _folded(num_ranks, payload_bytes, halving + halving[::-1])
+    return _plan_exchanges(num_ranks, payload_bytes, halving + halving[::-1])
 
 
-def _inner(num_ranks: int) -> int:
+def _count_inner_ranks(num_ranks: int) -> int:
     """Return the largest power of two that is at most `num_ranks`."""
     return 1 << (num_ranks.bit_length() - 1)
 
 
-def _folded(num_ranks: int, payload_bytes: float, exchanges: list[tuple[int, float]]) -> Plan:
+def _plan_exchanges(num_ranks: int, payload_bytes: float, exchanges: list[tuple[int, float]]) -> Plan:
     """Return the plan of exchanges (distance, bytes) among the inner ranks; the other ranks join before and after."""
-    inner = _inner(num_ranks)
+    inner = _count_inner_ranks(num_ranks)
 
-    def steps() -> Iterator[Step]:
+    def make_steps() -> Iterator[Step]:
         if inner < num_ranks:
             yield step((i, i - inner, payload_bytes) for i in range(inner, num_ranks))
         for distance, size in exchanges:
@@ -159,4 +163,4 @@ def _folded(num_ranks: int, payload_bytes: float, exchanges: list[tuple[int, flo
         if inner < num_ranks:
             yield step((i - inner, i, payload_bytes) for i in range(inner, num_ranks))
 
-    return Plan(num_ranks, tuple((step, 1) for step in steps()))
+    return Plan(num_ranks, tuple((step, 1) for step in make_steps()))

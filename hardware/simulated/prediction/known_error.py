@@ -45,19 +45,21 @@ class KnownError(NamedTuple):
     high: float = 1.0
 
 
-def _between(low: float, high: float, median: float, basis: str) -> KnownError:
+def _make_error(low: float, high: float, median: float, basis: str) -> KnownError:
     return KnownError(median, max(-low, high), basis, low, high)
 
 
-DATA_PARALLEL = _between(-0.09, 0.09, 0.03, "published steps of FSDP on A100s")
-MODEL_PARALLEL = _between(-0.06, 0.11, 0.04, "published steps of Megatron-DeepSpeed on A100s")
-HOST_BOUND = _between(-0.44, 0.18, 0.27, "small models whose H200 waited for its host")
-_HOPPER = _between(-0.21, -0.09, 0.17, "published steps of nanotron on H100s; other frameworks may differ")
-_BEYOND_DENSE = _between(-0.16, 0.20, 0.13, "published steps with float8 or context parallelism on H100s and H200s")
-_GIVEN_STEP = _between(-0.05, 0.12, 0.04, "published steps of dense transformers, given another of the same framework")
-_CONVOLUTIONS = _between(-0.16, 0.15, 0.10, "published steps of convolutional networks in one host")
-_CONVOLUTIONS_OVER_TCP = _between(-0.36, 0.04, 0.20, "published steps of convolutional networks over Ethernet")
-_SERVERS_OVER_TCP = _between(-0.36, -0.02, 0.16, "nine published steps of BytePS, predicted with 32 buckets")
+DATA_PARALLEL = _make_error(-0.09, 0.09, 0.03, "published steps of FSDP on A100s")
+MODEL_PARALLEL = _make_error(-0.06, 0.11, 0.04, "published steps of Megatron-DeepSpeed on A100s")
+HOST_BOUND = _make_error(-0.44, 0.18, 0.27, "small models whose H200 waited for its host")
+_HOPPER = _make_error(-0.21, -0.09, 0.17, "published steps of nanotron on H100s; other frameworks may differ")
+_BEYOND_DENSE = _make_error(-0.16, 0.20, 0.13, "published steps with float8 or context parallelism on H100s and H200s")
+_GIVEN_STEP = _make_error(
+    -0.05, 0.12, 0.04, "published steps of dense transformers, given another of the same framework"
+)
+_CONVOLUTIONS = _make_error(-0.16, 0.15, 0.10, "published steps of convolutional networks in one host")
+_CONVOLUTIONS_OVER_TCP = _make_error(-0.36, 0.04, 0.20, "published steps of convolutional networks over Ethernet")
+_SERVERS_OVER_TCP = _make_error(-0.36, -0.02, 0.16, "nine published steps of BytePS, predicted with 32 buckets")
 _CONVOLUTION_GPUS = ("V100", "A100", "H100", "H200", "4090")  # parts of their names
 _TRANSFORMER = "transformer"
 _CONVOLUTIONAL = "convolutional"

@@ -79,9 +79,9 @@ def _build_simulation(hardware: Description, program: Program, replays: bool) ->
     is_asynchronous = not program.algorithm.synchronous
     has_rounds = program.preflight.rounds is not None
 
-    def build(changed: Description, seed: int, named: Callable[[int], str], num_servers: int) -> PredictedSimulation:
+    def build(changed: Description, seed: int, name_of: Callable[[int], str], num_servers: int) -> PredictedSimulation:
         symmetry = find_symmetry(changed, program)  # an override may have made the ranks differ
-        return build_prediction(changed, seed, named, num_servers, symmetry, replays, is_asynchronous, has_rounds)
+        return build_prediction(changed, seed, name_of, num_servers, symmetry, replays, is_asynchronous, has_rounds)
 
     present = since(hardware, program.attempt.spent.total_s)
     name_of = name_ranks(hardware, program)

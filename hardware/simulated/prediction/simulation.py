@@ -72,7 +72,7 @@ class PredictedSimulation(Simulation):
 def build_prediction(
     hardware: Description,
     seed: int,
-    named: Callable[[int], str],
+    name_of: Callable[[int], str],
     num_servers: int,
     symmetry: Symmetry | None,
     replays: bool,
@@ -85,16 +85,18 @@ def build_prediction(
         symmetry: if given, only the first rank of each of its classes is simulated.
         replays: whether the devices can record repeated work and replay it.
     """
-    fabric = build_fabric(hardware, named) if symmetry is None else _build_collapsed_fabric(hardware, named, symmetry)
+    fabric = (
+        build_fabric(hardware, name_of) if symmetry is None else _build_collapsed_fabric(hardware, name_of, symmetry)
+    )
     paces = build_paces(hardware, fabric, seed, num_servers)
     machine = build_machine(hardware, fabric, paces, num_servers)
     accelerator = TapedDevice if replays else StreamDevice
     return PredictedSimulation(machine, paces, seed, accelerator, is_asynchronous, has_rounds)
 
 
-def _build_collapsed_fabric(hardware: Description, named: Callable[[int], str], symmetry: Symmetry) -> Fabric:
+def _build_collapsed_fabric(hardware: Description, name_of: Callable[[int], str], symmetry: Symmetry) -> Fabric:
     num_ranks = hardware.workers_offered
-    engine = build_engine(hardware, named, num_ranks // symmetry.size)
+    engine = build_engine(hardware, name_of, num_ranks // symmetry.size)
     protocol = hardware.protocol.crowded(hardware.workers_per_core)
     links = ReservedLinks(hardware.network, engine, symmetry)
     return CollapsedFabric(engine, hardware.network, protocol, num_ranks, symmetry, links)

@@ -101,12 +101,14 @@ class Predicted:
         """Return the predictions, by key of docs/reference/metrics.md."""
         metrics = {"predicted/simulated_ranks": len(self.steps) + len(self.servers)} | self._memory()
         try:
-            windows, times = self._of_rounds(program) if program.preflight.rounds else self._of_steps(program)
+            windows, times = self._time_rounds(program) if program.preflight.rounds else self._time_steps(program)
         except Unknown as reason:
             return metrics | {"predicted/unknown": str(reason)}
         if not times:
             return {}
-        metrics |= times | self._fractions(windows, program) | self._rates(times["predicted/step_s"], program)
+        metrics |= (
+            times | self._compute_fractions(windows, program) | self._compute_rates(times["predicted/step_s"], program)
+        )
         unchecked = find_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
         devices = list(map(self.device_of, self.steps))
         host_frac = metrics["predicted/host_frac"]
@@ -114,7 +116,7 @@ class Predicted:
         model = classify_model(program)
         return metrics | known_error(devices, program.preflight.axes, host_frac, unchecked, beyond, model, self.cluster)
 
-    def _of_steps(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
+    def _time_steps(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
         """Return the window of each worker, and the times in them; no times if steps take none."""
         steps = list(self.steps.values())
         period = period_of(steps, program, self.num_ranks, self.symmetry)
@@ -134,7 +136,7 @@ class Predicted:
             times |= {"predicted/inner_step_s": inner_s, "predicted/exchange_s": exchange_s}
         return windows, times if step_s > 0 else {}
 
-    def _of_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
+    def _time_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
         """Return the same for a server's rounds. The first period is left out, and the last, which the budget cuts."""
         rounds = program.preflight.rounds
         period = program.preflight.period or 1
@@ -158,7 +160,7 @@ class Predicted:
             "predicted/round_bytes": (last.sent_bytes - first.sent_bytes) / count,
         }
 
-    def _fractions(self, windows: Sequence[Window], program: Program) -> dict[str, float]:
+    def _compute_fractions(self, windows: Sequence[Window], program: Program) -> dict[str, float]:
         """Return how the workers spent their time."""
         spans_s = [window.end_s - window.begin_s for window in windows]
         if program.algorithm.synchronous:  # stages of a pipeline begin and end their steps at different times
@@ -167,17 +169,17 @@ class Predicted:
             )
         splits = [steps.split(window) for steps, window in zip(self.steps.values(), windows, strict=True)]
 
-        def mean(name: str) -> float:
+        def average_fraction(name: str) -> float:
             return fmean(getattr(split, name) / span_s for split, span_s in zip(splits, spans_s, strict=True))
 
         return {
-            "predicted/compute_frac": min(1.0, mean("compute_s")),
-            "predicted/exposed_comm_frac": mean("exposed_s"),
-            "predicted/bubble_frac": max(0.0, mean("idle_s")),  # rounding
-            "predicted/host_frac": round(mean("issuing_s"), 12) + 0.0,
+            "predicted/compute_frac": min(1.0, average_fraction("compute_s")),
+            "predicted/exposed_comm_frac": average_fraction("exposed_s"),
+            "predicted/bubble_frac": max(0.0, average_fraction("idle_s")),  # rounding
+            "predicted/host_frac": round(average_fraction("issuing_s"), 12) + 0.0,
         }
 
-    def _rates(self, step_s: float, program: Program) -> dict[str, float]:
+    def _compute_rates(self, step_s: float, program: Program) -> dict[str, float]:
         """Return the samples of a step, and the tokens and FLOPs of a worker in a second."""
         problem = program.problem
         rates = {"predicted/step_samples": self.samples}

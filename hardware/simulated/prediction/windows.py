@@ -70,10 +70,10 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
     ]  # entry 0 precedes the first step
     groups = groups_in(step for rank_steps in sent for step in rank_steps)
     if symmetry is not None:
-        groups = [_with_translations(group[0], symmetry) for group in groups]
+        groups = [_add_translations(group[0], symmetry) for group in groups]
     if not are_connected(groups, program.workers(num_ranks), num_ranks):
         finding = "some workers sent nothing to the others"
-    elif period := _common_period(sent, program.algorithm.synchronous):
+    elif period := _find_common_period(sent, program.algorithm.synchronous):
         return period
     else:
         finding = "the communication did not repeat"
@@ -82,7 +82,7 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
     raise Unknown(f"no step time is predicted: in the {count} steps that were run {finding}: {fix}")
 
 
-def _common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int | None:
+def _find_common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int | None:
     if is_synchronous:
         return find_period(list(zip(*sent, strict=False)))
     periods = [
@@ -91,7 +91,7 @@ def _common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int |
     return None if None in periods else int(np.lcm.reduce([period or 1 for period in periods]))
 
 
-def _with_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
+def _add_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
     if len(group) == 2:
         return symmetry.translated(group[None, :], np.arange(symmetry.size)[:, None])
     return symmetry.siblings(group)

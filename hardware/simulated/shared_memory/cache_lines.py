@@ -85,7 +85,7 @@ class Lines(NamedTuple):
 
 
 @inlined
-def _keep(lines: Any, core: int, line: int) -> None:
+def _cache_line(lines: Any, core: int, line: int) -> None:
     """Put a line into a core's cache, evicting another one."""
     _, evicted = use(lines.cached, core, lines.set_of[line], line)
     if evicted < NOWHERE:
@@ -123,7 +123,7 @@ def read_line(lines: Any, core: int, line: int) -> float:
     """Let a core hold a line, and return the seconds of the miss, 0 for a hit."""
     if lines.cached.shape[1] == 0:
         return _read_held_for_ever(lines, core, line)
-    _keep(lines, core, line)
+    _cache_line(lines, core, line)
     if holds_line(lines, lines.wide, line, core):
         return 0.0
     owner = lines.state[line].owner
@@ -143,7 +143,7 @@ def write_line(lines: Any, core: int, line: int) -> tuple[float, bool]:
     """Make a core the only holder of a line that it has read before; return the seconds, and whether it was a clash."""
     if lines.cached.shape[1]:
         drop_other_copies(lines, lines.wide, line, core)
-        _keep(lines, core, line)
+        _cache_line(lines, core, line)
     owner = lines.state[line].owner
     is_held = holds_line(lines, lines.wide, line, core)
     shared = has_other_sharers(lines, lines.wide, line, core)
@@ -168,7 +168,7 @@ def arrival_s(lines: Any, line: int, cost_s: float, now_s: float) -> float:
 
 
 @inlined
-def _lines_of(base, j, block, shift):
+def _locate_lines(base, j, block, shift):
     """Return the first and last line of a coordinate: `block` parameters, 2^shift to a line, model at `base`."""
     first = np.uint64(np.uint32(j)) * block
     return base + (first >> shift), base + ((first + block - np.uint64(1)) >> shift)
@@ -187,7 +187,7 @@ def read_lines_s(lines, base, core, touched, nonzeros, costs, now_s):
             last_s = max(last_s, arrival_s(lines, line, cost, now_s))
         return max(last_s, total / lines.outstanding_misses)
     for j in touched:
-        first, last = _lines_of(base, j, costs.block, costs.line_shift)
+        first, last = _locate_lines(base, j, costs.block, costs.line_shift)
         for line in range(first, last + np.uint64(1)):
             cost = read_line(lines, core, line)
             total += cost
@@ -201,7 +201,7 @@ def count_awaited_lines(lines, base, core, touched, block, shift):
     previous = NOWHERE
     count = 0
     for j in touched:
-        first, last = _lines_of(base, j, block, shift)
+        first, last = _locate_lines(base, j, block, shift)
         count += (first != previous) & (not holds_line_alone(lines, lines.wide, first, core))
         while first < last:
             first += np.uint64(1)
@@ -223,7 +223,7 @@ def write_lines_s(lines, base, core, touched, block, shift, now_s):
             last_s = max(last_s, arrival_s(lines, line, cost, now_s))
         return max(last_s, missed / lines.outstanding_misses + clashed / lines.outstanding_clashes)
     for j in touched:
-        first, last = _lines_of(base, j, block, shift)
+        first, last = _locate_lines(base, j, block, shift)
         for line in range(first, last + np.uint64(1)):
             cost, clash = write_line(lines, core, line)
             missed += 0.0 if clash else cost
@@ -237,7 +237,7 @@ def add_atomically_s(lines, base, core, touched, block, shift, now_s):
     """Make `core` the only holder of every line it adds to, one after the other; return the stall in seconds."""
     total = waited = 0.0
     for j in touched:
-        first, last = _lines_of(base, j, block, shift)
+        first, last = _locate_lines(base, j, block, shift)
         for line in range(first, last + np.uint64(1)):
             cost, _ = write_line(lines, core, line)
             total += cost
@@ -299,7 +299,7 @@ class CacheLines:
             np.zeros((num_cores, 0, 0), np.uint64),
             np.zeros(0, np.int64),
             np.full(num_cores, NOWHERE),
-            np.array([0 if is_wide else self._remote(rank, ranks) for rank in ranks], np.uint64),
+            np.array([0 if is_wide else self._mask_remote_cores(rank, ranks) for rank in ranks], np.uint64),
             np.array(fetch_s),
             np.array([[memory.forgotten_s(rank, owner) for owner in ranks] for rank in ranks]),
             np.array([memory.same_socket_s, memory.cross_socket_s], float),
@@ -372,7 +372,7 @@ class CacheLines:
         sets = sets_of(count, cached.shape[1], memory.line_bytes, 0)
         self.native = self.native._replace(cached=cached, set_of=sets)
 
-    def _remote(self, rank: int, ranks: Sequence[int]) -> int:
+    def _mask_remote_cores(self, rank: int, ranks: Sequence[int]) -> int:
         """Return a bit for each core that is on another socket than the rank."""
         socket = self._memory.socket(rank)
         return sum(1 << core for core, other in enumerate(ranks) if self._memory.socket(other) != socket)

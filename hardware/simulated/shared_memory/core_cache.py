@@ -91,7 +91,7 @@ def lines_passing(each: Any, nonzeros: int) -> int:
 
 
 @njit(nogil=True, cache=True)
-def _misses(cached: Any, set_of: Any, base: int, shift: int, block: int, each: Any, rows: Any) -> np.ndarray:
+def _count_misses(cached: Any, set_of: Any, base: int, shift: int, block: int, row_size: Any, rows: Any) -> np.ndarray:
     indptr, indices, samples = rows
     misses = np.zeros(len(samples), np.int64)
     passed = NOWHERE
@@ -99,7 +99,7 @@ def _misses(cached: Any, set_of: Any, base: int, shift: int, block: int, each: A
     for visit in range(len(samples)):
         begin = indptr[samples[visit]]
         end = indptr[samples[visit] + 1]
-        for _ in range(lines_passing(each, end - begin)):
+        for _ in range(lines_passing(row_size, end - begin)):
             passed += np.uint64(1)
             use(cached, 0, passed % num_sets, passed)
         for position in range(begin, end):
@@ -138,4 +138,4 @@ class CoreCache:
         first, sets = self._models[place]
         shift = (self._line_bytes // model.itemsize).bit_length() - 1
         rows = kernel.indptr.numpy(), kernel.indices.numpy(), samples.numpy()
-        return _misses(self._cached, sets, first, shift, kernel.block, row_lines(kernel, self._line_bytes), rows)
+        return _count_misses(self._cached, sets, first, shift, kernel.block, row_lines(kernel, self._line_bytes), rows)

@@ -54,7 +54,7 @@ class Landing(DispatchMode):
 
     def _postpone_cast(self, args: tuple, kwargs: dict) -> torch.Tensor:
         """Return a cast without suspending the rank. If it reads a shared model or follows one that does, it is due."""
-        is_due = any(self._casts or self._models.shares_storage(tensor) for tensor in _plain_tensors(args[0]))
+        is_due = any(self._casts or self._models.shares_storage(tensor) for tensor in _find_plain_tensors(args[0]))
         if self._engine.current.uncharged or not is_due:
             return _CAST(*args, **kwargs)
         with _disable_current_modes():
@@ -75,7 +75,7 @@ class Landing(DispatchMode):
         """Run an operator at its virtual time, and charge the cache lines of the shared models that it touches."""
         if self._engine.current.uncharged or self._models.is_empty or not _touches_memory(func):
             return func(*args, **kwargs)
-        read, written = self._shared(func, args, kwargs)
+        read, written = self._list_shared_views(func, args, kwargs)
         picked = _find_picked_rows(func, args) if read else {}
         if read:
             self._engine.catch_up()
@@ -87,13 +87,13 @@ class Landing(DispatchMode):
         self._charge(self._models.write_s(self._rank, written, picked))
         return output
 
-    def _shared(self, func: Any, args: tuple, kwargs: dict) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
+    def _list_shared_views(self, func: Any, args: tuple, kwargs: dict) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
         """Return the views of shared models that an operator reads, and the views that it writes."""
         read = []
         written = []
         writes, fills = effects(func)
         for name, argument in (*enumerate(args), *kwargs.items()):
-            for tensor in _plain_tensors(argument):
+            for tensor in _find_plain_tensors(argument):
                 if self._models.shares_storage(tensor):
                     if name in writes:
                         written.append(tensor)
@@ -126,7 +126,7 @@ def _touches_memory(func: Any) -> bool:
     return not func.is_view and func.overloadpacket.__name__ not in LIKE + NEW
 
 
-def _plain_tensors(argument: Any) -> Iterator[torch.Tensor]:
+def _find_plain_tensors(argument: Any) -> Iterator[torch.Tensor]:
     """Yield the tensors of an argument that have memory of their own.
 
     The operators on the tensors inside a subclass are dispatched separately.

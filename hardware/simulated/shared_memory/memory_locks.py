@@ -151,9 +151,9 @@ def _release(workers, rank, lines, locks, costs, update):
         _notify(workers, rank, worker.next_s, lines, locks)
         return
     lock.held = 0
-    next_rank = _next_of(workers, locks)
+    next_rank = _find_next_waiter(workers, locks)
     if next_rank != NOBODY:
-        doze_s = costs.doze_s * (1 + DOZE_SPREAD * (_uniform(hashed(update, rank)) - 1))
+        doze_s = costs.doze_s * (1 + DOZE_SPREAD * (_draw_uniform(hashed(update, rank)) - 1))
         asleep = worker.next_s - workers[next_rank].looked_s > workers[next_rank].pace * doze_s
         again_s = worker.next_s + workers[next_rank].pace * (costs.wake_s + costs.sleep_s)
         if not asleep:  # it notices before it sleeps that the mutex has been released
@@ -163,13 +163,13 @@ def _release(workers, rank, lines, locks, costs, update):
 
 
 @called
-def _uniform(random):
+def _draw_uniform(random):
     """Return a number in [0, 2) made from 64 random bits."""
     return np.float64(random >> np.uint64(11)) * 2.0**-52
 
 
 @called
-def _waits(worker):
+def _is_waiting(worker):
     """Return whether a worker waits for a lock without knowing when it will be free."""
     return worker.since_s < np.inf and worker.next_s == np.inf
 
@@ -192,17 +192,17 @@ def _wake_spinners(workers, now_s, costs, update):
     waiting = False
     for other in workers:
         waiting |= other.since_s < np.inf
-        if _waits(other) and not _spins(other, now_s, costs):
+        if _is_waiting(other) and not _is_spinning(other, now_s, costs):
             apart_s = other.pace * costs.yield_s
             yields_s = now_s - other.since_s - other.pace * costs.spin_s
             looks = np.ceil(yields_s / apart_s) if apart_s > 0 else 0.0
             other.next_s = max(now_s, now_s - yields_s + looks * apart_s)
         else:
-            spinning += _waits(other)
+            spinning += _is_waiting(other)
     if spinning:
         drawn = np.int64(hashed(update, 0) % np.uint64(spinning))
         for other in workers:
-            if _waits(other):
+            if _is_waiting(other):
                 if drawn == 0:
                     other.next_s = now_s
                 drawn -= 1
@@ -210,17 +210,17 @@ def _wake_spinners(workers, now_s, costs, update):
 
 
 @called
-def _spins(worker, now_s, costs):
+def _is_spinning(worker, now_s, costs):
     """Return whether a waiting worker polls all the time."""
     return now_s - worker.since_s <= worker.pace * costs.spin_s
 
 
 @called
-def _next_of(workers, locks):
+def _find_next_waiter(workers, locks):
     """Return the waiting worker whose turn it is, or that has waited longest; NOBODY if none waits."""
     next_rank = NOBODY
     for other in range(len(workers)):
-        if not _waits(workers[other]):
+        if not _is_waiting(workers[other]):
             continue
         if locks.locking == ROUND_ROBIN:
             if workers[other].ticket == locks.state[0].serving:
@@ -233,7 +233,7 @@ def _next_of(workers, locks):
 @called
 def _notify(workers, rank, news_s, lines, locks):
     """Notify the next waiting worker that `rank` has released the lock: the line arrives after `news_s`."""
-    next_rank = _next_of(workers, locks)
+    next_rank = _find_next_waiter(workers, locks)
     if next_rank == NOBODY:
         return
     workers[next_rank].next_s = news_s + workers[next_rank].pace * _transfer_s(workers, lines, next_rank, rank)

@@ -34,49 +34,49 @@ from harness.kernels.numbers import Hot, Step
 ATOMICS = 8  # coordinates that an update adds to between two events, since atomic operations follow each other
 
 
-def _weights_of(worker: Any, like: Any) -> Any:
-    """Return the model of a worker: an array of the type of `like`, or a Hot."""
+def _view_weights(worker: Any, example: Any) -> Any:
+    """Return the model of a worker: an array of the type of `example`, or a Hot."""
     raise NotImplementedError
 
 
-@overload(_weights_of, jit_options=INLINE)
-def _compile_weights_of(worker, like):
-    return _hot_weights if isinstance(like, types.NamedTuple) else _plain_weights
+@overload(_view_weights, jit_options=INLINE)
+def _compile_view_weights(worker, example):
+    return _view_hot_weights if isinstance(example, types.NamedTuple) else _view_plain_weights
 
 
-def _plain_weights(worker, like):
+def _view_plain_weights(worker, example):
     address: Any = as_pointer(worker.weights)
-    return carray(address, (worker.num_weights,), like.dtype)
+    return carray(address, (worker.num_weights,), example.dtype)
 
 
-def _hot_weights(worker, like):
-    return Hot(worker.weights, worker.hot, like.slots, like.number, like.prefix)
+def _view_hot_weights(worker, example):
+    return Hot(worker.weights, worker.hot, example.slots, example.number, example.prefix)
 
 
-def _contended(like: Any, row: Any, slots: Any, block: Any, kept: Any) -> Any:
-    """Return a row's coordinates that lie in the shared model: all except the hot ones of a Hot, in `kept`."""
+def _select_shared(example: Any, row: Any, slots: Any, block: Any, buffer: Any) -> Any:
+    """Return a row's coordinates that lie in the shared model: all except the hot ones of a Hot, in `buffer`."""
     raise NotImplementedError
 
 
-@overload(_contended, jit_options=INLINE)
-def _compile_contended(like, row, slots, block, kept):
-    return _cold if isinstance(like, types.NamedTuple) else _all
+@overload(_select_shared, jit_options=INLINE)
+def _compile_select_shared(example, row, slots, block, buffer):
+    return _cold if isinstance(example, types.NamedTuple) else _select_all
 
 
-def _all(like, row, slots, block, kept):
+def _select_all(example, row, slots, block, buffer):
     return row
 
 
-def _cold(like, row, slots, block, kept):
+def _cold(example, row, slots, block, buffer):
     count = 0
     for j in row:
-        kept[count] = j
+        buffer[count] = j
         count += slots[np.uint64(np.uint32(j)) * block] < 0  # a block is hot or cold as a whole
-    return kept[:count]
+    return buffer[:count]
 
 
 @njit(nogil=True)
-def _earliest(workers):
+def _find_earliest(workers):
     first = 0
     for rank in range(1, len(workers)):
         if workers[rank].next_s < workers[first].next_s:
@@ -167,7 +167,7 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
     atomic = locks.locking == ATOMIC
     locked = locks.locking > ATOMIC
     while True:
-        rank = _earliest(workers)
+        rank = _find_earliest(workers)
         worker = workers[rank]
         if worker.next_s == np.inf or (worker.next_s > now_s and worker.next_s >= until_s):
             return NOBODY
@@ -179,8 +179,8 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
             worker.event = READ
         sample = samples[rank, worker.position]
         row = kernel.indices[kernel.indptr[sample] : kernel.indptr[sample + 1]]
-        touched = _contended(like, row, slots, costs.block, loaded.touched[rank])
-        shared = _weights_of(worker, like)
+        touched = _select_shared(like, row, slots, costs.block, loaded.touched[rank])
+        shared = _view_weights(worker, like)
         step = Step(worker.learning_rate, False, quantum, worker.scratch)
         if worker.event == READ:
             _read_sample(workers, worker, samples[rank], row, touched, lines, kernel, shared, step, ledger, costs)

@@ -156,12 +156,12 @@ class SharedModels:
         if len(samples) == 0:
             return
         with self._turn(rank):
-            self._adopt(kernel, model, access)
-            self._enter(rank, model, samples, learning_rate, salt)
+            self._prepare_kernel(kernel, model, access)
+            self._begin_chunk(rank, model, samples, learning_rate, salt)
             self._ends[rank] = Signal()
             self._schedule()
             try:
-                engine.wait(self._ends[rank], self._waits_for)
+                engine.wait(self._ends[rank], self._describe_wait)
             except Died:
                 self._bury(rank)
                 raise
@@ -245,7 +245,7 @@ class SharedModels:
             spans += list_spans(tensor, picked.get(tensor), first_line, self._memory.line_bytes)
         return spans
 
-    def _adopt(self, kernel: Kernel, model: Model, access: Access) -> None:
+    def _prepare_kernel(self, kernel: Kernel, model: Model, access: Access) -> None:
         """Prepare to run a kernel; all kernels that run at the same time must be the same."""
         dtype = None if isinstance(model, SplitModel) else model.dtype
         current = self._setup
@@ -259,9 +259,9 @@ class SharedModels:
                 "one before another begins"
             )
         self._setup = _Setup(kernel, access, dtype, ())
-        self._setup = replace(self._setup, native=self._compose(self._setup, model))
+        self._setup = replace(self._setup, native=self._build_arguments(self._setup, model))
 
-    def _compose(self, setup: _Setup, model: Model) -> tuple:
+    def _build_arguments(self, setup: _Setup, model: Model) -> tuple:
         kernel = setup.kernel
         access = setup.access
         memory = self._memory
@@ -296,9 +296,9 @@ class SharedModels:
             np.zeros((num_ranks, longest), np.int64),
             np.zeros((num_ranks, longest + 1), np.int32),
         )
-        return kernel.native(), example, slots, float(access.quantum), loaded, self._locks(access), costs
+        return kernel.native(), example, slots, float(access.quantum), loaded, self._make_locks(access), costs
 
-    def _locks(self, access: Access) -> Locks:
+    def _make_locks(self, access: Access) -> Locks:
         words = access.words
         first_line = 0
         in_line = self._memory.line_bytes // access.words.itemsize
@@ -313,7 +313,7 @@ class SharedModels:
         shift = in_line.bit_length() - 1
         return Locks(access.code, state, np.zeros(len(words)), np.uint64(first_line), np.uint64(shift))
 
-    def _enter(self, rank: int, model: Model, samples: torch.Tensor, learning_rate: float, salt: int) -> None:
+    def _begin_chunk(self, rank: int, model: Model, samples: torch.Tensor, learning_rate: float, salt: int) -> None:
         if len(samples) > self._samples.shape[1]:
             wider = np.zeros((len(self._workers), len(samples)), np.int32)
             wider[:, : self._samples.shape[1]] = self._samples
@@ -344,7 +344,7 @@ class SharedModels:
         # the extra seconds, compared with a row that is in the cache
         worker["row_nonzero_s"] = nonzero_s + (1.0 - self._memory.sequential_rows) * own_s
 
-    def _waits_for(self) -> str:
+    def _describe_wait(self) -> str:
         locking = self._setup.access.locking if self._setup else ""
         died = self._died_with_lock
         return f"{locking}, which rank {died[0]} held when it died" if died else "the end of its chunk of samples"

@@ -81,7 +81,7 @@ class Recorder(Follower):
         _wrap(machine.fabric, "_make_channel", self._make_channel)
         self._watch(machine.fabric, FABRIC)
         for place in simulation.places:
-            _wrap(place, "live", partial(self._live, simulation, place))
+            _wrap(place, "live", partial(self._run_rank, simulation, place))
             self._intercept(place, "add", _write_add)
             self._watch(place, PLACE)
             self._watch(place.clock, CLOCK)
@@ -107,7 +107,7 @@ class Recorder(Follower):
         self._thread.writer = writer
         program.run(worker)
 
-    def _live(self, simulation: Simulation, place: SimulatedPlace, live: Method, *arguments: Any) -> None:
+    def _run_rank(self, simulation: Simulation, place: SimulatedPlace, live: Method, *arguments: Any) -> None:
         """Run a rank, and add its track to the tape. A rank's last waits and charges come after its program."""
         try:
             live(*arguments)

@@ -35,7 +35,7 @@ class Repeats:
     """
 
     def __init__(self, devices: Iterable[Compute] = ()) -> None:
-        self._native = native() if any(map(_prices_by_signature, devices)) else None
+        self._native = native() if any(map(_is_priced_by_signature, devices)) else None
         self._prices: dict[tuple[int, bool], Prices] = {}
         self._charges = defaultdict[tuple[int, float], object](KnownCharge * KEPT_CHARGES)
         self._unpriced: list[Counter[str]] = []  # of each meter
@@ -54,7 +54,7 @@ class Repeats:
         """
         if isinstance(meter, Meter):
             self._unpriced.append(meter.unpriced)
-        if self._native is None or not _prices_by_signature(compute):
+        if self._native is None or not _is_priced_by_signature(compute):
             return meter
         assert isinstance(meter, Meter)
         prices = [self._prices.setdefault((id(compute), is_stepping), {}) for is_stepping in (False, True)]
@@ -63,7 +63,7 @@ class Repeats:
         return _Repeating(self._native, meter, prices, tally).entered()
 
 
-def _prices_by_signature(compute: Compute) -> bool:
+def _is_priced_by_signature(compute: Compute) -> bool:
     """Return whether equal calls cost the same. Fusion depends on the calls before, and a subclass may read values."""
     return type(compute) is Roofline and not compute.fused
 

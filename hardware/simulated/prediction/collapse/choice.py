@@ -14,14 +14,14 @@ from harness.core.program.program import Program
 def find_symmetry(hardware: Description, program: Program) -> Symmetry | None:
     """Return the symmetry of the ranks, or None if all ranks must be simulated."""
     axes = () if program.servers() else program.preflight.axes
-    if _collapses(hardware, axes) and not _find_uneven_setting(hardware):
+    if _can_collapse(hardware, axes) and not _find_uneven_setting(hardware):
         return Symmetry(joined(axes))
     return None
 
 
 def refuse_uneven_ranks(hardware: Description, axes: Sequence[Axis]) -> None:
     """Refuse a setting that makes ranks differ which would be simulated as one."""
-    if not _collapses(hardware, axes):
+    if not _can_collapse(hardware, axes):
         return
     setting = _find_uneven_setting(hardware)
     if setting:
@@ -40,7 +40,7 @@ def keeps_kinds(axes: Sequence[Axis], from_rank: Mapping[int, Compute]) -> bool:
     return bool((kinds == kinds[classes]).all())
 
 
-def _collapses(hardware: Description, axes: Sequence[Axis]) -> bool:
+def _can_collapse(hardware: Description, axes: Sequence[Axis]) -> bool:
     has_symmetric_ranks = any(axis.alike and axis.size > 1 for axis in axes)
     return hardware.collapse == "auto" and has_symmetric_ranks and keeps_kinds(axes, hardware.compute_from_rank)
 

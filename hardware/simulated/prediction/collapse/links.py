@@ -179,38 +179,40 @@ class CollapsedLinks:
         key = plan, devices.tobytes()
         if key not in self._prepared:
             is_message = plan.num_ranks == 2 and len(plan.rounds) == 1 and len(plan.rounds[0][0].sources) == 1
-            siblings = self._translated(devices) if is_message else self._symmetry.siblings(devices)
+            siblings = self._list_translations(devices) if is_message else self._symmetry.siblings(devices)
             self._check_hosts(siblings)
-            self._prepared[key] = self._on_links(plan, devices, siblings)
+            self._prepared[key] = self._prepare(plan, devices, siblings)
         return self._prepared[key]
 
-    def _translated(self, devices: np.ndarray) -> np.ndarray:
+    def _list_translations(self, devices: np.ndarray) -> np.ndarray:
         return self._symmetry.translated(devices[None, :], np.arange(self._symmetry.size)[:, None])
 
     def _check_hosts(self, siblings: np.ndarray) -> None:
         """Refuse symmetric groups that lie differently on hosts, for which a library would choose different plans."""
         for name, places in (("hosts", self._hosts[siblings]), ("sites", self._sites[siblings])):
             first = (
-                (places[:, :, None] == places[:, None, :]).argmax(2) if places.shape[1] <= 64 else _first_places(places)
+                (places[:, :, None] == places[:, None, :]).argmax(2)
+                if places.shape[1] <= 64
+                else _find_first_on_host(places)
             )
             if (first != first[0]).any():
                 groups = f"symmetric groups, such as {siblings[0].tolist()[:4]} ..."
                 raise CannotCollapse(f"collapse: {groups}, are placed differently on {name}: {HINT}")
 
-    def _on_links(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> _Prepared:
+    def _prepare(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> _Prepared:
         classes = self._symmetry.classes[devices]
         simulated = devices[classes == devices]
         everyone = self._symmetry.translated(simulated[:, None], np.arange(self._symmetry.size)[None, :])
         reduced = quotient(plan, siblings, self._fine.cut_for(devices), self._wires, self._kinds)
         if reduced is None:
             self._check_rotation(plan, devices, siblings)
-            return self._all_together(plan, siblings, everyone)
+            return self._prepare_all_siblings(plan, siblings, everyone)
 
-        def links_of(ranks: np.ndarray) -> np.ndarray:
-            return _links_of(reduced.program, np.isin(reduced.ranks, self._fine.classes[ranks]))
+        def find_links(ranks: np.ndarray) -> np.ndarray:
+            return _find_used_links(reduced.program, np.isin(reduced.ranks, self._fine.classes[ranks]))
 
         ends = np.searchsorted(reduced.ranks, self._fine.classes[everyone])
-        return _Prepared(ends, reduced.links, self._colours_of(siblings, everyone[0], links_of), reduced.program)
+        return _Prepared(ends, reduced.links, self._find_colours(siblings, everyone[0], find_links), reduced.program)
 
     def _check_rotation(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> None:
         """End the run if a plan that cannot be reduced could have been without `rotate`."""
@@ -220,10 +222,10 @@ class CollapsedLinks:
                 self.cannot_rotate = True
                 raise UserError("collapse: an exchange treats the ranks of a host differently")
 
-    def _all_together(self, plan: Plan, siblings: np.ndarray, everyone: np.ndarray) -> _Prepared:
+    def _prepare_all_siblings(self, plan: Plan, siblings: np.ndarray, everyone: np.ndarray) -> _Prepared:
         """Prepare a plan by solving those of all siblings beforehand, transfer by transfer."""
 
-        def links_of(ranks: np.ndarray) -> np.ndarray:
+        def find_links(ranks: np.ndarray) -> np.ndarray:
             groups = siblings[np.isin(siblings[:, 0], ranks)]
             used = [np.zeros(0, np.int64)]
             for step, _ in plan.rounds:
@@ -234,11 +236,11 @@ class CollapsedLinks:
 
         order = np.argsort(siblings.ravel())
         ends = order[np.searchsorted(siblings.ravel(), everyone, sorter=order)]
-        colours = self._colours_of(siblings, everyone[0], links_of)
-        return _Prepared(ends, links_of(siblings.ravel()), colours, None, *self._solved(plan, siblings))
+        colours = self._find_colours(siblings, everyone[0], find_links)
+        return _Prepared(ends, find_links(siblings.ravel()), colours, None, *self._solve_siblings(plan, siblings))
 
-    def _colours_of(
-        self, siblings: np.ndarray, of_class: np.ndarray, links_of: Callable[[np.ndarray], np.ndarray]
+    def _find_colours(
+        self, siblings: np.ndarray, class_ranks: np.ndarray, find_links: Callable[[np.ndarray], np.ndarray]
     ) -> list[tuple[bytes, np.ndarray]]:
         """Return, for each kind of sibling, the translations that lead into it, and the links it uses."""
         kinds: dict[bytes, list[int]] = {}
@@ -247,10 +249,10 @@ class CollapsedLinks:
         colours = []
         for rows in kinds.values():
             ranks = siblings[rows].ravel()
-            colours.append((np.isin(of_class, ranks).tobytes(), links_of(ranks)))
+            colours.append((np.isin(class_ranks, ranks).tobytes(), find_links(ranks)))
         return colours
 
-    def _solved(self, plan: Plan, siblings: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    def _solve_siblings(self, plan: Plan, siblings: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return how long each rank of all siblings takes if nothing else is in flight, and what the links carry."""
         quiet = _Quiet()
         links = Links(self._network, quiet, self._symmetry.num_ranks)  # type: ignore[arg-type]
@@ -259,7 +261,7 @@ class CollapsedLinks:
         def ended(indices: np.ndarray) -> None:
             taken_s[indices] = quiet.env.now
 
-        links.carry(_side_by_side(plan, len(siblings)), siblings.ravel(), ended)
+        links.carry(_put_side_by_side(plan, len(siblings)), siblings.ravel(), ended)
         quiet.env.run()
         return taken_s, links.carried()
 
@@ -338,20 +340,20 @@ class _Quiet:
         return self.env.peek()
 
 
-def _side_by_side(plan: Plan, times: int) -> Plan:
+def _put_side_by_side(plan: Plan, times: int) -> Plan:
     """Return the plan in which this many groups carry out the given one at the same time."""
     shifts = np.repeat(np.arange(times) * plan.num_ranks, [1] * times)
 
-    def of_all(one: Step) -> Step:
-        sources = (shifts[:, None] + one.sources).ravel()
-        return Step(sources, (shifts[:, None] + one.destinations).ravel(), np.tile(one.payload_bytes, times))
+    def repeat_step(step: Step) -> Step:
+        sources = (shifts[:, None] + step.sources).ravel()
+        return Step(sources, (shifts[:, None] + step.destinations).ravel(), np.tile(step.payload_bytes, times))
 
     hosts = None if plan.hosts is None else np.tile(plan.hosts, times)
-    rounds = tuple((of_all(step), repeats) for step, repeats in plan.rounds)
+    rounds = tuple((repeat_step(step), repeats) for step, repeats in plan.rounds)
     return replace(plan, num_ranks=times * plan.num_ranks, rounds=rounds, hosts=hosts)
 
 
-def _links_of(program: Program, sources: np.ndarray) -> np.ndarray:
+def _find_used_links(program: Program, sources: np.ndarray) -> np.ndarray:
     """Return the links over which these ranks of a program send."""
     routes = [np.zeros(0, np.int64)]
     for offsets in program.offsets:
@@ -361,6 +363,6 @@ def _links_of(program: Program, sources: np.ndarray) -> np.ndarray:
     return np.unique(np.concatenate(routes))
 
 
-def _first_places(hosts: np.ndarray) -> np.ndarray:
+def _find_first_on_host(hosts: np.ndarray) -> np.ndarray:
     """Return, for each rank of each group, the index of the first rank on its host."""
     return np.stack([np.unique(row, return_index=True)[1][np.unique(row, return_inverse=True)[1]] for row in hosts])

@@ -99,7 +99,7 @@ def quotient(plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires,
     ]
     if any(table is None for table in tables):
         return None
-    return _assembled(plan, ranks, [table for table in tables if table is not None])
+    return _assemble_quotient(plan, ranks, [table for table in tables if table is not None])
 
 
 @dataclass(frozen=True, eq=False)
@@ -201,7 +201,7 @@ class _Table:
     routes: np.ndarray
 
 
-def _assembled(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Quotient:
+def _assemble_quotient(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Quotient:
     num_ranks = len(ranks)
     rounds = []
     expect = []

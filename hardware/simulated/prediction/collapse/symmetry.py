@@ -51,16 +51,16 @@ class Symmetry:
         places = np.stack(np.unravel_index(np.arange(self.num_ranks), self._shape), 1)  # (ranks, axes)
         moved, first = np.divmod(places, self._steps)
         self.elements = self._number(moved)
-        self.classes = self._rank(first)
+        self.classes = self._find_ranks(first)
         self._places = places
 
     def translated(self, ranks: np.ndarray, elements: np.ndarray) -> np.ndarray:
         """Return ranks moved by the translations of these numbers; shapes are broadcast."""
-        return self._rank((self._places[ranks] + self._vector(elements)) % self._shape)
+        return self._find_ranks((self._places[ranks] + self._find_offsets(elements)) % self._shape)
 
     def moved_back(self, ranks: np.ndarray, elements: np.ndarray) -> np.ndarray:
         """Return ranks moved by the inverse translations."""
-        return self._rank((self._places[ranks] - self._vector(elements)) % self._shape)
+        return self._find_ranks((self._places[ranks] - self._find_offsets(elements)) % self._shape)
 
     def siblings(self, group: np.ndarray) -> np.ndarray:
         """Return a group, first, and its translations, each in ascending order, shape (groups, ranks).
@@ -76,16 +76,16 @@ class Symmetry:
         for first_rank in np.unique(classes):
             if not np.array_equal(np.sort(elements[classes == first_rank]), group_elements):
                 raise CannotCollapse(
-                    f"collapse: ranks {_some(group)} form a group that the mesh does not repeat: {HINT}"
+                    f"collapse: ranks {_abbreviate_ranks(group)} form a group that the mesh does not repeat: {HINT}"
                 )
         if len(group_elements) == self.size:
             return np.sort(group)[None]
         everywhere = np.arange(self.size)
-        first = self._sum(everywhere[:, None], group_elements[None, :]).min(1)
+        first = self._add_translations(everywhere[:, None], group_elements[None, :]).min(1)
         distinct, counts = np.unique(first, return_counts=True)
         if group_elements[0] != 0 or (counts != len(group_elements)).any():
             raise CannotCollapse(
-                f"collapse: ranks {_some(group)} form a group that overlaps with an equivalent one: {HINT}"
+                f"collapse: ranks {_abbreviate_ranks(group)} form a group that overlaps with an equivalent one: {HINT}"
             )
         return np.sort(self.translated(group[None, :], distinct[:, None]), axis=1)
 
@@ -128,18 +128,18 @@ class Symmetry:
             axes += [replace(axis, size=axis.size // step), replace(axis, size=step)] if is_cut else [axis]
         return keeping(Symmetry(axes), hosts, sites)
 
-    def _sum(self, one: np.ndarray, other: np.ndarray) -> np.ndarray:
+    def _add_translations(self, first: np.ndarray, second: np.ndarray) -> np.ndarray:
         moves = np.array(self._moves)
-        digits = [np.stack(np.unravel_index(elements, self._moves), -1) for elements in (one, other)]
+        digits = [np.stack(np.unravel_index(elements, self._moves), -1) for elements in (first, second)]
         return self._number((digits[0] + digits[1]) % moves)
 
-    def _vector(self, elements: np.ndarray) -> np.ndarray:
+    def _find_offsets(self, elements: np.ndarray) -> np.ndarray:
         return np.stack(np.unravel_index(elements, self._moves), -1) * self._steps
 
     def _number(self, moved: np.ndarray) -> np.ndarray:
         return np.ravel_multi_index(tuple(np.moveaxis(moved, -1, 0)), self._moves)
 
-    def _rank(self, places: np.ndarray) -> np.ndarray:
+    def _find_ranks(self, places: np.ndarray) -> np.ndarray:
         return np.ravel_multi_index(tuple(np.moveaxis(places, -1, 0)), self._shape)
 
 
@@ -179,6 +179,6 @@ def _is_one_to_one(before: np.ndarray, after: np.ndarray) -> bool:
     return len(pairs) == len(np.unique(before)) == len(np.unique(pairs[:, 1]))
 
 
-def _some(group: np.ndarray) -> str:
+def _abbreviate_ranks(group: np.ndarray) -> str:
     first_ranks = ", ".join(map(str, group[:4].tolist()))
     return f"[{first_ranks}{', ...' if len(group) > 4 else ''}]"

@@ -142,7 +142,7 @@ class Block:
         ]
         end_before(args, list(kwargs.values()))
         may_replay = blocks.replays and blocks.may_replay and not watchers.must_see_operators()
-        recorded = self._recorded(args, kwargs, parameters) if may_replay else ""
+        recorded = self._find_recording(args, kwargs, parameters) if may_replay else ""
         if isinstance(recorded, str):
             return between_ends(partial(forward, *args, **kwargs), args[0], parameters)
         if self in blocks.called and recorded.backward:
@@ -153,17 +153,17 @@ class Block:
             blocks.player.play(recorded.forward)
             watchers.collect(output := blocks.player.new(recorded.output), 0)
             return output
-        call = _Held(blocks, recorded, parameters, _inputs(args, kwargs))
+        call = _Held(blocks, recorded, parameters, _list_inputs(args, kwargs))
         return _Output.apply(_Replayed.apply(args[0], blocks.anchor, call), call)
 
-    def _recorded(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
+    def _find_recording(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
         library = self.blocks.library
         position = self.blocks.player.position
         if type(args[0]) is not FakeTensor or not all(map(_is_plain, parameters)):
             return "its input or a parameter is of another kind"
         try:
             if self._number is None:
-                self._number = library.numbers.setdefault(self._signature(), len(library.numbers))
+                self._number = library.numbers.setdefault(self._compute_signature(), len(library.numbers))
             other_arguments = Signature(position).of((args[1:], kwargs))
         except NotRepeatable as reason:
             return library.passes.setdefault(str(reason), str(reason))
@@ -189,11 +189,11 @@ class Block:
                 library.by_position.add(key)
         return library.passes[(key, self._positions) if key in library.by_position else key]
 
-    def _signature(self) -> Hashable:
+    def _compute_signature(self) -> Hashable:
         return Signature(self.blocks.player.position).of_forward(self._module, self.__wrapped__)
 
     def _record_dry_run(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
-        inputs = _inputs(args, kwargs)
+        inputs = _list_inputs(args, kwargs)
         if any(tensor is args[0] or tensor.requires_grad for tensor in inputs[1:]):
             return "several of its inputs need gradients"
 
@@ -203,14 +203,14 @@ class Block:
             return self.__wrapped__(*dry_args, **dry_kwargs)
 
         try:
-            before = self._signature()
+            before = self._compute_signature()
             recorded = DryRun(self.blocks.player).record(forward, list(map(Like.of, inputs)), parameters)
-            return recorded if self._signature() == before else "it changes its own attributes"
+            return recorded if self._compute_signature() == before else "it changes its own attributes"
         except NotRepeatable as reason:
             return str(reason)
 
 
-def _inputs(args: tuple, kwargs: dict[str, Any]) -> list[Any]:
+def _list_inputs(args: tuple, kwargs: dict[str, Any]) -> list[Any]:
     if len(args) == 1 and not kwargs:
         return list(args)
     return [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, FakeTensor)]
@@ -219,15 +219,15 @@ def _inputs(args: tuple, kwargs: dict[str, Any]) -> list[Any]:
 class _Held:
     """Holds the memory that a replayed block keeps from its forward pass for its backward pass."""
 
-    def __init__(self, blocks: Blocks, found: BlockPass, parameters: list[Any], inputs: list[Any]) -> None:
+    def __init__(self, blocks: Blocks, recorded: BlockPass, parameters: list[Any], inputs: list[Any]) -> None:
         self.blocks = blocks
-        self.found = found
+        self.found = recorded
         self.parameters = parameters
         self.storages: dict[Release, torch.UntypedStorage] = {
-            number: tensor.untyped_storage() for number, tensor in enumerate(inputs) if number in found.saves
+            number: tensor.untyped_storage() for number, tensor in enumerate(inputs) if number in recorded.saves
         }
         self.stand_in: torch.UntypedStorage | None = None
-        self.saved_bytes = found.forward.net_bytes
+        self.saved_bytes = recorded.forward.net_bytes
 
     def __del__(self) -> None:
         """Free the activations of a pass that never went backward."""
@@ -240,10 +240,10 @@ class _Replayed(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, inputs: torch.Tensor, _: torch.Tensor, held: _Held) -> torch.Tensor:
-        ctx.held = held
+    def forward(ctx: Any, inputs: torch.Tensor, _: torch.Tensor, call: _Held) -> torch.Tensor:
+        ctx.held = call
         ctx.set_materialize_grads(False)
-        held.blocks.player.play(held.found.forward)
+        call.blocks.player.play(call.found.forward)
         with torch._C._DisableTorchDispatch():
             return torch.empty(0)
 
@@ -271,13 +271,13 @@ class _Output(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, _: torch.Tensor, held: _Held) -> torch.Tensor:
-        ctx.held = held
+    def forward(ctx: Any, _: torch.Tensor, call: _Held) -> torch.Tensor:
+        ctx.held = call
         ctx.set_materialize_grads(False)
-        output = held.blocks.player.new(held.found.output)
-        held.stand_in = watchers.collect(output, held.found.collected_bytes)
-        if "output" in held.found.saves:
-            held.storages["output"] = output.untyped_storage()
+        output = call.blocks.player.new(call.found.output)
+        call.stand_in = watchers.collect(output, call.found.collected_bytes)
+        if "output" in call.found.saves:
+            call.storages["output"] = output.untyped_storage()
         return output
 
     @staticmethod

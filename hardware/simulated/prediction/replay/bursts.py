@@ -58,7 +58,7 @@ class Burst:
         self._sizes: dict[Collective, tuple[int, str]] = {}
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
             stretch = list(group)
-            self._steps += [self._run(stretch)] if is_charge else self._exchanges(stretch, launch_s, alone)
+            self._steps += [self._run(stretch)] if is_charge else self._add_exchanges(stretch, launch_s, alone)
 
     def _run(self, charges: list[Any]) -> _Run:
         ready_s = 0.0
@@ -71,7 +71,7 @@ class Burst:
                 operators.append((self.host_s, run_s))
         return _Run(ready_s, total_s, operators)
 
-    def _exchanges(
+    def _add_exchanges(
         self, entries: list[Any], launch_s: float, alone: Callable[[Collective], Alone | None]
     ) -> Iterator[_Exchange]:
         for entry in entries:
@@ -148,14 +148,14 @@ def compiled(
     return compiled_entries
 
 
-def _computes(entry: Entry) -> bool:
+def _is_computing(entry: Entry) -> bool:
     return isinstance(entry, Charge) and entry.run_s > 0
 
 
 def _are_alone(entries: Sequence[Entry], alone: Callable[[Collective], Alone | None]) -> bool:
     """Return whether one stream does all the work, with one group at a time, and no event lies inside a collective."""
     collectives = {entry.collective for entry in entries if isinstance(entry, Start)}
-    busy_streams = {entry.stream for entry in entries if isinstance(entry, Start | Wait) or _computes(entry)}
+    busy_streams = {entry.stream for entry in entries if isinstance(entry, Start | Wait) or _is_computing(entry)}
     if not collectives or len(busy_streams) > 1:
         return False
     pending: set[Collective] = set()

@@ -49,8 +49,8 @@ class TapedMemory(DeviceMemory):
     def sort(self, modules: Iterable[nn.Module]) -> None:
         """Find `kinds` at the end of a step's backward passes, when gradients are complete and activations gone."""
         weights = [weight for module in modules for weight in module._parameters.values() if weight is not None]
-        weight_keys = _keys(weights)
-        gradient_keys = _keys(weight.grad for weight in weights if weight.is_leaf)
+        weight_keys = _collect_storage_keys(weights)
+        gradient_keys = _collect_storage_keys(weight.grad for weight in weights if weight.is_leaf)
         state_bytes = sum(
             nbytes for key, nbytes in self._kept.items() if key not in weight_keys and key not in gradient_keys
         )
@@ -98,7 +98,7 @@ class TapedMemory(DeviceMemory):
             self.recording.changed(key, before_bytes, self._sizes[key])
 
 
-def _keys(tensors: Iterable[Any]) -> set[int]:
+def _collect_storage_keys(tensors: Iterable[Any]) -> set[int]:
     return {storage_key(getattr(tensor, "_local_tensor", tensor)) for tensor in tensors if tensor is not None}
 
 
@@ -182,7 +182,7 @@ class TapedDevice(StreamDevice):
         """Record a collective or a message that fills `tensors`, and `call` it unless this is a dry run."""
         recording = self.writing
         assert recording is not None
-        stream = self._recorded_stream()
+        stream = self._get_stream_for_tape()
         recording.tape.entries.append(
             Post(stream, collective) if isinstance(collective, Message) else Start(stream, collective)
         )
@@ -194,7 +194,7 @@ class TapedDevice(StreamDevice):
     def wait(self, collective: Collective | Message) -> None:
         """Record that the current stream waits for a collective."""
         if (recording := self.writing) is not None:
-            recording.tape.entries.append(Wait(self._recorded_stream(), collective))
+            recording.tape.entries.append(Wait(self._get_stream_for_tape(), collective))
             recording.pending.discard(collective)
 
     def spoil(self, why: str) -> None:
@@ -202,13 +202,13 @@ class TapedDevice(StreamDevice):
         if self.writing is not None:
             self.writing.spoil(why)
 
-    def _recorded_stream(self) -> Stream | None:
+    def _get_stream_for_tape(self) -> Stream | None:
         return None if self.writing is not None and self.writing.is_dry_run else self.current_stream()
 
     @override
     def charge(self, launch_s: float, run_s: float) -> None:
         if (recording := self.writing) is not None and not self._engine.current.uncharged:
-            recording.tape.entries.append(Charge(self._recorded_stream(), launch_s, run_s))
+            recording.tape.entries.append(Charge(self._get_stream_for_tape(), launch_s, run_s))
             if recording.is_dry_run:
                 return
         super().charge(launch_s, run_s)
@@ -266,18 +266,18 @@ class _RecordedWork(dist.Work):
 
     def wait(self, *timeout: Any, **options: Any) -> bool:
         if self._device.writing is not self._recording:
-            return self._real("it waits for earlier work").wait(*timeout, **options)
+            return self._spoil_and_get_work("it waits for earlier work").wait(*timeout, **options)
         self._device.wait(self._collective)
         with self._device.unrecorded():
             return self._work is None or self._work.wait(*timeout, **options)
 
     def is_completed(self) -> bool:
-        return self._real("it depends on the time").is_completed()
+        return self._spoil_and_get_work("it depends on the time").is_completed()
 
     def get_future(self) -> torch.futures.Future:
-        return self._real("it uses futures").get_future()
+        return self._spoil_and_get_work("it uses futures").get_future()
 
-    def _real(self, why: str) -> dist.Work:
-        self._device.spoil(why)
+    def _spoil_and_get_work(self, reason: str) -> dist.Work:
+        self._device.spoil(reason)
         assert self._work is not None
         return self._work

@@ -80,7 +80,7 @@ class DryRun:
             without_python_randomness(self._recording),
         ):
             try:
-                recorded, end = self._forward(forward, likes, anchor)
+                recorded, end = self._record_forward(forward, likes, anchor)
                 if end is not None:
                     self._found = recorded
                     self._backward(end, [anchor] if first_input.requires_grad else [], parameters)
@@ -92,10 +92,10 @@ class DryRun:
                 raise NotRepeatable("it keeps tensors")
         return recorded
 
-    def _forward(
+    def _record_forward(
         self, forward: Callable[..., Any], likes: Sequence[Like], anchor: torch.Tensor
     ) -> tuple[BlockPass, Any]:
-        inputs = _Ends.apply(anchor, partial(self._watch, 0, likes[0]), self._input_gradient)
+        inputs = _Ends.apply(anchor, partial(self._watch, 0, likes[0]), self._note_input_gradient)
         version = inputs._version
         recording = self._recording
         before_bytes = watchers.collected_bytes()
@@ -118,7 +118,9 @@ class DryRun:
             dense = torch.empty(output.shape, dtype=output.dtype, device="meta")
             recorded.gradient = recorded.output._replace(stride=dense.stride(), offset=0, storage_bytes=dense.nbytes)
             scalar = Like.of(anchor).new
-            end = _Ends.apply(output, scalar, partial(_ignoring, partial(self._watch, "gradient", recorded.gradient)))
+            end = _Ends.apply(
+                output, scalar, partial(_make_ignoring_gradient, partial(self._watch, "gradient", recorded.gradient))
+            )
         del inputs, output
         recorded.saves = {name for name, storage in self._watched.items() if storage() is not None}
         recording.tape = Tape()
@@ -126,7 +128,8 @@ class DryRun:
 
     def _backward(self, end: torch.Tensor, anchors: list[torch.Tensor], parameters: Sequence[torch.Tensor]) -> None:
         hooks = [
-            parameter.register_hook(partial(self._complete, number)) for number, parameter in enumerate(parameters)
+            parameter.register_hook(partial(self._note_parameter_gradient, number))
+            for number, parameter in enumerate(parameters)
         ]
         try:
             with torch.autocast("cpu", enabled=False):
@@ -135,20 +138,20 @@ class DryRun:
             for hook in hooks:
                 hook.remove()
 
-    def _watch(self, name: Release, like: Like) -> torch.Tensor:
-        tensor = like.new()
+    def _watch(self, name: Release, layout: Like) -> torch.Tensor:
+        tensor = layout.new()
         self._player.device.memory.seen(tensor)  # so that an operator that returns it does not allocate it
         self._recording.hand_over(storage_key(tensor))
         self._recording.tape.peak_bytes = 0
         self._watched[name] = weakref.ref(tensor.untyped_storage(), lambda _: self._cut(name))
         return tensor
 
-    def _complete(self, number: int, gradient: torch.Tensor | None) -> None:
+    def _note_parameter_gradient(self, number: int, gradient: torch.Tensor | None) -> None:
         if gradient is not None:
             self._hand_over(gradient)
             self._cut((number, Like.of(gradient), matmul_s(gradient)))
 
-    def _input_gradient(self, gradient: torch.Tensor | None) -> None:
+    def _note_input_gradient(self, gradient: torch.Tensor | None) -> None:
         if gradient is not None and self._found is not None:
             self._hand_over(gradient)
             self._found.input_gradient = Like.of(gradient)
@@ -178,7 +181,7 @@ def without_python_randomness(recording: Recording) -> Iterator[None]:
         recording.spoil("it draws random numbers in Python")
 
 
-def _ignoring(make: Callable[[], torch.Tensor], _: object) -> torch.Tensor:
+def _make_ignoring_gradient(make: Callable[[], torch.Tensor], _: object) -> torch.Tensor:
     return make()
 
 

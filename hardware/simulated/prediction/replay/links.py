@@ -107,7 +107,7 @@ class ReservedLinks(CollapsedLinks):
                 is_message = plan.num_ranks == 2 and len(plan.rounds) == 1 and len(plan.rounds[0][0].sources) == 1
                 if reserved.isdisjoint(self._prepared[key].links.tolist()) and (is_message or rank not in devices):
                     continue
-                if len(overlaps := _overlapping(windows, np.array(uses).reshape(-1, 2))):
+                if len(overlaps := _find_overlaps(windows, np.array(uses).reshape(-1, 2))):
                     if not (is_message and between_s):
                         return False
                     met_s[rank] += np.diff(overlaps).sum() * between_s / np.diff(windows).sum()
@@ -123,18 +123,18 @@ class ReservedLinks(CollapsedLinks):
             return
         uses = self._uses[plan, devices.tobytes()]
 
-        def noted(indices: np.ndarray) -> None:
+        def note_end(indices: np.ndarray) -> None:
             uses.append((begin_s, self._env.now))
             ended(indices)
 
-        super().carry(plan, devices, noted)
+        super().carry(plan, devices, note_end)
 
     def _has_carried(self, plan: Plan, devices: np.ndarray) -> bool:
         """Return whether a plan has been carried before, so that `verdict` knows its links."""
         return (plan, devices.tobytes()) in self._uses
 
 
-def _overlapping(windows: np.ndarray, uses: np.ndarray) -> np.ndarray:
+def _find_overlaps(windows: np.ndarray, uses: np.ndarray) -> np.ndarray:
     """Return the uses that overlap a window. Both have shape (intervals, 2); windows begin and end in order."""
     following = np.searchsorted(windows[:, 1], uses[:, 0] * (1 + ROUNDING), "right")
     begins_s = np.append(windows[:, 0], np.inf)[following]

@@ -132,12 +132,16 @@ class _ReplayedStage(StagePasses):
         if self._replayed[micro_batch]:
             return self._play(part)
         with passes.running(not self._splits_backward):  # a split backward pass walks through the graph of the blocks
-            return self._record(part, compute) if is_usual and part not in self._parts else _written(compute)
+            return (
+                self._record(part, compute)
+                if is_usual and part not in self._parts
+                else _compute_and_end_kernel(compute)
+            )
 
     def _record(self, part: str, compute: Callable[[], Result]) -> Result:
         with self._passes.recording() as recording:
-            result = _written(compute)
-            described = _described(result, recording)
+            result = _compute_and_end_kernel(compute)
+            described = _describe_tensors(result, recording)
         self._parts[part] = recording.spoiled or (recording.tape, described)
         return result
 
@@ -149,25 +153,25 @@ class _ReplayedStage(StagePasses):
         assert not isinstance(recorded, str)
         player.play(recorded[0], is_pass=True)
 
-        def made(like: Any) -> Any:
-            if isinstance(like, Like):
-                return player.new(like).requires_grad_(like.requires_grad)
-            return None if like is None else tuple(map(made, like))
+        def make_tensors(description: Any) -> Any:
+            if isinstance(description, Like):
+                return player.new(description).requires_grad_(description.requires_grad)
+            return None if description is None else tuple(map(make_tensors, description))
 
-        return made(recorded[1])
+        return make_tensors(recorded[1])
 
 
-def _written(compute: Callable[[], Result]) -> Result:
+def _compute_and_end_kernel(compute: Callable[[], Result]) -> Result:
     result = compute()
     end_before(result)
     return result
 
 
-def _described(result: Any, recording: Recording) -> Any:
+def _describe_tensors(result: Any, recording: Recording) -> Any:
     """Return the descriptions of the tensors in a result, in tuples like its own; None for anything else."""
     if isinstance(result, torch.Tensor):
         if not (is_fake(result) and recording.hand_over(storage_key(result))):
             recording.spoil("the pass returns a tensor that it did not allocate")
             return None
         return Like.of(result)
-    return tuple(_described(part, recording) for part in result) if isinstance(result, tuple) else None
+    return tuple(_describe_tensors(part, recording) for part in result) if isinstance(result, tuple) else None

@@ -104,7 +104,7 @@ class Player:
             recording.tape.entries += [type(entry)(entry[0] or current, *entry[1:]) for entry in tape.entries]
         device.writing = None
         try:
-            self._issue(self._compiled(tape, is_pass and self._reserves), current)
+            self._issue_entries(self._compiled(tape, is_pass and self._reserves), current)
         finally:
             device.issue_to(current)
             device.writing = recording
@@ -113,16 +113,16 @@ class Player:
         if not self.device.pace.is_even:
             return tape.entries
         if (key := (reserves, reserves and self._fabric.links.is_long_run)) not in tape.compiled:
-            tape.compiled[key] = compiled(tape.entries, self.device.launch_s, self._alone if reserves else None)
+            tape.compiled[key] = compiled(tape.entries, self.device.launch_s, self._time_alone if reserves else None)
         return tape.compiled[key]
 
-    def _issue(self, entries: list[Burst | Entry], current: Stream) -> None:
+    def _issue_entries(self, entries: list[Burst | Entry], current: Stream) -> None:
         device = self.device
         begun = self._begun
         for entry in entries:
             stream = entry.stream or current
             if isinstance(entry, Burst):
-                self._burst(entry, stream)
+                self._issue_burst(entry, stream)
                 continue
             device.issue_to(stream)
             if isinstance(entry, Charge):
@@ -136,7 +136,7 @@ class Player:
             elif isinstance(entry, Post):
                 begun[entry.message] = self._group(entry.message)._messages.post_on(*entry.message.arguments)
             elif isinstance(entry, Pass):
-                self._issue(self._compiled(entry.tape, self._reserves), stream)
+                self._issue_entries(self._compiled(entry.tape, self._reserves), stream)
             elif isinstance(entry, Wait):
                 begun[entry.collective].wait()
             elif isinstance(entry, Record):
@@ -144,7 +144,7 @@ class Player:
             else:
                 stream.put(begun[entry.event])
 
-    def _burst(self, burst: Burst, stream: Stream) -> None:
+    def _issue_burst(self, burst: Burst, stream: Stream) -> None:
         engine = self.device.engine
         fabric = self._fabric
         host_s = engine.current.now()
@@ -162,7 +162,7 @@ class Player:
     def _group(self, collective: Collective | Message) -> Any:
         return list(self._world.pg_map)[collective.group]
 
-    def _alone(self, collective: Collective) -> Alone | None:
+    def _time_alone(self, collective: Collective) -> Alone | None:
         """Return what a collective takes alone; see `ReservedLinks.alone`."""
         key = collective.group, collective.kind, collective.payload_bytes, collective.root, collective.call.targets
         if key not in self._alone_by_call:

@@ -108,7 +108,7 @@ class Replay:
             passes = getattr(thread, "passes", None)
             return passes is not None and passes.in_pass and passes.blocks.called is None
 
-        def outermost(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
+        def call_outermost(module: nn.Module, /, *args: Any, **kwargs: Any) -> Any:
             passes = thread.passes
             blocks = thread.passes.blocks
             blocks.find(module)
@@ -123,16 +123,16 @@ class Replay:
         def is_recording() -> bool:
             return hasattr(thread, "passes") and thread.passes.player.device.writing is not None
 
-        def recorded(group: SimulatedGroup, /, *args: Any, **kwargs: Any) -> Any:
+        def record_meet(group: SimulatedGroup, /, *args: Any, **kwargs: Any) -> Any:
             return thread.passes.player.meet(meet, group, *args, **kwargs)
 
-        def posted(messages: Messages, /, *args: Any) -> Any:
+        def record_post(messages: Messages, /, *args: Any) -> Any:
             return thread.passes.player.post(post, messages, *args)
 
         with (
-            replaced(Messages, {"post_on": posted}, is_recording),
-            replaced(nn.Module, {"__call__": outermost}, is_outermost),
-            replaced(SimulatedGroup, {"_meet": recorded}, is_recording),
+            replaced(Messages, {"post_on": record_post}, is_recording),
+            replaced(nn.Module, {"__call__": call_outermost}, is_outermost),
+            replaced(SimulatedGroup, {"_meet": record_meet}, is_recording),
             rare_full_collections(),  # hosts issue whole steps ahead of their devices
         ):
             yield
@@ -155,6 +155,6 @@ class Replay:
         finally:
             del self._thread.passes
 
-    def _give_up(self, why: str) -> NoReturn:
-        self.gave_up = why
-        self._machine.engine.fail(f"replay has given up: {why}")
+    def _give_up(self, reason: str) -> NoReturn:
+        self.gave_up = reason
+        self._machine.engine.fail(f"replay has given up: {reason}")

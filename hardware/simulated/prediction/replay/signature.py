@@ -42,7 +42,7 @@ class Signature:
             NotRepeatable: if it refers to something whose content cannot be compared.
         """
         self._seen[id(module)] = 0, module
-        return self._module(module, {"forward"}), self.of(forward)
+        return self._describe_module(module, {"forward"}), self.of(forward)
 
     def of(self, thing: Any) -> Hashable:
         """Describe an object; see `of_forward`."""
@@ -61,14 +61,16 @@ class Signature:
         if len(self._seen) > _MOST_OBJECTS:
             raise NotRepeatable("it refers to too many objects")
         self._seen[id(thing)] = len(self._seen), thing
-        return self._object(thing)
+        return self._describe_object(thing)
 
-    def _object(self, thing: Any) -> Hashable:
+    def _describe_object(self, thing: Any) -> Hashable:
         if isinstance(thing, FakeTensor):
             layout = Like.of(thing)  # parameters may lie anywhere in one flat vector
             return layout._replace(offset=0, storage_bytes=0) if isinstance(thing, nn.Parameter) else layout
         if isinstance(thing, nn.Module):
-            return self._module(thing, set()), *[self.of(list(getattr(thing, name).values())) for name in _HOOKS]
+            return self._describe_module(thing, set()), *[
+                self.of(list(getattr(thing, name).values())) for name in _HOOKS
+            ]
         if isinstance(thing, dist.ProcessGroup):
             return dist.ProcessGroup, self._position(thing), thing.size()
         if isinstance(thing, partial):
@@ -84,7 +86,7 @@ class Signature:
             return type(thing), self.of(vars(thing))
         return _Same(thing)
 
-    def _module(self, module: nn.Module, left_out: set[str]) -> Hashable:
+    def _describe_module(self, module: nn.Module, left_out: set[str]) -> Hashable:
         names = sorted(vars(module).keys() - _OF_EVERY_MODULE - left_out - {POSITION})
         kind: Any = type(module)
         if left_out and is_sharded(module):  # FSDP gives it a class of its own and state, which only its hooks use

@@ -57,9 +57,9 @@ class SolvedLinks(Links):
         return carried
 
     @override
-    def _lockstep_s(self, made: Program) -> float | None:
-        taken_s = self.solved(made)[0]
-        return None if taken_s is None else taken_s - made.plan.setup_s
+    def _lockstep_s(self, program: Program) -> float | None:
+        taken_s = self.solved(program)[0]
+        return None if taken_s is None else taken_s - program.plan.setup_s
 
     @override
     def _finish_alone(self, alone: _Alone) -> None:
