@@ -78,25 +78,27 @@ class Player(Follower):
         period = int(self._profile.metrics.get("predicted/period", 1))
         if not (steps_done := (self.steps_before or 0) % period):
             return rank.sizes
-        calls = {site: list(zip(rank.steps[site], sizes, strict=True)) for site, sizes in rank.sizes.items()}
-        return {
-            site: [size for step, size in site_calls if steps_done < step <= period or not step]
-            + [size for step, size in site_calls if step]
-            for site, site_calls in calls.items()
-        }
+        resumed_sizes = {}
+        for site, sizes in rank.sizes.items():
+            calls = list(zip(rank.steps[site], sizes, strict=True))
+            # The calls before the first step (step 0) and the rest of the current period precede the recorded steps.
+            first_sizes = [size for step, size in calls if step == 0 or steps_done < step <= period]
+            resumed_sizes[site] = first_sizes + [size for step, size in calls if step != 0]
+        return resumed_sizes
 
     def _check_calls(self, rank: int) -> None:
         """Refuse a step whose number of calls matches no step of the large model: its sizes cannot be matched."""
         calls = self._calls[rank]
         steps = self._profile.ranks[rank].steps
-        for site in calls.keys() & steps.keys() - self._checked[rank] if self.steps_before is not None else ():
+        unchecked = set() if self.steps_before is None else calls.keys() & (steps.keys() - self._checked[rank])
+        for site in unchecked:
             self._checked[rank].add(site)
-            if calls[site] not in (large_counts := Counter(steps[site]).values()):
+            large_counts = Counter(steps[site]).values()
+            if calls[site] not in large_counts:
                 name = getattr(site[0], "co_qualname", "")
-                difference = f"{name} communicates {calls[site]} times in a step, and {max(large_counts)} times with the large model"
-                raise UserError(
-                    f"timed_as cannot match the sizes of messages, since {difference}: send one flat vector"
-                )
+                counts = f"{calls[site]} times in a step, and {max(large_counts)} times with the large model"
+                reason = f"{name} communicates {counts}"
+                raise UserError(f"timed_as cannot match the sizes of messages, since {reason}: send one flat vector")
         calls.clear()
 
     @contextmanager
@@ -135,6 +137,8 @@ class Player(Follower):
             rest_s = rest_s - cost.overlapped_s + compute_s - alone_s
             communicating_s = compute_s - alone_s
         activity.charge(max(compute_s, alone_s + rest_s))
+
+        # Enter the times and the bytes into the rank's accounts.
         computing = device.account.computing
         if isinstance(device, StreamDevice):
             stream = device.current_stream()

@@ -153,9 +153,8 @@ class Recorder(Follower):
             peak_bytes = rank.place.timelines.memory.peak_bytes
             profiles[number] = RankProfile(costs, dict(rank.sizes), peak_bytes, dict(rank.steps))
         groups = self._groups[True] | (set() if is_marked else self._groups[False])
-        return Profile(
-            [profiles[representative] for representative in self._classes], frozenset(groups), execution.metrics
-        )
+        rank_profiles = [profiles[representative] for representative in self._classes]
+        return Profile(rank_profiles, frozenset(groups), execution.metrics)
 
     def _find_refusal(self, execution: Execution, is_marked: bool) -> UserError | None:
         name = type(self._algorithm).__name__

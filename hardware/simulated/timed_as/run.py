@@ -45,9 +45,10 @@ def execute(hardware: Description, program: Program, progress: Callable[[int], N
     if algorithm.synchronous:
         player.steps_before = attempt.start.updates if attempt.start else 0
     rescaled = replace(hardware, compute=scale_device(hardware.compute), compute_from_rank=compute_from_rank)
-    execution = rescaled.followed(
-        replace(program, attempt=replace(attempt, settings=checkpoint_settings)), progress, player
-    )
+    rescaled_program = replace(program, attempt=replace(attempt, settings=checkpoint_settings))
+    execution = rescaled.followed(rescaled_program, progress, player)
+
+    # Memory and the errors of the prediction are those of the large model.
     peaks = [rank.peak_bytes for rank in profile.ranks]
     execution.workers = [replace(worker, device_peak_bytes=peaks[worker.rank]) for worker in execution.workers]
     execution.metrics = {key: value for key, value in execution.metrics.items() if not key.startswith("mem/")}
@@ -66,11 +67,9 @@ def profile_of(hardware: Description, large: Program) -> Profile:
     network = hardware.network
     even = hardware.even()
     profile = _predict_profile(even, large)
-    links = (
-        _find_links_inside(network, hardware.workers_offered, list(profile.groups))
-        if network != even.network
-        else set()
-    )
+    if network == even.network:
+        return profile
+    links = _find_links_inside(network, hardware.workers_offered, list(profile.groups))
     for link in links & network.changes.keys():
         if any(network.changes[link]):
             rule = f"must change {link} only at time 0, since it carries collectives that are timed as a whole"
@@ -84,6 +83,7 @@ def profile_of(hardware: Description, large: Program) -> Profile:
 
 
 def _predict_profile(hardware: Description, program: Program) -> Profile:
+    """Return the profile of a program. It is predicted once in a process, whatever the learning rate."""
     key = repr((hardware, replace(program.algorithm, learning_rate=1.0), program.problem))
     if key not in _profiles:
         recorder = Recorder(program)
@@ -96,8 +96,12 @@ def _predict_profile(hardware: Description, program: Program) -> Profile:
 
 def _find_links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[int, ...]]) -> set[str]:
     """Return the links that these groups may use, and the links of symmetric groups that were not simulated."""
-    scopes = np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)
-    scope = next(labels for labels in scopes if not any(np.ptp(labels[[*group]]) for group in groups))
+    # Find the narrowest scope that no group crosses: a device, a host, a site or the whole cluster.
+    for scope in (np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)):
+        if all(np.ptp(scope[list(group)]) == 0 for group in groups):
+            break
     pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))
     wires = network.wires(num_ranks)
-    return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0} if len(pairs) else set()
+    if len(pairs) == 0:
+        return set()
+    return {wires.names[link] for link in np.unique(wires.route(*pairs.T)) if link >= 0}

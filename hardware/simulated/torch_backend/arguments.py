@@ -86,7 +86,8 @@ def check_memory(operation: str, tensor: Tensor, library: str) -> None:
         raise RuntimeError(
             f"{operation}: gloo refuses {described(tensor)} (Invalid scalar type): give it another dtype"
         )
-    if tensor.is_contiguous() or (_is_dense(tensor) and (library == "nccl" or operation in _DENSE)):
+    takes_any_order = library == "nccl" or operation in _DENSE
+    if tensor.is_contiguous() or (_is_dense(tensor) and takes_any_order):
         return
     remedy = f"give it a contiguous copy of {described(tensor)}, whose strides are {tensor.stride()}"
     if library == "nccl":

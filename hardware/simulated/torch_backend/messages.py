@@ -92,11 +92,7 @@ class Messages:
 
     def batch(self, operations: list[dist.P2POp]) -> list[dist.Work]:
         """Begin the messages of `batch_isend_irecv`. Those over NCCL begin together and have one handle."""
-        direct = [
-            operation
-            for operation in operations
-            if self._goes_over_nccl(operation.tensor, operation.group_peer, operation.tag)
-        ]
+        direct = [op for op in operations if self._goes_over_nccl(op.tensor, op.group_peer, op.tag)]
         other_works = {operation: routes.begin(operation) for operation in operations if operation not in direct}
         self.begin_batch()
         try:
@@ -104,11 +100,9 @@ class Messages:
                 routes.begin(operation)
         finally:
             batch_work = self.end_batch()
-        return (
-            [batch_work]
-            if self.rules is not None and not other_works
-            else [other_works.get(operation, batch_work) for operation in operations]
-        )
+        if self.rules is not None and not other_works:
+            return [batch_work]
+        return [other_works.get(operation, batch_work) for operation in operations]
 
     def begin_batch(self) -> None:
         """Let the following messages over NCCL begin together."""
@@ -133,7 +127,8 @@ class Messages:
     def _choose_route(self, tensor: torch.Tensor, peer: int | None, tag: int) -> Route:
         if not self._goes_over_nccl(tensor, peer, tag):
             return "plain" if self.routes is None else "host"
-        return "group" if self._batch is not None or (self.rules is not None and self.rules.is_eager) else "pair"
+        is_eager = self.rules is not None and self.rules.is_eager
+        return "group" if self._batch is not None or is_eager else "pair"
 
     def _overlap_copy(self, sends: bool, part: Part, tensor: torch.Tensor, source: Callable[[], int]) -> dist.Work:
         """Begin a message through the host whose copy stops neither the host nor the device."""

@@ -69,7 +69,7 @@ class _Chunks:
     def __init__(self, tensor: torch.Tensor, num_chunks: int, dim: int) -> None:
         self._tensor = tensor
         self._dim = dim
-        self._size = -(-tensor.size(dim) // num_chunks)
+        self._size = (tensor.size(dim) + num_chunks - 1) // num_chunks
 
     def __getitem__(self, number: int) -> torch.Tensor:
         begin = number * self._size

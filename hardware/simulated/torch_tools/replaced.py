@@ -52,9 +52,9 @@ def _make_switching_class(outside: type, make: Callable, inside_class: type) -> 
             return make(*arguments, **options) if cls is replacement else super().__call__(*arguments, **options)
 
         def __instancecheck__(cls, thing: object) -> bool:
-            return (
-                isinstance(thing, (outside, inside_class)) if cls is replacement else super().__instancecheck__(thing)
-            )
+            if cls is replacement:
+                return isinstance(thing, (outside, inside_class))
+            return super().__instancecheck__(thing)
 
     replacement: type = Chosen(outside.__name__, (outside,), {"__doc__": outside.__doc__})
     return replacement

@@ -32,4 +32,5 @@ def narrow_table(operator: Any, inputs: tuple, output: Any) -> tuple[tuple, Any]
         return inputs, output
     table, indices = touched
     rows = table.detach()[: indices.numel()]
-    return tuple(rows if argument is table else argument for argument in inputs), rows if output is table else output
+    narrowed_inputs = tuple(rows if argument is table else argument for argument in inputs)
+    return narrowed_inputs, rows if output is table else output
