@@ -1,5 +1,6 @@
 """Measures how fast a core reads its caches, and how fast all cores together read memory."""
 
+import math
 import time
 from collections.abc import Iterator, Sequence
 from threading import Barrier
@@ -13,7 +14,8 @@ from harness.calibration.memory import cache_size
 
 LEVELS = {2: "second", 3: "third"}  # the names of cache levels
 AT_LEAST = 1 << 22  # the fewest elements to move in one measurement
-LARGE, PASSES = 1 << 25, 8  # the total number of elements over all cores; each core's passes over its part
+LARGE = 1 << 25  # the total number of elements over all cores
+PASSES = 8  # each core's passes over its part
 
 
 def constants(cpus: Sequence[int]) -> Iterator[Constant]:
@@ -42,7 +44,7 @@ def _time_negation(length: int) -> float:
     """Return the seconds to negate a tensor with this many elements."""
     torch.set_num_threads(1)
     numbers = torch.ones(length)
-    num_calls = min(1000, -(-AT_LEAST // length))
+    num_calls = min(1000, math.ceil(AT_LEAST / length))
     negated = torch.empty_like(numbers)
     return warm_s(lambda: [torch.neg(numbers, out=negated) for _ in range(num_calls)]) / num_calls
 

@@ -61,9 +61,8 @@ def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress)
     components = _make_components()
     metrics = twins.measured(hardware, components["algorithm"], components["problem"], loops.ENDLESS)
     with closing(Deadlines(progress.say)) as deadlines:
-        link_constants, error = deadlines.call(
-            "fitting the link", partial(link.fit_link, link.read_timings(metrics)), FIT_S
-        )
+        fit_link = partial(link.fit_link, link.read_timings(metrics))
+        link_constants, error = deadlines.call("fitting the link", fit_link, FIT_S)
     with TemporaryDirectory(prefix="twinclock-") as temporary, stored_calibration.at(Path(temporary, "host.yaml")):
         host_constants = calibrate(progress, chosen=HOST_PARTS)
     origin = f"{processor()}, measured on {hosts} on {datetime.date.today()}"

@@ -42,7 +42,9 @@ def write_cluster(
 
 def list_clusters(folders: Sequence[str]) -> list[str]:
     """Return the names of the calibrated clusters in the folders of --config-dir, in alphabetical order."""
-    paths = [path for folder in folders for path in Path(folder).glob("hardware/*.yaml") if path.is_file()]
+    paths: list[Path] = []
+    for folder in folders:
+        paths += filter(Path.is_file, Path(folder).glob("hardware/*.yaml"))
     names = []
     for path in sorted(paths, key=lambda path: path.stem):
         with suppress(OSError, LookupError, TypeError, ValueError, yaml.YAMLError):  # it is another kind of file

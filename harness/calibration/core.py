@@ -24,7 +24,8 @@ CHUNK = 8192  # samples per kernel call, as in a usual run
 TRIALS = 3
 REPETITIONS = 15
 SIDE = 1024  # rows and columns of the matrices whose matmul is timed
-LITTLE, LITTLES = 8, 2000  # the elements of the smallest operator; the number of its calls that are timed
+LITTLE = 8  # the elements of the smallest operator
+LITTLES = 2000  # the number of its calls that are timed
 LARGE = 1 << 25  # elements of the largest operator that is timed
 
 

@@ -105,9 +105,8 @@ class Deadlines:
 
     def _call_with_deadline(self, name: str, measure: Callable[[], Any], first_s: float) -> Any:
         longest_s = self._longest_s.get(name)
-        result, took_s = self._call_in_process(
-            measure, first_s if longest_s is None else max(LEAST_S, MARGIN * longest_s)
-        )
+        limit_s = first_s if longest_s is None else max(LEAST_S, MARGIN * longest_s)
+        result, took_s = self._call_in_process(measure, limit_s)
         self._longest_s[name] = max(took_s / self._slowness, longest_s or 0.0)
         return result
 

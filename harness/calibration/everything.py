@@ -49,18 +49,16 @@ class Calibration:
         if not is_linux():
             self._deadlines.say("note: only Linux can bind threads to cores, so this calibration is rougher than there")
         is_quick = earlier is not None
-        if find_default_transport() == "gloo":
-            chosen = chosen - {parts.SHARED}
-        self._chosen = chosen
+        self._chosen = chosen - {parts.SHARED} if find_default_transport() == "gloo" else chosen
         self._earlier = earlier or Stored([], frozenset())
         self._sizes = [*memory.read_sizes(topology), *seats(machine)]
-        if parts.SIBLINGS in chosen:
+        if parts.SIBLINGS in self._chosen:
             self._sizes += self._deadlines.call("measuring hyperthreads", partial(memory.measure_siblings, topology))
-        if parts.CACHES in chosen:
+        if parts.CACHES in self._chosen:
             measure = partial(memory.measure_main_memory, topology, is_quick)
             self._sizes += self._deadlines.call("measuring main memory", measure)
-        transport = find_default_transport() if parts.SHARED in chosen | self._earlier.parts else "gloo"
-        self.rounds = Rounds(topology, machine.workers_offered, self._deadlines, chosen, is_quick, transport)
+        transport = find_default_transport() if parts.SHARED in self._chosen | self._earlier.parts else "gloo"
+        self.rounds = Rounds(topology, machine.workers_offered, self._deadlines, self._chosen, is_quick, transport)
         self._machine = machine
         self._lost_fracs: list[float] = []
 

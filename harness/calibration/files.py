@@ -161,7 +161,11 @@ def _nest_lines(constants: Sequence[Constant]) -> dict[str, Any]:
 def _indent_lines(node: Mapping[str, Any]) -> Iterator[str]:
     """Yield the YAML of nested mappings, whose leaves are whole lines."""
     for key, child in node.items():
-        yield from [child] if isinstance(child, str) else [f"{key}:", *(f"  {line}" for line in _indent_lines(child))]
+        if isinstance(child, str):
+            yield child
+        else:
+            yield f"{key}:"
+            yield from (f"  {line}" for line in _indent_lines(child))
 
 
 def _find_unit(key: str) -> str:

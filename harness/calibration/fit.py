@@ -49,7 +49,7 @@ class Fit:
 
     def described(self) -> Iterator[Constant]:
         """Yield the constants, each with the quality of the fit."""
-        cases = f"{len(self.errors)} case{'s' * (len(self.errors) > 1)}"
+        cases = f"{len(self.errors)} {'cases' if len(self.errors) > 1 else 'case'}"
         how = f"fitted to {cases}, at worst {self.errors[self.worst]:+.0%} ({self.worst})"
         for name, value in self.constants.items():
             yield Constant(name, value, how, self.spreads[name], self.usual_error)
@@ -87,21 +87,19 @@ def fit(
         predicted = model(constants(scaled))
         return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - log_times
 
+    # The constants are solved in units of their typical values: for all rounds together, and for each round alone.
     repeated = list(measured) if len(rounds) >= SPREAD_ROUNDS else []
     solution, *round_solutions = (
         least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(log_times,))
         for log_times in np.log([usual(measured), *repeated])
     )
-    ranges = map(middle_half, np.transpose([round_solution.x for round_solution in round_solutions]))
+    round_values = np.transpose([round_solution.x for round_solution in round_solutions])  # (constants, rounds)
     spreads: dict[str, float | None] = dict.fromkeys(names)
-    spreads |= {
-        name: half / float(at) for name, half, at in zip(names, ranges, solution.x, strict=False) if at > NOTHING
-    }
-    return Fit(
-        constants(np.where(solution.x > NOTHING, solution.x, 0.0)),
-        spreads,
-        dict(zip(cases, np.expm1(solution.fun).tolist(), strict=True)),
-    )
+    for name, values, scaled in zip(names, round_values, solution.x, strict=False):
+        if scaled > NOTHING:
+            spreads[name] = middle_half(values) / float(scaled)
+    case_errors = dict(zip(cases, np.expm1(solution.fun).tolist(), strict=True))
+    return Fit(constants(np.where(solution.x > NOTHING, solution.x, 0.0)), spreads, case_errors)
 
 
 def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]) -> Model:
@@ -120,9 +118,9 @@ def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]
         slopes[name] = {case: (there_s[case] - here_s[case]) / change for case in here_s}
 
     def predict(constants: Mapping[str, float]) -> Seconds:
-        return {
-            case: seconds + sum((constants[name] - around[name]) * slopes[name][case] for name in around)
-            for case, seconds in here_s.items()
-        }
+        times_s = {}
+        for case, seconds in here_s.items():
+            times_s[case] = seconds + sum((constants[name] - around[name]) * slopes[name][case] for name in around)
+        return times_s
 
     return predict

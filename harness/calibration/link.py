@@ -96,6 +96,7 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
         median = partial(np.median, axis=0)
         return loops.fitted(timings.rounds, partial(simulate, timed, fixed), guess, most, median, passes=3)
 
+    # The large messages decide the bandwidth. With that bandwidth, all cases decide the other constants.
     large = {case: cases[case] for case in _LARGE_CASES}
     large_fit = fit(large, _GUESS, {BYTE: medians_s["large swap"] / timings.large_bytes, _LATENCY: _GUESS[_LATENCY]})
     byte_cost = {BYTE: large_fit.constants[BYTE]}

@@ -116,9 +116,8 @@ def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None 
     is_real = machine.kind == "real"
     algorithm = Loops(1.0, BATCH, loops, length or (REAL if is_real else SIMULATED), is_real)
     metrics = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
-    blocks_s = [
-        metrics[f"{case}, block {block}_mean"] for block, case in product(range(algorithm.length.blocks), loops)
-    ]
+    blocks = product(range(algorithm.length.blocks), loops)
+    blocks_s = [metrics[f"{case}, block {block}_mean"] for block, case in blocks]
     if is_real:
         probes_s = [metrics[f"{PROBE} {number}_mean"] for number in range(len(blocks_s) + 1)]
         blocks_s = rescale_blocks(blocks_s, probes_s)

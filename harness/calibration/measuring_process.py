@@ -34,9 +34,8 @@ class MeasuringProcess:
     def __init__(self) -> None:
         self.connection, child_end = Pipe()
         path = [os.path.abspath(folder) for folder in sys.path]
-        code = (
-            f"{BEGIN}; sys.path += {path!r}; from {__name__} import serve; serve({child_end.fileno()}, {os.getpid()})"
-        )
+        call = f"serve({child_end.fileno()}, {os.getpid()})"
+        code = f"{BEGIN}; sys.path += {path!r}; from {__name__} import serve; {call}"
         with child_end:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-c", code],

@@ -11,6 +11,7 @@ by d / (2 - q) misses and d q clashes: two equations at two n (`HOT` and `WARM`)
 clash for an atomic addition comes from a third n in between (`MIXED`), since misses there cost the same.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import combinations
@@ -31,11 +32,10 @@ from harness.kernels.native import SPINS
 from harness.terminal.numbers import written
 
 TOUCHED = 64  # the number of cache lines that an update reads and then writes
-HOT, MIXED, WARM = (
-    64,
-    512,
-    4096,
-)  # numbers of lines that two cores share, from always to seldom contended; all fit into a core's cache
+# The numbers of lines that two cores share, from always to seldom contended. All fit into a core's cache.
+HOT = 64
+MIXED = 512
+WARM = 4096
 UPDATES = 128  # the number of updates in a round
 ROUNDS = 60
 IN_A_ROW = 6  # consecutive rounds of one case, of which the first warms the caches; must divide ROUNDS
@@ -43,8 +43,10 @@ LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a 
 REPETITIONS = 7  # the repetitions of every measurement except main memory's
 MEMORY_BYTES = 1 << 30  # larger than a core's own caches
 STRIDE = 127  # the tour through that memory visits one of this many cache lines; odd, so that it meets all sets
-HELD_NS, TURNS = 200, 200_000  # a permanently contended mutex is held about as long as by an update
-LONG_NS, QUICK = 700, 3  # a release longer than LONG_NS has woken a thread; one below QUICK medians has not
+HELD_NS = 200  # a permanently contended mutex is held about as long as by an update
+TURNS = 200_000  # how often each core takes that mutex
+LONG_NS = 700  # a release of a mutex that takes longer has woken a thread
+QUICK = 3  # a release that takes less than this many medians has woken none
 DOZE_NS, DOZE_ROUNDS = 1_000, 240  # DOZE_NS: the longest hold of a mutex while the other core falls asleep on it
 MOST_CLAIMS = 16  # the most invalidations that a core is assumed to overlap; faster writes need none
 MOST_MISSES = 24  # the most cache misses that a core is assumed to overlap
@@ -91,7 +93,7 @@ def layout(topology: Topology) -> Iterator[Constant]:
 def read_sizes(topology: Topology) -> Iterator[Constant]:
     """Yield the constants that the kernel reports: sockets, cores, hardware threads and the sizes of caches."""
     cpu = topology.cores[0].cpus[0]
-    cores = -(-topology.num_cores // topology.num_sockets)
+    cores = math.ceil(topology.num_cores / topology.num_sockets)
     yield Constant("sockets", topology.num_sockets, "processors, or the halves of one with several NUMA nodes")
     yield Constant("cores_per_socket", cores, "physical cores that this process may use")
     yield Constant("line_bytes", _word(cpu, 0, "coherency_line_size"), "reported by the kernel")
@@ -150,9 +152,8 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
     yield Constant("cross_socket_s", transfer(far)[0] if far else transfer_s, across)
     miss_s, clash_s, atomic_clash_s = contention(near)
     overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))
-    yield Constant(
-        "outstanding_misses", overlap, f"{_format_ns(miss_s)} per cache miss, in updates of {WARM} shared lines"
-    )
+    how = f"{_format_ns(miss_s)} per cache miss, in updates of {WARM} shared lines"
+    yield Constant("outstanding_misses", overlap, how)
     yield Constant(
         "outstanding_clashes",
         max(1.0, transfer_s / clash_s),
@@ -214,7 +215,9 @@ def pairs(topology: Topology) -> tuple[Pair, Pair | None]:
 def transfer(cpus: Pair) -> tuple[float, float]:
     """Return the seconds to read one line from another core's cache, and to write it then, when writes overlap."""
     memory, tour = probes.ring(256)
-    flag, last, times = np.zeros(1, np.int64), np.zeros(1, np.int64), np.zeros((ROUNDS, 2))
+    flag = np.zeros(1, np.int64)
+    last = np.zeros(1, np.int64)
+    times = np.zeros((ROUNDS, 2))
     bodies = [
         lambda: probes.dirty(flag, memory, tour, ROUNDS),
         lambda: probes.dirty_ns(flag, memory, tour, ROUNDS, times, last),
@@ -231,7 +234,7 @@ def contention(cpus: Pair) -> tuple[float, float, float]:
     """
     sizes = ((HOT, False), (WARM, False), (MIXED, True))
     seconds = interleaved(cpus, [(lines, shared, atomic) for lines, atomic in sizes for shared in (True, False)])
-    stalls_s = seconds[0::2] - seconds[1::2]
+    stalls_s = seconds[0::2] - seconds[1::2]  # for each size, the time on shared lines minus that on a core's own
     miss_s, clash_s = np.linalg.solve([_misses_and_clashes(lines) for lines in (HOT, WARM)], stalls_s[:2])
     misses, clashes = _misses_and_clashes(MIXED)
     atomic_clash_s = (stalls_s[2] - misses * miss_s) / clashes
@@ -279,9 +282,8 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
     for index in range(2):
         coordinates = np.stack([_draw_coordinates(lines, index) for lines in sizes]).reshape(*shape, -1)
         model_index = np.where(shared, 0, index)
-        bodies.append(
-            partial(probes.interleaved_ns, flags, models, model_index, coordinates, TOUCHED, atomic, times[index])
-        )
+        arguments = flags, models, model_index, coordinates, TOUCHED, atomic, times[index]
+        bodies.append(partial(probes.interleaved_ns, *arguments))
     probes.on_cores(cpus, bodies)
     rounds_ns = times[..., 1].max(axis=0) - times[..., 0].min(axis=0)
     return 1e-9 * np.quantile(rounds_ns, LOW, axis=2) / (UPDATES * TOUCHED)
@@ -324,13 +326,15 @@ def mutex(cpus: Pair) -> tuple[float, float, float, float]:
     """
     wake_ns, sleep_ns = woken(*contended(cpus))
     releases, requests = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
-    waited_ns, release_ns = releases[:, 0] - requests[:, 0], releases[:, 1] - releases[:, 0]
-    has_waited, asleep = waited_ns > 0, release_ns > LONG_NS
-    if not (has_waited & ~asleep).any():
+    waited_ns = releases[:, 0] - requests[:, 0]
+    release_ns = releases[:, 1] - releases[:, 0]
+    has_waited = waited_ns > 0
+    asleep = release_ns > LONG_NS
+    awake = has_waited & ~asleep
+    if not awake.any():
         raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
     # the quantile at the fraction of waiters that did not sleep
     doze_ns = float(np.quantile(waited_ns[has_waited], 1 - asleep[has_waited].mean()))
-    awake = has_waited & ~asleep
     futex_ns = float(np.median([release_ns[awake], (requests[:, 1] - requests[:, 0])[awake]]))
     return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
 

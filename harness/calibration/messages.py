@@ -82,11 +82,10 @@ def fitted(
     def fit(kinds: Sequence[str], guess: Mapping[str, float], fixed: Mapping[str, float], passes: int) -> Fit:
         def simulated(costs: Mapping[str, float]) -> Seconds:
             machines = {crew: replace(_make_twin(crew, {**fixed, **costs}, transport), cores=cores) for crew in crews}
-            times_by_crew = (
-                loops.seconds(twin, cases(crew, kinds, draw_batches), loops.STATELESS)
-                for crew, twin in machines.items()
-            )
-            return {case: seconds for times in times_by_crew for case, seconds in times.items()}
+            times_s: dict[str, float] = {}
+            for crew, twin in machines.items():
+                times_s |= loops.seconds(twin, cases(crew, kinds, draw_batches), loops.STATELESS)
+            return times_s
 
         return loops.fitted(rounds, simulated, guess, most=dict.fromkeys(SHARES, 1.0), passes=passes)
 
@@ -107,9 +106,8 @@ def describe_costs(fit: Fit) -> Iterator[Constant]:
 
 def _guess_own_costs(kind: str) -> dict[str, float]:
     """Return a first guess of the constants that are specific to one kind of collective."""
-    return {f"protocol.own_setup_s.{kind}": 5e-5} | (
-        {} if kind == "barrier" else {f"protocol.own_byte_s.{kind}": 1e-10}
-    )
+    setup = {f"protocol.own_setup_s.{kind}": 5e-5}
+    return setup if kind == "barrier" else setup | {f"protocol.own_byte_s.{kind}": 1e-10}
 
 
 def _make_twin(num_workers: int, costs: Mapping[str, float], transport: Transport) -> Simulated:
@@ -119,10 +117,8 @@ def _make_twin(num_workers: int, costs: Mapping[str, float], transport: Transpor
 def apply_costs(machine: Simulated, costs: Mapping[str, float]) -> Simulated:
     """Return a machine with a fit's costs. It charges a step's time per batch, so that a fit need not compute steps."""
     constants = dict(costs)
-    constants |= {
-        BANDWIDTH: _convert_to_rate(constants.pop(BYTE)),
-        "seconds_per_sample": constants.pop(STEP) / loops.BATCH,
-    }
+    constants[BANDWIDTH] = _convert_to_rate(constants.pop(BYTE))
+    constants["seconds_per_sample"] = constants.pop(STEP) / loops.BATCH
     return twins.changed(machine, constants)
 
 

@@ -110,7 +110,9 @@ def seconds(passes: Sequence[Pass], num_workers: int = 2) -> dict[str, float]:
     """
     metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))
     cases = [case for calls in passes for case in calls]
-    workers = [{case: metrics[f"{case} on {rank}_mean"] for case in cases} for rank in range(num_workers)]
+    workers = []
+    for rank in range(num_workers):
+        workers.append({case: metrics[f"{case} on {rank}_mean"] for case in cases})
     return max(workers, key=lambda times: sum(times.values()))
 
 
@@ -120,9 +122,8 @@ def _list_passes() -> Iterator[Callable[[], None]]:
     for length in VECTORS:
         yield partial(_run_arithmetic, torch.randn(length), torch.randn(length))
     for outer, inner, length in SLICES:
-        yield partial(
-            _run_on_slices, torch.randn(outer, inner, 2 * length)[..., :length], torch.randn(outer, 1, length)
-        )
+        part = torch.randn(outer, inner, 2 * length)[..., :length]
+        yield partial(_run_on_slices, part, torch.randn(outer, 1, length))
 
 
 def _run_layer(layer: nn.Module, inputs: torch.Tensor, samples: torch.Tensor, classes: torch.Tensor) -> None:

@@ -36,32 +36,25 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
     for calls in passes:
         for case, call in calls.items():
             calls_by_operator[call.name][case] = call
-    common = _Cost(
-        rounds, calls_by_operator["mul"], compute, has_rows=True
-    ).found  # the elementwise operator with the most calls
+    # `mul` is the elementwise operator with the most calls. All elementwise operators get its cost per row.
+    common = _Cost(rounds, calls_by_operator["mul"], compute, has_rows=True).found
     row_cost = next(constant for constant in common.described() if constant.name == "row_s")
     yield replace(row_cost, name=f"operator_row_s.{rows.ELEMENTWISE}")
     compute = replace(compute, operator_row_s={rows.ELEMENTWISE: row_cost.value})
-    costs = {
-        name: _Cost(rounds, calls, compute, has_rows=any(part in name for part in ALONG_ROWS))
-        for name, calls in calls_by_operator.items()
-    }
+    costs = {}
+    for name, calls in calls_by_operator.items():
+        costs[name] = _Cost(rounds, calls, compute, has_rows=any(part in name for part in ALONG_ROWS))
     usual_s = float(np.quantile([cost.found.constants["launch_s"] for cost in costs.values()], USUAL))
     for name, cost in costs.items():
         constant = partial(Constant, misfit=cost.found.usual_error)
         values = cost.found.constants
         spreads = cost.found.spreads
         if (extra_s := values["launch_s"] - usual_s) > MATTERS * usual_s:
-            yield constant(
-                f"operator_launch_s.{name}", extra_s, f"on top of the usual {usual_s:.2g} s", spreads["launch_s"]
-            )
+            how = f"on top of the usual {usual_s:.2g} s"
+            yield constant(f"operator_launch_s.{name}", extra_s, how, spreads["launch_s"])
         for field in filter(cost.is_noticed, PLAIN):
-            yield constant(
-                f"operator_{field}.{name}",
-                values[field],
-                f"fitted to {len(calls_by_operator[name])} calls",
-                spreads[field],
-            )
+            how = f"fitted to {len(calls_by_operator[name])} calls"
+            yield constant(f"operator_{field}.{name}", values[field], how, spreads[field])
 
 
 class _Cost:
@@ -75,6 +68,7 @@ class _Cost:
         self._rows = {case: rows.count(call.operator, call.inputs, call.output) for case, call in calls.items()}
         self._known_row_s = compute.operator_row_s.get(rows.kind(next(iter(calls.values())).operator), 0.0)
         compute = replace(compute, operator_row_s={})
+        # Three devices tell a call's work apart: the time of its bytes, the time of its flops, and its number of bytes.
         moving = replace(compute, flops_per_s=dict.fromkeys(compute.flops_per_s, FAST))
         computing = replace(compute, memory_bytes_per_s=FAST, cached_bytes_per_s={})
         counting = replace(moving, memory_bytes_per_s=1.0, cached_bytes_per_s={})

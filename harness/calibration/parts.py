@@ -92,7 +92,10 @@ def _is_native(algorithm: Algorithm, problem: Problem) -> bool:
 
 def add_companions(parts: Iterable[str]) -> set[str]:
     """Return parts together with those that are measured with them."""
-    return {member for part in parts for member in (part, *MEASURED_WITH.get(part, ()))}
+    measured: set[str] = set()
+    for part in parts:
+        measured |= {part, *MEASURED_WITH.get(part, ())}
+    return measured
 
 
 def list_parts(parts: Iterable[str]) -> str:

@@ -111,10 +111,9 @@ class Rounds:
         except Overdue as error:
             if not self.times:
                 raise
-            self.is_over, num_rounds = True, len(self.times)
-            self._deadlines.say(
-                f"warning: the calibration has only {num_rounds} round{'s' if num_rounds > 1 else ''}, because {error}"
-            )
+            self.is_over = True
+            noun = "rounds" if len(self.times) > 1 else "round"
+            self._deadlines.say(f"warning: the calibration has only {len(self.times)} {noun}, because {error}")
 
     def constants(self, sizes: Sequence[Constant]) -> list[Constant]:
         """Fit and return all constants, in stages. Each stage simulates a machine with the earlier stages' constants.
@@ -130,7 +129,8 @@ class Rounds:
             by_name |= self._run_fit("steps", steps.plain, self._make_twin(by_name))
         for transport, crews in self._crews.items():
             by_name |= self._run_fit("messages", _fit_messages, crews, self._cores, transport)
-        if libraries := [part for part in steps.PHASES if part in self._chosen]:
+        libraries = [part for part in steps.PHASES if part in self._chosen]
+        if libraries:
             passes = 1 if self._is_quick else None
             by_name |= self._run_fit("torch's libraries", steps.phases, self._make_twin(by_name), libraries, passes)
         if parts.SHARING in self._chosen and self._cores > 1:
@@ -141,11 +141,8 @@ class Rounds:
 
     def _make_twin(self, by_name: Mapping[str, Constant]) -> Simulated:
         """Return a machine of two workers with the costs of computing and of messages that are known so far."""
-        costs = {
-            name: constant.value
-            for name, constant in by_name.items()
-            if not files.full_name(name).startswith(_NO_COSTS)
-        }
+        names = [name for name in by_name if not files.full_name(name).startswith(_NO_COSTS)]
+        costs = {name: by_name[name].value for name in names}
         machine = replace(twins.simulated(2, _make_roofline(by_name), self._transport), cores=self._cores)
         return twins.changed(machine, _select_transport(costs, self._transport))
 
@@ -162,8 +159,7 @@ class Rounds:
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)
             times |= self._measured(f"steps and messages of {crew} workers", measure)
             between()
-        # measure this directly before `between_cores`, since a hypervisor sometimes moves a virtual machine's cores
-        # apart
+        # This comes directly before `between_cores`, since a hypervisor may move a virtual machine's cores apart.
         if self._cores > 1 and parts.SHARING in chosen_parts:
             times |= self._measured("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
         if self._cores == 1 and chosen_parts & {parts.STEPS, parts.MESSAGES, parts.SHARED}:
@@ -242,9 +238,8 @@ def _make_roofline(by_name: Mapping[str, Constant]) -> Roofline:
     """Return a `Roofline` with the measured peak flops and bandwidths, and without overheads."""
 
     def select_group(name: str) -> dict[str, float]:
-        return {
-            key.partition(".")[2]: constant.value for key, constant in by_name.items() if key.startswith(f"{name}.")
-        }
+        keys = [key for key in by_name if key.startswith(f"{name}.")]
+        return {key.partition(".")[2]: by_name[key].value for key in keys}
 
     return Roofline(
         jitter="none",

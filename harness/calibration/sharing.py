@@ -30,22 +30,20 @@ GUESS = {"outstanding_clashes": 0.4, "outstanding_atomics": 0.8}
 def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
     """Return the seconds of a pass of each case on a machine's workers."""
     samples = SAMPLES // QUICK_PART if is_quick else SAMPLES
-    return {
-        f"{features:,} shared weights, {popularity}, locking={locking}": twins.executed(
-            machine, _build_hogwild(locking), _rows(samples, features, popularity), samples
-        ).run_s
-        for features, popularity in ROWS
-        for locking in ("none", "atomic")
-    }
+    times_s = {}
+    for features, popularity in ROWS:
+        for locking in ("none", "atomic"):
+            execution = twins.executed(machine, _build_hogwild(locking), _rows(samples, features, popularity), samples)
+            times_s[f"{features:,} shared weights, {popularity}, locking={locking}"] = execution.run_s
+    return times_s
 
 
 def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -> Iterator[Constant]:
     """Fit how many misses on contended lines overlap, on a simulated machine that knows all other costs of memory."""
 
     def simulated(reciprocals: Mapping[str, float]) -> Seconds:
-        return seconds(
-            twins.changed(twin, {name: _count_lines_in_flight(part) for name, part in reciprocals.items()}), is_quick
-        )
+        constants = {name: _count_lines_in_flight(part) for name, part in reciprocals.items()}
+        return seconds(twins.changed(twin, constants), is_quick)
 
     medians = partial(np.median, axis=0)  # the latencies that these constants divide are medians too
     fit = loops.fitted(rounds, simulated, GUESS, dict.fromkeys(GUESS, 1.0), medians, 1 if is_quick else None)

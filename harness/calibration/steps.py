@@ -45,11 +45,11 @@ BACKWARD = "backward_overhead_s"
 
 def cases(kinds: Kinds) -> dict[str, loops.Loop]:
     """Return the loops of some kinds of steps, by name."""
-    return {
-        f"{name}, depth {layers}": partial(step_kinds.loop, kind, twins.small_network(layers - 1, UNITS))
-        for name, (kind, depths) in kinds.items()
-        for layers in depths
-    }
+    by_name: dict[str, loops.Loop] = {}
+    for name, (kind, depths) in kinds.items():
+        for layers in depths:
+            by_name[f"{name}, depth {layers}"] = partial(step_kinds.loop, kind, twins.small_network(layers - 1, UNITS))
+    return by_name
 
 
 def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
@@ -62,9 +62,9 @@ def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
     guess = {FORWARD: 1e-5, BACKWARD: 1e-5, "view_s": 3e-6, "backward_start_s": 3e-5, "batch_overhead_s": 3e-5}
     fit = loops.fitted(rounds, simulated, guess, passes=1)
     for constant in fit.described():
-        yield (
-            replace(constant, value=constant.value - fit.constants[FORWARD]) if constant.name == BACKWARD else constant
-        )
+        if constant.name == BACKWARD:  # hardware has only the part beyond a forward operator's cost
+            constant = replace(constant, value=constant.value - fit.constants[FORWARD])
+        yield constant
 
 
 def phases(
