@@ -46,11 +46,9 @@ def _calibrate(options: argparse.Namespace) -> int:
     try:
         if options.what == "cluster":
             return run_cluster_calibration(folder, options.name or "cluster")
-        return (
-            _memory(folder, options.name or "this_machine")
-            if options.what == "memory"
-            else _calibrate_everything(options.output)
-        )
+        if options.what == "memory":
+            return _memory(folder, options.name or "this_machine")
+        return _calibrate_everything(options.output)
     except KeyboardInterrupt:
         print("interrupted: nothing was written", file=sys.stderr)
         return 130

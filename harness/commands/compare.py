@@ -67,54 +67,51 @@ def parser() -> ArgumentParser:
         epilog=EXAMPLES.format(command=command),
         formatter_class=RawDescriptionHelpFormatter,
     )
-    options.add_argument(
-        "runs", nargs="*", metavar="RUNS", help="folders of runs or sweeps, or patterns (default: runs)"
-    )
-    options.add_argument(
-        "--html", type=Path, metavar="FILE", help="write tables and figures as one page, to read offline"
-    )
-    options.add_argument("--figures", type=Path, metavar="FOLDER", help="write each figure as PDF, SVG and PNG")
-    options.add_argument(
+    add = options.add_argument
+    add("runs", nargs="*", metavar="RUNS", help="folders of runs or sweeps, or patterns (default: runs)")
+    add("--html", type=Path, metavar="FILE", help="write tables and figures as one page, to read offline")
+    add("--figures", type=Path, metavar="FOLDER", help="write each figure as PDF, SVG and PNG")
+    add(
         "--tables",
         type=Path,
         metavar="FOLDER",
         help="write runs, evaluations and winners as CSV, and the means over seeds as LaTeX and Markdown",
     )
-    options.add_argument("--wandb", action="store_true", help="make the comparison a run on Weights & Biases")
-    options.add_argument(
+    add("--wandb", action="store_true", help="make the comparison a run on Weights & Biases")
+    add(
         "--metric",
         action="append",
         default=[],
         metavar="KEY",
         help="also show and plot this metric, such as eval/accuracy; may be repeated",
     )
-    options.add_argument(
+    add(
         "--role",
         action="append",
         default=[],
         metavar="SETTING=ROLE",
         help="treat a setting that varies as a method, a condition or a repetition; may be repeated",
     )
-    options.add_argument(
+    add(
         "--target",
         metavar="TARGET",
         help="rank by the time to another target: 'eval/accuracy>=0.9', or a value of the runs' own metric",
     )
-    options.add_argument("--csv", type=Path, metavar="FILE", help="write the table, a line for each row")
-    options.add_argument("--json", type=Path, metavar="FILE", help="write the table, an object for each row")
-    options.add_argument(
+    add("--csv", type=Path, metavar="FILE", help="write the table, a line for each row")
+    add("--json", type=Path, metavar="FILE", help="write the table, an object for each row")
+    add(
         "--timeline",
         type=Path,
         metavar="OUT.json.gz",
         help="write the timelines of two runs into one file for ui.perfetto.dev, and print where their steps differ",
     )
-    options.add_argument(
+    add(
         "--assert-equal",
         nargs=2,
         metavar=("A", "B"),
         help="exit with 1 unless losses, samples and bytes of two runs or sweeps are exactly equal",
     )
-    options.add_argument(
+    add(
         "--assert-within",
         nargs=2,
         metavar=("FRACTION", "TABLE.json"),
@@ -135,9 +132,9 @@ def compare(arguments: Namespace) -> int:
         require(arguments.target is None, "--target", rule, arguments.target)
         status = _assert_equal(*arguments.assert_equal)
         if _list_outputs(arguments):
-            _write_outputs(arguments, *_select_readable(arguments, *_read_runs(arguments, arguments.assert_equal)))
+            _write_outputs(arguments, *_select_readable(arguments, *_prepare_runs(arguments, arguments.assert_equal)))
         return status
-    runs, skipped = _read_runs(arguments, arguments.runs or ["runs"])
+    runs, skipped = _prepare_runs(arguments, arguments.runs or ["runs"])
     if arguments.assert_within:
         status = _assert_within(runs, *arguments.assert_within)
         if _list_outputs(arguments):
@@ -149,7 +146,7 @@ def compare(arguments: Namespace) -> int:
     return 0 if runs else 1
 
 
-def _read_runs(arguments: Namespace, paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
+def _prepare_runs(arguments: Namespace, paths: Sequence[str]) -> tuple[list[Run], list[Skipped]]:
     """Return the runs in some folders with the roles and the target of the command, and the skipped folders."""
     runs, skipped = read_runs(paths)
     roles = getattr(arguments, "role", None)  # a caller's own Namespace may lack the newer options
@@ -204,9 +201,8 @@ def _write_outputs(arguments: Namespace, runs: Sequence[Run], skipped: Sequence[
 def _assert_equal(*paths: str) -> int:
     (first, skipped), (second, also_skipped) = (read_runs([path]) for path in paths)
     broken = [f"{folder.directory}: {folder.reason}" for folder in (*skipped, *also_skipped)]
-    return _print_verdict(
-        [*broken, *unequal(first, second)], f"exactly equal in losses, samples, updates and bytes: {len(first)} run(s)"
-    )
+    success = f"exactly equal in losses, samples, updates and bytes: {len(first)} run(s)"
+    return _print_verdict([*broken, *unequal(first, second)], success)
 
 
 def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:

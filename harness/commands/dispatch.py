@@ -48,7 +48,8 @@ def main() -> int:
     if word in ("-V", "--version"):
         print(f"twinclock {VERSION}")
         return 0
-    meant = "run " + " ".join(sys.argv[1:]) if "=" in word else (get_close_matches(word, COMMANDS) or ["--help"])[0]
+    closest = get_close_matches(word, COMMANDS) or ["--help"]
+    meant = "run " + " ".join(sys.argv[1:]) if "=" in word else closest[0]
     print(f"error: {word} is not a command: did you mean `twinclock {meant}`?", file=sys.stderr)
     return 1
 

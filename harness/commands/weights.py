@@ -35,16 +35,16 @@ def written(source: Path, file: Path, config_dir: str | None = None) -> tuple[Pa
 
     file = file / FILE if file.is_dir() or file.suffix != ".safetensors" else file
     if (checkpoint := checkpoint_at(source) or checkpoint_at(source / "checkpoints")) is None:
-        fix = (
-            f"its final weights are {source / FILE}" if (source / FILE).exists() else "name the folder of a checkpoint"
-        )
+        weights = source / FILE
+        fix = f"its final weights are {weights}" if weights.exists() else "name the folder of a checkpoint"
         raise UserError(f"{source} has no checkpoint: {fix}")
     if file.exists():
         raise UserError(f"{file} exists: delete it, or name another file")
     if not is_of_format_1(checkpoint):
         export(checkpoint, file)
         return checkpoint, file
-    sys.path += [config_dir] if config_dir else []
+    if config_dir:
+        sys.path.append(config_dir)
     export_format_1(checkpoint, file)
     return checkpoint, file
 

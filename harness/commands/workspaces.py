@@ -148,6 +148,7 @@ def _upload_or_keep(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterato
 
 
 def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
+    """Upload the runs, their baselines, the report and the workspace; yield lines to print."""
     from harness.records.tracking import wandb_runs  # noqa: PLC0415 - wandb takes a second to import
 
     settings = replace(tracked[0].settings.direct_upload(), mode="online")
@@ -225,13 +226,17 @@ def _write_report(tracked: Sequence[Tracked]) -> "ShownReport | None":
     if not runs:
         return None
     comparison, parts = describe_comparison(runs)
+    settings: list[str] = []
+    linear: set[str] = set()
+    for part in parts:
+        settings += part.swept
+        linear.update(setting for setting in part.swept if setting not in part.logarithmic)
     swept = []
-    for setting in dict.fromkeys(setting for part in parts for setting in part.swept):
+    for setting in dict.fromkeys(settings):
         if setting == WORKERS or any(_has_number(run.config, setting) for run in runs):
             swept.append(setting)
     with contained("offline"):
         report_id, _ = write_comparison(tracked[0].settings, comparison)
-    linear = {setting for part in parts for setting in part.swept if setting not in part.logarithmic}
     problems = [(part.problem, part.headlines, part.figure_keys) for part in parts]
     return ShownReport(report_id, TABLE, problems, swept, set(swept) - linear)
 

@@ -37,6 +37,7 @@ def _check_gpus(settings: Sequence[str], suite: str, timeout_s: float) -> int:
 
 
 def _run(suite: Suite, begin_s: float) -> None:
+    """Measure a suite, print its tables and errors, and store the errors of its predictions."""
     from harness.commands.fidelity import errors, measuring  # noqa: PLC0415 - imports torch, unlike --help
     from harness.compare.reading import runs  # noqa: PLC0415
     from harness.compare.text import table  # noqa: PLC0415
@@ -50,15 +51,14 @@ def _run(suite: Suite, begin_s: float) -> None:
     table.show(*runs.read_runs(twins), console)
     again = f"the first tables again: {typed('compare')} {twins[0]} {twins[1]}"
     console.say("\n".join(["", *errors.table(results), "", *errors.summary(results), again]))
-    accuracy.keep(
-        [
-            accuracy.Case(
-                result.case.algorithm, result.case.problem, result.num_workers, result.error("stored"), result.spread
+    cases = []
+    for result in results:
+        if result.is_prediction:
+            error = result.error("stored")
+            cases.append(
+                accuracy.Case(result.case.algorithm, result.case.problem, result.num_workers, error, result.spread)
             )
-            for result in results
-            if result.is_prediction
-        ]
-    )
+    accuracy.keep(cases)
 
 
 def _make_parser() -> ArgumentParser:

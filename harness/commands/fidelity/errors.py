@@ -63,16 +63,8 @@ def table(results: Sequence[Result]) -> Iterator[str]:
     for result in results:
         name = result.case.algorithm + (" (c)" if result.case.is_calibrated else "")
         errors = [_judge_error(result, calibration) for calibration in CALIBRATIONS]
-        rows.append(
-            [
-                name,
-                result.case.detail,
-                str(result.num_workers),
-                f"{1e3 * result.real_s:.1f}",
-                f"{result.spread:.0%}",
-                *errors,
-            ]
-        )
+        real = [f"{1e3 * result.real_s:.1f}", f"{result.spread:.0%}"]
+        rows.append([name, result.case.detail, str(result.num_workers), *real, *errors])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in (rows[0], ["-" * width for width in widths], *rows[1:]):
         yield f"| {' | '.join(map(str.ljust, row, widths))} |"
@@ -99,7 +91,8 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
         yield f"time per epoch with {words}:"
         for label, group in groups.items():
             if group:
-                yield f"  {len(group)} case{'s' * (len(group) > 1)} {label}: {_describe_errors(group, calibration)}"
+                noun = "cases" if len(group) > 1 else "case"
+                yield f"  {len(group)} {noun} {label}: {_describe_errors(group, calibration)}"
         yield from _describe_rankings(results, calibration)
 
 

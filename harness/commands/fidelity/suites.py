@@ -66,23 +66,27 @@ class Suite:
         Raises:
             UserError: for a setting that the suite has to set itself.
         """
-        (jobs,) = BasicSweeper.split_arguments(
-            OverridesParser.create().parse_overrides(list(map(quoted, settings))), None
-        )
-        return replace(self, cases=list(dict.fromkeys(case for job in jobs for case in self._choose_cases(job))))
+        overrides = OverridesParser.create().parse_overrides(list(map(quoted, settings)))
+        (jobs,) = BasicSweeper.split_arguments(overrides, None)
+        cases: list[Case] = []
+        for job in jobs:
+            cases += self._choose_cases(job)
+        return replace(self, cases=list(dict.fromkeys(cases)))
 
     def _choose_cases(self, settings: Sequence[str]) -> list[Case]:
-        values = {key: value for key, _, value in (setting.partition("=") for setting in settings)}
-        require(
-            "hardware" not in values, "hardware", "must be gpus, or be left out for the CPUs", values.get("hardware")
-        )
+        """Return the cases for one value of each setting. `algorithm` chooses among them, and the rest change them."""
+        pairs = [setting.partition("=") for setting in settings]
+        values = {key: value for key, _, value in pairs}
+        rule = "must be gpus, or be left out for the CPUs"
+        require("hardware" not in values, "hardware", rule, values.get("hardware"))
         for key in ("tracking", "runs_dir"):
             require(key not in values, key, "is chosen by this command: leave it out", values.get(key))
         cases = self.cases
         others = [setting for setting in settings if setting.partition("=")[0] not in ("algorithm", "problem")]
         if name := values.get("algorithm"):
+            in_suite = [case for case in cases if case.algorithm == name]
             prepared = [case for case in EVERY_ALGORITHM if case.algorithm == name]
-            cases = [case for case in cases if case.algorithm == name] or prepared or [Case(name)]
+            cases = in_suite or prepared or [Case(name)]
         return [
             replace(case, problem=values.get("problem", case.problem), settings=(*case.settings, *others))
             for case in cases

@@ -101,7 +101,7 @@ def _merge_foreign_flags(foreign: launchers.Translated, flags: Sequence[str], ov
         flag_and_value = [word] if "=" in word or word in _SWITCHES else [word, next(words)]
         if word not in ("-m", "--module") and not (counts_ranks and _COUNTS.match(word)):
             our_flags += flag_and_value
-    if foreign.unknown or foreign.launcher is launchers.ACCELERATE:  # which also reads a file of settings
+    if foreign.unknown or foreign.launcher is launchers.ACCELERATE:  # accelerate also reads a file of settings
         raise foreign.refusal([*our_flags, *overrides])
     return [*our_flags, *foreign.flags]
 
@@ -139,13 +139,13 @@ def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[
             raise UserError(
                 f"--num-workers and {count_flags[1]} both set the number of ranks: give --nnodes and --nproc-per-node"
             )
-        return [
-            (n, 1, n) if parsed.standalone else (n, None, None)
-            for n in _parse_numbers("--num-workers", parsed.num_workers)
-        ]
+        rank_counts = _parse_numbers("--num-workers", parsed.num_workers)
+        if parsed.standalone:
+            return [(num_ranks, 1, num_ranks) for num_ranks in rank_counts]
+        return [(num_ranks, None, None) for num_ranks in rank_counts]
     if is_overridden or not (count_flags or parsed.standalone):
         return [(None, None, None)]
-    nodes = _parse_numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", parsed.nnodes or "1"))  # all of MIN:MAX are there
+    nodes = _parse_numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", parsed.nnodes or "1"))  # MIN:MAX counts as MAX
     if parsed.nproc_per_node in ("auto", "gpu", "cpu"):
         return [(None, num_nodes, "auto") for num_nodes in nodes]
     sizes = product(nodes, _parse_numbers("--nproc-per-node", parsed.nproc_per_node or "1"))
@@ -153,9 +153,8 @@ def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[
 
 
 def _parse_log_ranks(parsed: argparse.Namespace) -> str:
-    flag, ranks = (
-        ("--log-rank", parsed.log_rank) if parsed.log_rank else ("--local-ranks-filter", parsed.local_ranks_filter)
-    )
+    flag = "--log-rank" if parsed.log_rank else "--local-ranks-filter"
+    ranks = parsed.log_rank or parsed.local_ranks_filter
     if ranks and not re.fullmatch(r"all|[0-9]{1,9}(,[0-9]{1,9})*", ranks):
         raise UserError(f"{flag} must be a rank or all, got {ranks}")
     return ranks or "0"

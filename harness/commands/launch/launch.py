@@ -26,7 +26,7 @@ from harness.errors import TwinclockError, UserError, find_remedy
 from harness.records.canonical import digest
 from harness.records.file_system import check_file_system
 from harness.records.index import RunIndex
-from harness.records.manifest import manifest
+from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Row, Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
@@ -58,9 +58,8 @@ def launch_all(asked: Sequence[Options]) -> None:
 
 def _launch_sweep(setups: Sequence[ScriptSetup], directory: Path, console: Terminal) -> None:
     """Execute runs; each is compared with the first run of its hardware and seed that has a step time."""
-    is_curve = len({(s.options.hardware, s.info.num_workers) for s in setups}) > len(
-        {s.options.hardware for s in setups}
-    )
+    sizes = {(setup.options.hardware, setup.info.num_workers) for setup in setups}
+    is_curve = len(sizes) > len({hardware for hardware, _ in sizes})  # some hardware has several numbers of ranks
     baselines: dict[tuple[str, int], Summary] = {}
     finished: list[tuple[str, Summary]] = []
     for number, setup in enumerate(setups):
@@ -69,7 +68,8 @@ def _launch_sweep(setups: Sequence[ScriptSetup], directory: Path, console: Termi
         summary, failure = launch(setup, directory / folder, console, baselines.get(key, {}) if is_curve else None)
         if failure is None:
             finished.append((setup.options.hardware, summary))
-            baselines |= {key: summary} if key not in baselines and summary.get(metrics.STEP) else {}
+            if key not in baselines and summary.get(metrics.STEP):
+                baselines[key] = summary
         else:
             console.say(f"{getattr(failure, 'details', '')}{setup.info.name} failed: {failure}")
     if finished and setups[0].tracking.writes_files:
@@ -92,20 +92,12 @@ def launch(
     info = setup.info
     options = setup.options
     began_s = time.perf_counter()
-    record = Record(directory) if setup.tracking.writes_files else None
-    for notice in setup.notices:
-        console.say(f"note: {notice}")
-    if record is not None:
-        check_file_system(setup.runs_dir, directory)
-        record.start(manifest(info, setup.notices))
+    record = _begin_run(setup, directory, console)
     attempts = _execute(setup)
     last = attempts[-1]
-    with deferred() as interrupts:
+    with deferred() as interrupts:  # Ctrl-C waits until the results are saved
         if last.num_spawned not in (0, info.num_workers):
-            info = resized(setup, last.num_spawned)
-            if record is not None:
-                changed = manifest(info, setup.notices)
-                record.amend({key: changed[key] for key in ("name", "num_workers", "pair_id", "config")})
+            info = _resize_run(setup, last.num_spawned, record)
         rows = metrics.history(attempts, has_values=not options.fake)
         summary = metrics.summary(attempts, rows, options, info.num_workers)
         summary |= info.stamp(info.tags[3:]) | {"time/wall_s": time.perf_counter() - began_s}
@@ -133,6 +125,26 @@ def launch(
     if isinstance(last.failure, KeyboardInterrupt):
         raise last.failure
     return summary, last.failure or timeline_error
+
+
+def _begin_run(setup: ScriptSetup, directory: Path, console: Terminal) -> Record | None:
+    """Print the notices of a run, and start its record if it writes files."""
+    record = Record(directory) if setup.tracking.writes_files else None
+    for notice in setup.notices:
+        console.say(f"note: {notice}")
+    if record is not None:
+        check_file_system(setup.runs_dir, directory)
+        record.start(manifest(setup.info, setup.notices))
+    return record
+
+
+def _resize_run(setup: ScriptSetup, num_ranks: int, record: Record | None) -> RunInfo:
+    """Return the identity of a run whose script has started its own ranks, and amend its record."""
+    info = resized(setup, num_ranks)
+    if record is not None:
+        changed = manifest(info, setup.notices)
+        record.amend({key: changed[key] for key in ("name", "num_workers", "pair_id", "config")})
+    return info
 
 
 def _execute(setup: ScriptSetup) -> list[Attempt]:

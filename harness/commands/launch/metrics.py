@@ -28,22 +28,18 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
         has_values: whether logged numbers mean anything.
     """
     attempts = _add_earlier_spawns(attempts)
-    keys = {key for attempt in attempts for logged in attempt.logged for key in logged.values}
-    losses = {
-        our_key: script_key
-        for our_key, script_keys in LOSSES.items()
-        if (script_key := next(filter(keys.__contains__, script_keys), None))
-    }
+    losses = _find_loss_keys(attempts)
     rows: list[Row] = [{"progress/update": 0, "time/run_s": 0.0}]
     for attempt in attempts:
         before = rows[-1]["progress/update"]
         logs = defaultdict[int, list[Logged]](list)
         for logged in attempt.logged if has_values else ():
             logs[logged.step].append(logged)
-        for step, (begin_s, end_s) in enumerate(pairwise([0.0, 0.0, *attempt.steps_s])):
+        for step, (begin_s, end_s) in enumerate(pairwise([0.0, 0.0, *attempt.steps_s])):  # step 0 is the start
             if step:
                 rows.append({"progress/update": before + step, "time/run_s": attempt.start_s + end_s})
-                rows[-1] |= {STEP: end_s - begin_s} if step > 1 else {}
+                if step > 1:
+                    rows[-1][STEP] = end_s - begin_s
             for logged in logs[step]:
                 values = dict(_rename_values(finite(logged.values), losses))
                 if values.keys() & rows[-1].keys():
@@ -51,6 +47,19 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
                     rows.append({"progress/update": before + step, "time/run_s": time_s})
                 rows[-1] |= values
     return rows
+
+
+def _find_loss_keys(attempts: Sequence[Attempt]) -> dict[str, str]:
+    """Return for each of our keys of a loss the key under which the script logs it, if it does."""
+    logged_keys: set[str] = set()
+    for attempt in attempts:
+        for logged in attempt.logged:
+            logged_keys.update(logged.values)
+    losses: dict[str, str] = {}
+    for our_key, script_keys in LOSSES.items():
+        if used_keys := [key for key in script_keys if key in logged_keys]:
+            losses[our_key] = used_keys[0]
+    return losses
 
 
 def _add_earlier_spawns(attempts: Sequence[Attempt]) -> list[Attempt]:
@@ -68,17 +77,20 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
     begin_s, end_s = measured(last.steps_s, last.end_s)
     metrics = finite(last.metrics) | {"run/num_workers": num_ranks}
     metrics |= worker_metrics(last.workers, last.run_s or end_s - begin_s, updates=len(last.steps_s[1:]))
-    metrics |= {key: value for row in rows for key, value in row.items()}
+    for row in rows:
+        metrics |= row
     metrics["time/run_s"] = last.start_s + last.end_s
-    metrics["comm/bytes_total"] = sum(
-        attempt.metrics.get("comm/bytes_total", 0) for attempt in _add_earlier_spawns(attempts)
-    )
+    all_attempts = _add_earlier_spawns(attempts)
+    metrics["comm/bytes_total"] = sum(attempt.metrics.get("comm/bytes_total", 0) for attempt in all_attempts)
     if not metrics["comm/bytes_total"]:
         del metrics["comm/bytes_total"]
-    metrics.pop(STEP, None)  # that of the last row
+    metrics.pop(STEP, None)  # the rows have left the time of the last step there
     if last.num_spawned:
         metrics["run/spawns"] = [_describe_spawn(attempt) for attempt in _add_earlier_spawns([last])]
-    if steps_s := _list_step_times(last) if last.earlier else [row[STEP] for row in rows if STEP in row]:
+    steps_s = [row[STEP] for row in rows if STEP in row]
+    if last.earlier:  # only the last spawn counts
+        steps_s = _list_step_times(last)
+    if steps_s:
         metrics |= step_time(steps_s, last, is_cut=len(last.steps_s) == options.steps)
         if STEP in metrics:
             metrics |= {f"{STEP}_mean": fmean(steps_s), f"{STEP}_max": max(steps_s)}

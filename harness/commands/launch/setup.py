@@ -161,6 +161,9 @@ def _describe_run(options: Options, hardware: Hardware, config: DictConfig, swee
         "seed": options.seed,
         "runs_dir": config.runs_dir,
     }
+    tags = [name, options.hardware, PROBLEM]
+    if options.fake:
+        tags.append("fake")
     return RunInfo(
         id=new_run_id(),
         name=run_name(hardware.kind, name, options.hardware, num_ranks, options.seed),
@@ -171,7 +174,7 @@ def _describe_run(options: Options, hardware: Hardware, config: DictConfig, swee
         pair_id=digest({"script": script, "num_workers": num_ranks, "seed": options.seed}),
         problem_id=digest({"script": script, "seed": options.seed}),
         group=sweep,
-        tags=[name, options.hardware, PROBLEM, *(["fake"] if options.fake else [])],
+        tags=tags,
         config=recorded_config(plain, with_types(settings_from_environment(config), {"hardware": hardware})),
         varied={"hardware": options.hardware, "hardware.num_workers": num_ranks, "seed": options.seed} if sweep else {},
     )

@@ -1,8 +1,8 @@
-"""The time of a script's step. The median would hide an exchange that happens only every so many steps."""
+"""Finds the time of a script's step. The median would hide an exchange that happens only every so many steps."""
 
 from collections import Counter
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 from statistics import fmean, median
 
 from hardware.launcher.common.attempt import Attempt
@@ -25,12 +25,13 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     """
     by_median: Summary = {STEP: median(steps_s)}
     first = min(STARTUP, len(last.steps_s) - 1)
-    sent = list(zip(*(of_rank[first:] for of_rank in last.sent if of_rank), strict=False))  # by step, then by rank
+    sent_by_rank = [steps[first:] for steps in last.sent if steps]
+    sent = list(zip(*sent_by_rank, strict=False))  # by step, then by rank
     times_s = [end_s - begin_s for begin_s, end_s in pairwise(last.steps_s[first - 1 :])][: len(sent)]
     if first < 1 or not times_s or len(last.sent) == 1:
         return by_median
     num_ranks = len(last.sent)
-    groups = groups_in(traffic for of_rank in last.sent for traffic in of_rank[first:])
+    groups = groups_in(chain.from_iterable(sent_by_rank))
     if is_cut and not are_connected(groups, num_ranks, num_ranks):
         return _warn_of_unknown_time(last, "some ranks sent nothing to the others")
     period = find_period(sent)
@@ -39,11 +40,12 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     if period is not None:
         count = len(times_s) // period * period
         return {STEP: fmean(times_s[:count]), PERIOD: period, MEAN_OF: count}
+
+    # There is no period. The median is still right if the steps with unusual traffic hardly change the time.
     counts = Counter(sent)
     ((commonest, _),) = counts.most_common(1)
-    extra_s = sum(
-        abs(time_s - by_median[STEP]) for time_s, traffic in zip(times_s, sent, strict=False) if traffic != commonest
-    )
+    unusual_s = [time_s for time_s, traffic in zip(times_s, sent, strict=False) if traffic != commonest]
+    extra_s = sum(abs(time_s - by_median[STEP]) for time_s in unusual_s)
     if extra_s <= NEGLIGIBLE * sum(times_s):
         return by_median
     if is_cut and len(counts) <= max(2, len(sent) / 2):  # else sizes vary all the time, as with a mixture of experts
@@ -53,6 +55,5 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
 
 def _warn_of_unknown_time(last: Attempt, observation: str) -> Summary:
     fix = f"raise --steps to twice the period of the script's exchanges, plus {STARTUP}"
-    return {
-        "run/warning": f"no step time is given: in the {len(last.steps_s)} steps that were run {observation}: {fix}"
-    }
+    reason = f"in the {len(last.steps_s)} steps that were run {observation}"
+    return {"run/warning": f"no step time is given: {reason}: {fix}"}

@@ -35,21 +35,14 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
         ("sent", _describe_traffic(summary)),
         ("memory", _memory(summary)),
         ("losses", ", ".join(f"{key} {summary[key]:.4g}" for key in ("train/loss", "eval/loss") if key in summary)),
-        *(
-            ("restart", f"at {seconds(restart['time_s'], summary)}: {restart['error']}")
-            for restart in summary.get("run/restarts", ())
-        ),
-        *(
-            ("died", f"rank {death['rank']} at {seconds(death['time_s'], summary)}")
-            for death in summary.get("run/deaths", ())
-        ),
-        *(("no value", line) for line in _describe_reads(summary)),
-        ("speedup", _speedup(summary)),
-        *label_caveats(summary),
-        ("timeline", timeline),
-        ("files", files),
-        (tracker, tracking),
     ]
+    for restart in summary.get("run/restarts", ()):
+        lines.append(("restart", f"at {seconds(restart['time_s'], summary)}: {restart['error']}"))
+    for death in summary.get("run/deaths", ()):
+        lines.append(("died", f"rank {death['rank']} at {seconds(death['time_s'], summary)}"))
+    lines += [("no value", line) for line in _describe_reads(summary)]
+    lines += [("speedup", _speedup(summary)), *label_caveats(summary)]
+    lines += [("timeline", timeline), ("files", files), (tracker, tracking)]
     show_lines(console, summary["run/name"], lines)
 
 

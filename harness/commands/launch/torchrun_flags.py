@@ -61,13 +61,18 @@ def agent_of(given: Namespace) -> Agent:
     if given.no_python and not given.run_path:
         raise UserError("--no-python starts a program that cannot be simulated or measured: name a Python file, or -m")
     defaults = Agent()
-    values = {name: getattr(given, name.replace("-", "_")) for name in OF_AGENTS}
-    host, _, port = ("" if given.standalone else given.rdzv_endpoint or "").partition(":")
-    flags = [f"--{name}" if value is True else f"--{name}={value}" for name, value in values.items() if value]
+    values = {name: getattr(given, name.replace("-", "_")) for name in (*OF_AGENTS, *OF_LOG_FILES)}
+    flags = []
+    for name in OF_AGENTS:
+        if value := values[name]:
+            flags.append(f"--{name}" if value is True else f"--{name}={value}")
+    ignored = [f"--{name}" for name in OF_LOG_FILES if values[name] not in (None, "0")]
     interval_s = _number("--monitor-interval", given.monitor_interval, defaults.monitor_interval_s)
     require(interval_s > 0, "--monitor-interval", "must be > 0", interval_s)
     master_port = _number("--master-port", given.master_port, defaults.master_port)
     is_static = (given.rdzv_backend or "static") == "static" and not given.standalone
+    endpoint = given.rdzv_endpoint if is_static else None  # a static rendezvous is at the master's address
+    host, _, port = (endpoint or "").partition(":")
     return Agent(
         max_restarts=int(_number("--max-restarts", given.max_restarts, defaults.max_restarts)),
         monitor_interval_s=interval_s,
@@ -75,13 +80,11 @@ def agent_of(given: Namespace) -> Agent:
         is_elastic=not is_static,
         role=given.role or defaults.role,
         run_id=given.rdzv_id or defaults.run_id,
-        master_addr=(host if is_static else "") or given.master_addr or defaults.master_addr,
-        master_port=int(port if is_static and port.isdecimal() else master_port),
+        master_addr=host or given.master_addr or defaults.master_addr,
+        master_port=int(port if port.isdecimal() else master_port),
         virtual_local_rank=given.virtual_local_rank,
         flags=tuple(flags),
-        ignored=tuple(
-            f"--{name}" for name in OF_LOG_FILES if getattr(given, name.replace("-", "_")) not in (None, "0")
-        ),
+        ignored=tuple(ignored),
     )
 
 

@@ -106,9 +106,11 @@ class Choice:
         Raises:
             UserError: for a setting that the command sets itself, or an algorithm that has no case.
         """
+        values = {}
         for setting in settings:
             require("=" in setting, "a setting", "must have the form key=value", setting)
-        values = {key: value for key, _, value in (setting.partition("=") for setting in settings)}
+            key, _, value = setting.partition("=")
+            values[key] = value
         for key in _CHOSEN:
             require(key not in values, key, "is chosen by this command: leave it out", values.get(key))
         options = list(dict.fromkeys(case.option for case in CASES))
@@ -120,10 +122,6 @@ class Choice:
         require(is_count, "hardware.num_workers", "must be one whole number >= 1", workers)
         overrides = [f"{key}={value}" for key, value in values.items() if key != "hardware"]
         hardware = [setting for setting in overrides if setting.startswith("hardware.")]
+        timed = [setting for setting in overrides if setting not in hardware]
         cases = [case for case in CASES if case.option in names]
-        return cls(
-            cases,
-            int(workers) if workers else None,
-            hardware,
-            [setting for setting in overrides if setting not in hardware],
-        )
+        return cls(cases, int(workers) if workers else None, hardware, timed)

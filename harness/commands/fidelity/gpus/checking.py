@@ -86,7 +86,10 @@ class Check:
             return
         self.result.num_gpus = workers + case.servers
         common = [*f"algorithm={case.algorithm}".split(), f"hardware.num_workers={workers}", *USUAL]
-        for part in (self._compare_values, *([self._time_gpus, self._predict] if case.timed else [])):
+        parts = [self._compare_values]
+        if case.timed:
+            parts += [self._time_gpus, self._predict]
+        for part in parts:
             try:
                 part(common)
             except _Failed as failure:

@@ -40,8 +40,10 @@ class Ended:
             return "it did not end in time"
         lines = [line.strip() for line in self.output.splitlines() if line.strip()]
         errors = [line.removeprefix("error: ") for line in lines if line.startswith("error: ")]
+        if errors:
+            return errors[-1]
         ending = f"it was killed by signal {-self.status}" if self.status < 0 else f"exit status {self.status}"
-        return errors[-1] if errors else f"{ending}{f': {lines[-1]}' if lines else ''}"
+        return f"{ending}: {lines[-1]}" if lines else ending
 
 
 def isolated(

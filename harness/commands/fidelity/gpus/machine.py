@@ -84,9 +84,8 @@ class Machine:
 
     @property
     def _nearest(self) -> str:
-        return _NEAREST[
-            max((capability for capability in _NEAREST if capability <= float(self.devices[0].capability)), default=7.0)
-        ]
+        not_newer = [capability for capability in _NEAREST if capability <= float(self.devices[0].capability)]
+        return _NEAREST[max(not_newer, default=7.0)]
 
 
 def _read_topology() -> str:

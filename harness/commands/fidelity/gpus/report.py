@@ -51,8 +51,11 @@ def report(machine: Machine, results: Sequence[Result]) -> str:
     lines += [f"- GPUs: {count} x {kind}" for kind, count in kinds.items()]
     lines += [f"- {name}: {value}" for name, value in machine.facts.items()]
     lines += [f"- simulated twin: `{' '.join(machine.twin())}`", *(f"- note: {doubt}" for doubt in machine.doubts())]
-    lines += ["", *_format_code_block(machine.topology)] if machine.topology else []
-    lines += [line for result in results if not result.skipped for line in _format_details(result)]
+    if machine.topology:
+        lines += ["", *_format_code_block(machine.topology)]
+    for result in results:
+        if not result.skipped:
+            lines += _format_details(result)
     return anonymous("\n".join([*lines, ""]))
 
 
@@ -65,9 +68,8 @@ def _format_details(result: Result) -> Iterator[str]:
         yield f"- {clock}: {written(rate)} samples/s; of the whole run {time_fractions(result.shares[clock])}"
     for sentence, ended in result.failures:
         yield from ("", f"{sentence}")
-        yield from (
-            _format_code_block("\n".join(ended.output.splitlines()[-LINES:])) if ended and ended.output.strip() else ()
-        )
+        if ended and ended.output.strip():
+            yield from _format_code_block("\n".join(ended.output.splitlines()[-LINES:]))
 
 
 def _format_code_block(text: str) -> list[str]:
