@@ -85,11 +85,12 @@ class Budget(Component):
         rule = "must be null for a problem whose samples have no tokens: use budget.steps or budget.epochs"
         require(self.tokens is None or bool(tokens_per_sample), "budget.tokens", rule, self.tokens)
         limits = [] if self.epochs is None else [self.epochs]
-        limits += [self.steps * step_samples / num_samples] if self.steps else []
-        limits += [self.rounds * round_samples / num_samples] if self.rounds and round_samples else []
-        limits += (
-            [math.ceil(self.tokens / tokens_per_sample) / num_samples] if self.tokens and tokens_per_sample else []
-        )
+        if self.steps:
+            limits.append(self.steps * step_samples / num_samples)
+        if self.rounds and round_samples:
+            limits.append(self.rounds * round_samples / num_samples)
+        if self.tokens and tokens_per_sample:
+            limits.append(math.ceil(self.tokens / tokens_per_sample) / num_samples)
         most = MOST_SAMPLES / num_samples
         return min(limits, default=most if self.seconds is not None else min(most, LONGEST_EPOCHS))
 

@@ -13,6 +13,7 @@ import sysconfig
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import find_spec
+from itertools import chain
 from pathlib import Path
 
 _SITE_NAMES = ("site-packages", "dist-packages")
@@ -32,7 +33,8 @@ def find_installed(folder: str) -> Iterator[str]:
 def find_package(name: str) -> tuple[str, ...]:
     """Return the folders of a top-level package, each with a final slash, without importing it."""
     spec = find_spec(name)
-    return tuple(os.path.join(folder, "") for folder in (spec and spec.submodule_search_locations) or ())
+    folders = (spec and spec.submodule_search_locations) or ()
+    return tuple(os.path.join(folder, "") for folder in folders)
 
 
 def shorten_path(path: str) -> str:
@@ -43,6 +45,6 @@ def shorten_path(path: str) -> str:
 _SEARCHED = (*site.getsitepackages(), site.getusersitepackages(), *sys.path)
 _FOUND = {folder: tuple(find_installed(folder)) for folder in dict.fromkeys(map(os.path.abspath, _SEARCHED))}
 FOLDERS = tuple(folder for folder, installed in _FOUND.items() if installed)  # the folders with installed packages
-INSTALLED = tuple(prefix for installed in _FOUND.values() for prefix in installed)  # how their files' paths begin
+INSTALLED = tuple(chain.from_iterable(_FOUND.values()))  # how their files' paths begin
 STANDARD = os.path.join(sysconfig.get_path("stdlib"), "")
 LIBRARIES = (*INSTALLED, STANDARD, "<")  # how the paths of all libraries' files begin; "<" is code without a file

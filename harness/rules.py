@@ -147,7 +147,8 @@ def hints_of(cls: type) -> dict[str, Any]:
 @cache
 def ruled(cls: type) -> list[tuple[str, Any]]:
     """Return the names and types of a dataclass's fields whose types have rules."""
-    return [(field.name, hint) for field in fields(cls) if _has_rule(hint := hints_of(cls)[field.name])]
+    hints = [(field.name, hints_of(cls)[field.name]) for field in fields(cls)]
+    return [(name, hint) for name, hint in hints if _has_rule(hint)]
 
 
 def _has_rule(hint: Any) -> bool:
@@ -175,11 +176,7 @@ def check(value: Any, hint: Any, field: str, words: str = "must be {}") -> None:
     kind = get_origin(hint)
     parts = get_args(hint)
     if kind is Annotated:
-        words += "".join(f": {why}" for why in parts[1:] if isinstance(why, Why))
-        check(value, parts[0], field, words)
-        for rule in parts[1:]:
-            if isinstance(rule, Within):
-                require(rule.holds(value), field, words.format(rule), value)
+        _check_annotated(value, hint, field, words)
     elif kind is Literal:
         require(value in parts, field, words.format(f"one of {', '.join(map(str, parts))}"), value)
     elif kind is list:
@@ -193,3 +190,12 @@ def check(value: Any, hint: Any, field: str, words: str = "must be {}") -> None:
         for part in parts:
             if part is not NoneType and len(parts) == 2:
                 check(value, part, field, "must be {}, or null")
+
+
+def _check_annotated(value: Any, hint: Any, field: str, words: str) -> None:
+    base_type, *annotations = get_args(hint)
+    words += "".join(f": {why}" for why in annotations if isinstance(why, Why))
+    check(value, base_type, field, words)
+    for rule in annotations:
+        if isinstance(rule, Within):
+            require(rule.holds(value), field, words.format(rule), value)

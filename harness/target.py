@@ -107,7 +107,8 @@ class Target(Component):
         return self.mode == "max" or (self.mode == "auto" and is_rising(self.metric))
 
     def __str__(self) -> str:
-        return "none" if self.level is None else f"{self.metric} {'>=' if self.rises else '<='} {self.level:.4g}"
+        relation = ">=" if self.rises else "<="
+        return "none" if self.level is None else f"{self.metric} {relation} {self.level:.4g}"
 
     def gap(self, row: _Row) -> float:
         """Return by how much a row misses the target: at most 0 if it meets it, infinite if it lacks the metric."""

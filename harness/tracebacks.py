@@ -35,8 +35,8 @@ def shortened(error: BaseException) -> str:
     """Return an error's traceback from the first line of the user's own code on; the whole one if it has none."""
     report = traceback.TracebackException.from_exception(error)
     user_frames = list(dropwhile(lambda frame: not _is_own(frame.filename), report.stack))
-    # a SyntaxError names its line itself
-    if user_frames or (isinstance(error, SyntaxError) and _is_own(error.filename or "<")):
+    is_users_syntax = isinstance(error, SyntaxError) and _is_own(error.filename or "<")  # it names its line itself
+    if user_frames or is_users_syntax:
         shown_frames = [frame for frame in user_frames if not frame.filename.endswith(_PASSING_ON)]
         report.stack = traceback.StackSummary.from_list(shown_frames)
     return "".join(report.format())

@@ -49,7 +49,8 @@ def protect_classes() -> Iterator[None]:
     original = internals._class_setstate
 
     def set_state(kind: type, state: Any) -> type:
-        return kind if any(kind is known for known in existing.values()) else original(kind, state)
+        is_existing = any(kind is cls for cls in existing.values())
+        return kind if is_existing else original(kind, state)
 
     try:
         with patch(internals, "_class_setstate", set_state):

@@ -50,7 +50,8 @@ def main() -> None:
             sys.argv[1:] = for_hydra(request["arguments"])
             hydra.main(str(CONF), "config", version_base="1.3")(lambda config: _run(config, answer))()
     except KeyboardInterrupt as interrupt:
-        print(f"interrupted {str(interrupt) or ('' if is_tuning else 'before the run began: nothing is kept')}")
+        default_text = "" if is_tuning else "before the run began: nothing is kept"
+        print(f"interrupted {str(interrupt) or default_text}")
         leave(130)
     except Exception as error:
         answer = _describe_error(error)

@@ -114,7 +114,8 @@ def make_arguments(
 
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
     """Return the settings, preceded by those of `problem=custom` if a model or a dataset is given as an object."""
-    if not (passed := {name: value for name, value in given.items() if value is not None}):
+    passed = {name: value for name, value in given.items() if value is not None}
+    if not passed:
         return list(settings)
     from harness.api.objects import as_settings  # noqa: PLC0415 - imports torch
 

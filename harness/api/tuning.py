@@ -41,16 +41,13 @@ def tune(
     Raises:
         UserError: for a setting or an object that cannot work.
     """
+    rule = 'takes settings such as "seed=1"'
     for setting in settings:
-        require(
-            isinstance(setting, str) and setting[:1] != "-",
-            "twinclock.tune",
-            'takes settings such as "seed=1"',
-            setting,
-        )
+        require(isinstance(setting, str) and setting[:1] != "-", "twinclock.tune", rule, setting)
     for name, count in (("seeds=", seeds), ("jobs=", 1 if jobs is None else jobs)):
         require(isinstance(count, int), name, "must be an integer", count)
-    flags = [f"--tune={key}" for key in ([tune] if isinstance(tune, str) else tune)]
+    tuned_keys = [tune] if isinstance(tune, str) else tune
+    flags = [f"--tune={key}" for key in tuned_keys]
     if seeds != 5:
         flags.append(f"--seeds={seeds}")
     if jobs is not None:
