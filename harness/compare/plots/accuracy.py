@@ -20,64 +20,64 @@ WITHIN = 0.1  # the band around the diagonal spans this fraction to each side
 
 def predicted_and_measured(table: Table) -> go.Figure | None:
     """Plot the simulated time per epoch against the real one. They are equal on the diagonal."""
-    known = []
+    shown = []
     times_s = {}
     all_times_s: list[float] = []
     for look in twins(table):
         pair_s = _read_epoch_times(look)
         if pair_s and predicted(look.row.last_cell).runs:
-            known.append(look)
+            shown.append(look)
             times_s[id(look)] = pair_s
             all_times_s.extend(pair_s)
-    if not known:
+    if not shown:
         return None
-    name, size = unit(all_times_s)
-    are_others = all(look.is_another_machine for look in known)
-    do_workers_vary = len({look.cell.num_workers for look in known}) > 1
+    unit_name, unit_s = unit(all_times_s)
+    are_all_other_machines = all(look.is_another_machine for look in shown)
+    do_workers_vary = len({look.cell.num_workers for look in shown}) > 1
     drawn = []
-    for group in series(known):
+    for group in series(shown):
         real = []
         simulated = []
         labels = []
         for look in group:
             real_s, simulated_s = times_s[id(look)]
-            real.append(real_s / size)
-            simulated.append(simulated_s / size)
+            real.append(real_s / unit_s)
+            simulated.append(simulated_s / unit_s)
             labels.append(_label_point(look, do_workers_vary))
         first = group[0]
         name_of_pair = first.pair
-        if first.is_another_machine and not are_others:
+        if first.is_another_machine and not are_all_other_machines:
             name_of_pair += f" ({ANOTHER})"
         points = Line(real, simulated, name_of_pair, first.tint, "", "filled", labels=labels, symbol=first.symbol)
         drawn.append(replace(points, are_labels_optional=all(map(_is_undisturbed, group))))
     period = "a step" if table.period == "step" else "an epoch"
-    x = Axis(f"real time of {period} ({name})", log=True)
-    y = Axis(f"simulated (virtual {name})", log=True)
-    title = f"A model of {ANOTHER} against real time" if are_others else "Simulated against real time"
+    x = Axis(f"real time of {period} ({unit_name})", log=True)
+    y = Axis(f"simulated (virtual {unit_name})", log=True)
+    title = f"A model of {ANOTHER} against real time" if are_all_other_machines else "Simulated against real time"
     sentences = ["Each point compares a real setting with its simulated twin."]
     sentences.append(f"On the dotted line their times are equal, and in the band they differ by at most {WITHIN:.0%}.")
     if do_workers_vary:
         sentences.append(captions.WORKERS)
-    if not all(map(_is_undisturbed, known)):
+    if not all(map(_is_undisturbed, shown)):
         sentences.append("With !, other programs disturbed the real runs.")
     figure = captions.add_caption(agreement(drawn, x, y, title, WITHIN), sentences)
-    return _select_cells(table, known).noted(figure)
+    return _select_cells(table, shown).noted(figure)
 
 
 def error_over_workers(table: Table) -> go.Figure | None:
     """Plot the signed error of the simulated time per epoch against the number of workers."""
-    known = []
+    shown = []
     for look in twins(table):
         if _choose_quantity(look) in look.row.errors and not look.is_another_machine:
-            known.append(look)
-    if len({look.cell.num_workers for look in known}) < 2:
+            shown.append(look)
+    if len({look.cell.num_workers for look in shown}) < 2:
         return None
-    x = workers_axis(known)
+    x = workers_axis(shown)
     ends = [min(x.ticks), max(x.ticks)]
     low = [-100 * TOLERANCE] * 2
     high = [100 * TOLERANCE] * 2
     drawn = [Line(ends, [0, 0], f"right, ±{TOLERANCE:.0%}", GREY, "dot", low=low, high=high, width=1)]
-    for group in series(known):
+    for group in series(shown):
         drawn.append(_draw_errors(group))
     errors: list[float] = []
     for line in drawn:
@@ -90,7 +90,7 @@ def error_over_workers(table: Table) -> go.Figure | None:
     if any(line.has_error_bars for line in drawn):
         sentences.append("Error bars are 95% intervals over the runs.")
     sentences.append(f"On the dotted line there is no error, and in the grey band it is at most {TOLERANCE:.0%}.")
-    return _select_cells(table, known).noted(
+    return _select_cells(table, shown).noted(
         captions.add_caption(lines(drawn, x, y, "The simulator's error"), sentences)
     )
 
@@ -138,15 +138,19 @@ def _is_undisturbed(look: Look) -> bool:
 
 def _select_cells(table: Table, known: Sequence[Look]) -> Selection:
     """Return the selection of both cells of each drawn pair, with the reason why each other cell is left out."""
-    shown = set()
+    shown_ids = set()
     for look in known:
         for cell in look.row.twins.cells:
-            shown.add(id(cell))
-    chosen = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")
-    chosen.keep(lambda look: id(look.cell) in shown or not look.row.is_another_machine, f"the model is of {ANOTHER}")
-    chosen.keep(lambda look: id(look.cell) in shown or not look.row.first_cell.is_disturbed, "runs were disturbed")
-    chosen.keep(lambda look: bool(predicted(look.row.last_cell).runs), "the twin is no sound prediction")
-    return chosen.keep(lambda look: id(look.cell) in shown, "no times were recorded")
+            shown_ids.add(id(cell))
+    selection = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")
+    selection.keep(
+        lambda look: id(look.cell) in shown_ids or not look.row.is_another_machine, f"the model is of {ANOTHER}"
+    )
+    selection.keep(
+        lambda look: id(look.cell) in shown_ids or not look.row.first_cell.is_disturbed, "runs were disturbed"
+    )
+    selection.keep(lambda look: bool(predicted(look.row.last_cell).runs), "the twin is no sound prediction")
+    return selection.keep(lambda look: id(look.cell) in shown_ids, "no times were recorded")
 
 
 def _read_epoch_times(look: Look) -> tuple[float, float] | None:

@@ -58,8 +58,8 @@ def smooth_if_noisy(values: np.ndarray) -> np.ndarray | None:
         return None
     means = np.empty(len(values))
     for place in range(len(values)):
-        reach = min(round(WINDOW * len(values) / 2), place)
-        means[place] = values[place - reach : place + reach + 1].mean()
+        half_width = min(round(WINDOW * len(values) / 2), place)
+        means[place] = values[place - half_width : place + half_width + 1].mean()
     return means
 
 

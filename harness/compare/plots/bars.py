@@ -71,8 +71,8 @@ def bars(
         _draw_marks(dots, {"color": INK, "size": 4}),
     ]
     if marks:
-        across = {"symbol": "line-ns", "size": 22, "line": {"width": 2, "color": RED}}
-        traces.append(_draw_marks([(value, rows[name]) for name, value in marks.items()], across))
+        red_line = {"symbol": "line-ns", "size": 22, "line": {"width": 2, "color": RED}}
+        traces.append(_draw_marks([(value, rows[name]) for name, value in marks.items()], red_line))
     if not labels:
         labels = {name: _format_mean(mean) for name, mean in means.items()}
     return _build_figure(traces, ends, labels, x, title)
@@ -110,7 +110,7 @@ def paired(
     kinds = sorted(bars_by_kind)
     width = THICKNESS / len(kinds)
     end = ROOM * max(baseline or 0, *(bar.high for bar in drawn)) or 1
-    behind = {"showarrow": False, "xanchor": "left", "xshift": 8, "x": end}
+    label_style = {"showarrow": False, "xanchor": "left", "xshift": 8, "x": end}
     traces: list[dict[str, Any]] = []
     notes = []
     for number, kind in enumerate(kinds):
@@ -119,7 +119,7 @@ def paired(
         for bar in bars_by_kind[kind]:
             place = rows[bar.name] + offset
             places.append(place)
-            notes.append(behind | {"y": place, "text": text(bar.label)})
+            notes.append(label_style | {"y": place, "text": text(bar.label)})
         is_hatched = kind != "real" and (is_beside_real or "real" in kinds)
         traces.extend(_draw_bars_of_clock(bars_by_kind[kind], places, width, is_hatched))
     if baseline is not None:
@@ -256,10 +256,10 @@ def _build_figure(
         most_breaks = max(most_breaks, wrapped.count("\n"))
         for line in wrapped.split("\n"):
             longest_line = max(longest_line, len(line))
-    rows = {"tickvals": list(range(len(ends))), "ticktext": names, "tickfont": {"color": INK}}
-    rows |= {"range": [len(ends) - 0.5, -0.5], "showgrid": False, "ticks": "", "ticklabelstandoff": 5}
+    y_axis = {"tickvals": list(range(len(ends))), "ticktext": names, "tickfont": {"color": INK}}
+    y_axis |= {"range": [len(ends) - 0.5, -0.5], "showgrid": False, "ticks": "", "ticklabelstandoff": 5}
     layout: dict[str, Any] = {"template": TEMPLATE, "barmode": barmode, **titled(title)}
-    layout |= {"xaxis": x.settings(list(ends.values())) | {"rangemode": "nonnegative"}, "yaxis": rows}
+    layout |= {"xaxis": x.settings(list(ends.values())) | {"rangemode": "nonnegative"}, "yaxis": y_axis}
     layout["margin"] |= {"l": 14 + CHARACTER * longest_line}
     if labels:
         layout["margin"]["r"] = 10 + CHARACTER * max(map(len, labels.values()))
@@ -275,12 +275,12 @@ def _place_labels(ends: Mapping[str, float], labels: Mapping[str, str], x: Axis)
     """Return the annotations that put each label behind the end of its bar."""
     # Plotly hides a label that exceeds the limit even by a rounding error.
     limit = math.inf if x.limits[1] is None else x.limits[1]
-    behind: dict[str, Any] = {"showarrow": False, "xanchor": "left", "xshift": 6}
-    behind["bgcolor"] = "white"  # it hides the lines of the grid
+    label_style: dict[str, Any] = {"showarrow": False, "xanchor": "left", "xshift": 6}
+    label_style["bgcolor"] = "white"  # it hides the lines of the grid
     annotations = []
     for row, (name, end) in enumerate(ends.items()):
         if name in labels:
-            annotations.append(behind | {"x": x.place(min(end, limit)), "y": row, "text": text(labels[name])})
+            annotations.append(label_style | {"x": x.place(min(end, limit)), "y": row, "text": text(labels[name])})
     return annotations
 
 

@@ -182,19 +182,19 @@ def choose_overview(figures: Mapping[str, go.Figure]) -> list[str]:
     for name in others:
         if name != WINNERS.name and not has_panels(figures[name]) and figures[name].layout.width is None:
             fitting.append(name)
-    chosen = [first]
+    panel_names = [first]
     for name in fitting[: OVERVIEW - 1]:
-        if all(can_share_legend(figures[earlier], figures[name]) for earlier in chosen):
-            chosen.append(name)
-    return chosen
+        if all(can_share_legend(figures[earlier], figures[name]) for earlier in panel_names):
+            panel_names.append(name)
+    return panel_names
 
 
 def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
     """Return the figures of `choose_overview` as one."""
-    chosen = [figures[name] for name in choose_overview(figures)]
-    if has_panels(chosen[0]):
-        return chosen[0]
-    return in_two_columns(*chosen)
+    panels = [figures[name] for name in choose_overview(figures)]
+    if has_panels(panels[0]):
+        return panels[0]
+    return in_two_columns(*panels)
 
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:

@@ -29,20 +29,20 @@ COLOURS = COMPUTING, COMMUNICATING, WAITING, OTHER, LOADING
 
 def time_shares(table: Table) -> go.Figure | None:
     """Plot the percentage of an epoch that workers spend on each activity."""
-    chosen = Selection(table).keep(lambda look: look.line.shares, "no times were recorded").limit(MOST, "bars")
-    if not chosen.kept:
+    selection = Selection(table).keep(lambda look: look.line.shares, "no times were recorded").limit(MOST, "bars")
+    if not selection.kept:
         return None
     percentages = {}
     labels = {}
-    for look in chosen.kept:
+    for look in selection.kept:
         percentages[look.name] = {DOING[activity]: 100 * share for activity, share in look.line.shares.items()}
         labels[look.name] = _format_epoch_time(look, table.period)
     period = "a step" if table.period == "step" else "an epoch"
     x = Axis(f"% of the time of {period}", limits=(0, 100))
-    sentences = [captions.describe_means("bar", [look.cell for look in chosen.kept])]
+    sentences = [captions.describe_means("bar", [look.cell for look in selection.kept])]
     if any(labels.values()):
         sentences.append(f"The number on its right is the time of {period}.")
-    return chosen.noted(
+    return selection.noted(
         captions.add_caption(stacked(percentages, x, "Where the time goes", COLOURS, labels), sentences)
     )
 
@@ -50,10 +50,10 @@ def time_shares(table: Table) -> go.Figure | None:
 def bytes_per_update(table: Table) -> go.Figure | None:
     """Plot the bytes that all workers send per update of the model."""
     key = "comm/bytes_per_update"
-    chosen = Selection(table).keep(lambda look: look.cell.values(key), "nothing was sent").limit(MOST, "bars")
-    if not chosen.kept:
+    selection = Selection(table).keep(lambda look: look.cell.values(key), "nothing was sent").limit(MOST, "bars")
+    if not selection.kept:
         return None
-    bytes_by_name = {look.name: look.cell.values(key) for look in chosen.kept}
+    bytes_by_name = {look.name: look.cell.values(key) for look in selection.kept}
     all_bytes: list[float] = []
     for sent_bytes in bytes_by_name.values():
         all_bytes.extend(sent_bytes)
@@ -62,68 +62,68 @@ def bytes_per_update(table: Table) -> go.Figure | None:
     for name, sent_bytes in bytes_by_name.items():
         scaled[name] = [value / size for value in sent_bytes]
     x = Axis(f"{unit_name} that all workers send")
-    colours = [look.shade for look in chosen.kept]
-    sentences = [captions.describe_means("bar", [look.cell for look in chosen.kept])]
+    colours = [look.shade for look in selection.kept]
+    sentences = [captions.describe_means("bar", [look.cell for look in selection.kept])]
     if any(len(values) > 1 for values in scaled.values()):
         sentences.append("Dots are single runs.")
-    return chosen.noted(captions.add_caption(bars(scaled, x, "Bytes of an update", colours), sentences))
+    return selection.noted(captions.add_caption(bars(scaled, x, "Bytes of an update", colours), sentences))
 
 
 def staleness(table: Table) -> go.Figure | None:
     """Plot staleness: the number of updates between reading the weights and applying their gradient."""
-    chosen = _select_stale_cells(table)
-    if not chosen.kept:
+    selection = _select_stale_cells(table)
+    if not selection.kept:
         return None
     drawn = []
-    for look in chosen.kept:
+    for look in selection.kept:
         ages, fractions = _read_staleness(look.cell)
         drawn.append(_draw_distribution(look, ages, fractions, steps="middle"))
     x = Axis("updates in between")
     y = Axis("fraction of all updates")
     figure = lines(drawn, x, y, "Staleness of gradients")
-    return chosen.noted(captions.add_caption(figure, _describe_distributions(drawn, chosen.kept)))
+    return selection.noted(captions.add_caption(figure, _describe_distributions(drawn, selection.kept)))
 
 
 def cumulative_staleness(table: Table) -> go.Figure | None:
     """Plot the cumulative distribution of the updates' staleness."""
-    chosen = _select_stale_cells(table)
-    if not chosen.kept:
+    selection = _select_stale_cells(table)
+    if not selection.kept:
         return None
     drawn = []
-    for look in chosen.kept:
+    for look in selection.kept:
         ages, fractions = _read_staleness(look.cell)
         drawn.append(_draw_distribution(look, ages, np.cumsum(fractions), steps="after"))
     x = Axis("updates in between, at most")
     y = Axis("fraction of all updates", limits=(0, 1))
     figure = lines(drawn, x, y, "Staleness of gradients, cumulative")
-    return chosen.noted(captions.add_caption(figure, _describe_distributions(drawn, chosen.kept)))
+    return selection.noted(captions.add_caption(figure, _describe_distributions(drawn, selection.kept)))
 
 
 def update_times(table: Table) -> go.Figure | None:
     """Plot the cumulative distribution of the time per update, from means between two evaluation points."""
-    chosen = Selection(table)
+    selection = Selection(table)
     times_by_look = {}
     medians_s = []
-    for look in chosen.kept:
+    for look in selection.kept:
         times_s = sorted(_read_update_times(look.cell))
         times_by_look[id(look)] = times_s
         if times_s:
             medians_s.append(times_s[len(times_s) // 2])
-    chosen.keep(lambda look: len(times_by_look[id(look)]) > 1, "fewer than two times were recorded")
-    chosen.limit(SHOWN, "lines")
-    if not chosen.kept:
+    selection.keep(lambda look: len(times_by_look[id(look)]) > 1, "fewer than two times were recorded")
+    selection.limit(SHOWN, "lines")
+    if not selection.kept:
         return None
     name, size = unit(medians_s)
     drawn = []
-    for look in chosen.kept:
+    for look in selection.kept:
         times_s = times_by_look[id(look)]
         fractions = np.linspace(0, 1, min(POINTS, len(times_s)))
         drawn.append(_draw_distribution(look, np.quantile(times_s, fractions) / size, fractions, steps="after"))
-    x = Axis(f"time of an update ({clock(chosen.kept, name)})", log=True)
+    x = Axis(f"time of an update ({clock(selection.kept, name)})", log=True)
     y = Axis("fraction of all updates", limits=(0, 1))
     sentences = ["The curves are cumulative distributions of the mean time of an update between two evaluations."]
-    sentences += _describe_distributions(drawn, chosen.kept)
-    return chosen.noted(captions.add_caption(lines(drawn, x, y, "How much updates vary"), sentences))
+    sentences += _describe_distributions(drawn, selection.kept)
+    return selection.noted(captions.add_caption(lines(drawn, x, y, "How much updates vary"), sentences))
 
 
 def _describe_distributions(drawn: Sequence[Line], shown: Sequence[Look]) -> list[str]:
@@ -154,8 +154,8 @@ def _read_update_times(cell: Cell) -> list[float]:
 
 
 def _select_stale_cells(table: Table) -> Selection:
-    chosen = Selection(table).keep(lambda look: any(look.cell.values(STALENESS)), "no staleness was recorded")
-    return chosen.keep(lambda look: look.cell.num_workers > 1, "one worker has no staleness").limit(SHOWN, "lines")
+    selection = Selection(table).keep(lambda look: any(look.cell.values(STALENESS)), "no staleness was recorded")
+    return selection.keep(lambda look: look.cell.num_workers > 1, "one worker has no staleness").limit(SHOWN, "lines")
 
 
 def _read_staleness(cell: Cell) -> tuple[np.ndarray, np.ndarray]:

@@ -90,41 +90,41 @@ def has_rounds(table: Table) -> bool:
 
 def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     """Plot a metric, by default the target's, against one of `OVER`; None if no cell has both."""
-    chosen = Selection(table)
-    axes = _plan_axes(table, chosen.kept, over, key)
-    panels = split_into_panels(table, chosen)
-    most = min(MOST, MOST_IN_ALL // len(panels))
-    shown = {id(look) for panel in panels.values() for look in foremost(panel, most)}
-    chosen.keep(lambda look: id(look) in shown, f"only {most} curves fit")
+    selection = Selection(table)
+    axes = _plan_axes(table, selection.kept, over, key)
+    panels = split_into_panels(table, selection)
+    max_curves = min(MOST, MOST_IN_ALL // len(panels))
+    shown_ids = {id(look) for panel in panels.values() for look in foremost(panel, max_curves)}
+    selection.keep(lambda look: id(look) in shown_ids, f"only {max_curves} curves fit")
     if over == "bytes":
-        chosen.keep(lambda look: any(look.cell.values(SENT)), "nothing was sent")
-    curves = {id(look.cell): curve(look.cell, axes.over, axes.key) for look in chosen.kept}
-    chosen.keep(lambda look: curves[id(look.cell)], f"a run has fewer than two finite values of {axes.key}")
-    if not chosen.kept:
+        selection.keep(lambda look: any(look.cell.values(SENT)), "nothing was sent")
+    curves = {id(look.cell): curve(look.cell, axes.over, axes.key) for look in selection.kept}
+    selection.keep(lambda look: curves[id(look.cell)], f"a run has fewer than two finite values of {axes.key}")
+    if not selection.kept:
         return None
 
     baseline_curves = _average_baselines(table, axes)
     baselines = _draw_baselines(table, baseline_curves, axes)
-    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in chosen.kept))
+    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in selection.kept))
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}
     for heading, panel in panels.items():
-        kept = [look for look in panel if curves.get(id(look.cell))]
-        if kept:
-            groups, keys = group_looks(table, kept, methods, is_facet=bool(heading))
+        shown = [look for look in panel if curves.get(id(look.cell))]
+        if shown:
+            groups, keys = group_looks(table, shown, methods, is_facet=bool(heading))
             panel_lines = []
             for look, group in groups:
-                panel_lines += _draw_curve(look, curves[id(look.cell)], group, axes, has_band=len(kept) <= SHOWN)
+                panel_lines += _draw_curve(look, curves[id(look.cell)], group, axes, has_band=len(shown) <= SHOWN)
             drawn[heading] = [*panel_lines, *baselines], keys
     all_lines = [line for panel_lines, _ in drawn.values() for line in panel_lines]
-    y = _make_y_axis(axes, all_lines, chosen.kept)
+    y = _make_y_axis(axes, all_lines, selection.kept)
     is_log = any(_needs_log_axis(axes, panel_lines) for panel_lines, _ in drawn.values())
     plans = []
     for heading, (panel_lines, keys) in drawn.items():
         x = _make_log_axis(axes.x, panel_lines) if is_log else axes.x
         plans.append(_draw_panel(panel_lines, keys, axes.target, x, y, heading or axes.title))
     figure = go.Figure(plans[0]) if len(panels) == 1 else join_facets(plans, axes.title)
-    sentences = _describe_curves(all_lines, chosen.kept, list(baseline_curves.values()), axes)
-    return chosen.noted(captions.add_caption(figure, sentences))
+    sentences = _describe_curves(all_lines, selection.kept, list(baseline_curves.values()), axes)
+    return selection.noted(captions.add_caption(figure, sentences))
 
 
 def _describe_curves(
@@ -176,10 +176,10 @@ def split_into_panels(table: Table, chosen: Selection) -> dict[str, list[Look]]:
     look_by_cell = {id(look.cell): look for look in chosen.kept}
     panels = {}
     for facet in facets.split_rows(table.rows, table.design, table.design.condition_factors)[: facets.MOST]:
-        cells = dict.fromkeys(id(line.cell) for row in facet.rows for line in row.lines)
-        panels[facet.title] = [look_by_cell[cell] for cell in cells]
-    shown = {id(look) for panel in panels.values() for look in panel}
-    chosen.keep(lambda look: id(look) in shown, f"only {facets.MOST} panels fit")
+        cell_ids = dict.fromkeys(id(line.cell) for row in facet.rows for line in row.lines)
+        panels[facet.title] = [look_by_cell[cell_id] for cell_id in cell_ids]
+    shown_ids = {id(look) for panel in panels.values() for look in panel}
+    chosen.keep(lambda look: id(look) in shown_ids, f"only {facets.MOST} panels fit")
     return panels
 
 
@@ -255,8 +255,8 @@ def _draw_panel(
     if not all(line.name for line in drawn):
         keys.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
     if target and target.level is not None:
-        places = [value for line in drawn for value in line.x if value > 0 or not x.log]
-        ends = [min(places), max(places)]
+        x_values = [value for line in drawn for value in line.x if value > 0 or not x.log]
+        ends = [min(x_values), max(x_values)]
         arrivals = [_find_arrival(line, target) for line in drawn if line.name]
         if not all(arrivals) or _has_more_room_at_start(x, ends, list(filter(None, arrivals))):
             ends.reverse()  # the name stands at the last point, where no curve should pass
@@ -279,8 +279,8 @@ def _needs_log_axis(axes: _Axes, drawn: Sequence[Line]) -> bool:
 
 def _make_log_axis(x: Axis, drawn: Sequence[Line]) -> Axis:
     """Return the x axis of a panel as a logarithmic one."""
-    places = [value for line in drawn for value in line.x if value > 0]
-    powers = range(math.ceil(math.log10(min(places))), math.floor(math.log10(max(places))) + 1)
+    x_values = [value for line in drawn for value in line.x if value > 0]
+    powers = range(math.ceil(math.log10(min(x_values))), math.floor(math.log10(max(x_values))) + 1)
     ticks = [10.0**power for power in powers] if 2 <= len(powers) <= TICKS else []  # more would not fit a narrow panel
     return replace(x, log=True, ticks=ticks)
 
@@ -296,11 +296,11 @@ def _find_arrival(line: Line, target: Target | None) -> float | None:
 def _make_y_axis(axes: _Axes, drawn: Sequence[Line], shown: Sequence[Look]) -> Axis:
     """Return a y axis that holds the target and all curves, except where a loss blew up."""
     falls = axes.key == LOSS or (axes.target is not None and not axes.target.rises)
-    level = [axes.target.level] if axes.target and axes.target.level is not None else []
-    is_positive = all(min(line.y) > 0 for line in drawn) and all(value > 0 for value in level)
+    levels = [axes.target.level] if axes.target and axes.target.level is not None else []
+    is_positive = all(min(line.y) > 0 for line in drawn) and all(value > 0 for value in levels)
     axis = Axis("training loss" if axes.key == LOSS else axes.key, log=falls and is_positive)
     blown_up = {look.name for look in shown if look.cell.has_blown_up}
-    fitted = [Line(level, level)]
+    fitted = [Line(levels, levels)]
     for line in drawn:
         if line.name in blown_up and axes.key.endswith("loss"):
             fitted.append(Line(line.x, [min(value, BEYOND * line.y[0]) for value in line.y]))

@@ -25,7 +25,7 @@ def split_rows(rows: Sequence[Row], design: Design, factors: Sequence[str]) -> l
     rows_by_cell: dict[int, list[Row]] = {}
     for row in rows:
         rows_by_cell.setdefault(id(row.last_cell), []).append(row)
-    cells = [same[0].last_cell for same in rows_by_cell.values()]
+    cells = [cell_rows[0].last_cell for cell_rows in rows_by_cell.values()]
     facets = []
     for group in design.split(cells, factors):
         facet = Facet(design.name_condition(group.values), [])

@@ -164,9 +164,9 @@ def plan_lines(
     layout["yaxis"] = y.settings(y_values)
     layout["height"] += SLANTED * x.slanted
     if names == "ends":
-        named = [line for line in drawn if line.name]
-        layout["annotations"] = _at_ends(named, x, y)
-        layout["margin"] |= {"r": 16 + CHARACTER * max((len(line.name) for line in named), default=0)}
+        named_lines = [line for line in drawn if line.name]
+        layout["annotations"] = _at_ends(named_lines, x, y)
+        layout["margin"] |= {"r": 16 + CHARACTER * max((len(line.name) for line in named_lines), default=0)}
     else:
         layout["height"] += legend_height([trace["name"] for trace in traces if trace["showlegend"]])
     return {"data": traces, "layout": layout}
@@ -197,11 +197,11 @@ def _above_zero(line: Line) -> Line:
     def keep(values: Any, places: Numbers) -> list:
         return [value for value, place in zip(values, places, strict=False) if place > 0]
 
-    kept = replace(line, x=keep(line.x, line.x), y=keep(line.y, line.x))
-    kept = replace(kept, labels=keep(line.labels, line.x), hover=keep(line.hover, line.x))
-    kept = replace(kept, low=keep(line.low, low_x), high=keep(line.high, high_x))
-    kept = replace(kept, band_x=(keep(low_x, low_x), keep(high_x, high_x)))
-    return replace(kept, marks=line.marks or "filled") if len(kept.x) == 1 else kept
+    clipped = replace(line, x=keep(line.x, line.x), y=keep(line.y, line.x))
+    clipped = replace(clipped, labels=keep(line.labels, line.x), hover=keep(line.hover, line.x))
+    clipped = replace(clipped, low=keep(line.low, low_x), high=keep(line.high, high_x))
+    clipped = replace(clipped, band_x=(keep(low_x, low_x), keep(high_x, high_x)))
+    return replace(clipped, marks=line.marks or "filled") if len(clipped.x) == 1 else clipped
 
 
 def _place_labels(drawn: Sequence[Line], canvas: Canvas) -> list[list[str]]:
@@ -309,12 +309,14 @@ def _at_ends(named: Sequence[Line], x: Axis, y: Axis) -> list[dict[str, Any]]:
     low, high = y.limits
     lowest = min(places, default=0) if low is None else y.place(low)
     highest = max(places, default=1) if high is None else y.place(high)
-    pixels = 0.7 * HEIGHT / ((highest - lowest) or 1)  # pixels per unit, on an axis a little longer than its data
-    ends = sorted(named, key=lambda line: y.place(line.y[-1]))
-    exact = [pixels * y.place(line.y[-1]) for line in ends]
+    pixels_per_unit = (
+        0.7 * HEIGHT / ((highest - lowest) or 1)
+    )  # pixels per unit, on an axis a little longer than its data
+    ascending = sorted(named, key=lambda line: y.place(line.y[-1]))
+    exact_pixels = [pixels_per_unit * y.place(line.y[-1]) for line in ascending]
     direction = -1 if y.reverse else 1
     notes = []
-    for line, place, moved in zip(ends, exact, apart(exact, 1.25 * FONT_SIZE), strict=True):
+    for line, place, moved in zip(ascending, exact_pixels, apart(exact_pixels, 1.25 * FONT_SIZE), strict=True):
         position = {"x": x.place(line.x[-1]), "y": y.place(line.y[-1]), "yshift": (moved - place) * direction}
         label = {"text": text(line.name), "font": {"color": line.colour}}
         notes.append(position | label | {"showarrow": False, "xanchor": "left", "xshift": 6})
@@ -327,13 +329,13 @@ def apart(places: Sequence[float], gap: float) -> list[float]:
     >>> apart([0, 1, 9], gap=2)
     [-0.5, 1.5, 9.0]
     """
-    groups: list[tuple[float, int]] = []  # the mean and size of each cluster of touching labels, without the gaps
+    clusters: list[tuple[float, int]] = []  # the mean and size of each cluster of touching labels, without the gaps
     for number, place in enumerate(places):
         mean = place - gap * number
         size = 1
-        while groups and groups[-1][0] > mean:
-            other, others = groups.pop()
-            mean, size = (mean * size + other * others) / (size + others), size + others
-        groups.append((mean, size))
-    moved = [mean for mean, size in groups for _ in range(size)]
+        while clusters and clusters[-1][0] > mean:
+            previous_mean, previous_size = clusters.pop()
+            mean, size = (mean * size + previous_mean * previous_size) / (size + previous_size), size + previous_size
+        clusters.append((mean, size))
+    moved = [mean for mean, size in clusters for _ in range(size)]
     return [float(place + gap * number) for number, place in enumerate(moved)]

@@ -120,13 +120,13 @@ def _list_looks(table: Table) -> list[Look]:
         shades = paler(method_colours, range(len(pairs)))
     names = _name_cells(table)
     has_real = any(row.real for row in table.rows)
-    listed = []
+    all_looks = []
     for place, row in enumerate(table.rows):
         symbol = choose_shape(pair_numbers[pairs[place]])
         appearance = method_colours[place], shades[place], tints[place], symbol
         for line in row.lines:
-            listed.append(Look(row, line, *names[id(line.cell)], *appearance, is_beside_real=has_real))
-    return listed
+            all_looks.append(Look(row, line, *names[id(line.cell)], *appearance, is_beside_real=has_real))
+    return all_looks
 
 
 def paler(colours: Sequence[str], keys: Iterable[Hashable]) -> list[str]:
@@ -236,14 +236,14 @@ def colours(table: Table) -> dict[int, str]:
     """
     design = table.overall_design or table.design
     rows = table.all_rows if table.overall_design else table.rows
-    turns: dict[tuple, int] = {}
-    variants: Counter[str] = Counter()
+    variant_numbers: dict[tuple, int] = {}
+    num_variants: Counter[str] = Counter()
     for row in rows:
         method = design.identify_method(row.last_cell)
-        if method not in turns:
-            turns[method] = variants[row.last_cell.option]
-            variants[row.last_cell.option] += 1
-    ordered = sorted(turns, key=lambda method: turns[method] > 0)
+        if method not in variant_numbers:
+            variant_numbers[method] = num_variants[row.last_cell.option]
+            num_variants[row.last_cell.option] += 1
+    ordered = sorted(variant_numbers, key=lambda method: variant_numbers[method] > 0)
     by_method = {method: choose_colour(number) for number, method in enumerate(ordered)}
     return {id(row): by_method[design.identify_method(row.last_cell)] for row in rows}
 
@@ -287,8 +287,8 @@ def series(found: Sequence[Look]) -> list[list[Look]]:
 
 def with_speedup(found: Sequence[Look], name: str) -> list[Look]:
     """Return the cells that have this speedup; speedups to the target need every seed to have reached it."""
-    known = [look for look in found if name in look.line.speedups]
-    return [look for look in known if name == "throughput" or look.line.reach.reached]
+    with_value = [look for look in found if name in look.line.speedups]
+    return [look for look in with_value if name == "throughput" or look.line.reach.reached]
 
 
 def foremost(found: Sequence[Look], most: int) -> list[Look]:
@@ -296,13 +296,13 @@ def foremost(found: Sequence[Look], most: int) -> list[Look]:
 
     Algorithms take turns, so that one with many settings does not hide the others.
     """
-    seen: Counter[Hashable] = Counter()
-    places = []
+    num_earlier: Counter[Hashable] = Counter()
+    priorities = []
     for look in found:
         algorithm = look.cell.option, look.cell.kind
-        places.append((-1, 0) if look.line.rank == 1 else (seen[look.series], seen[algorithm]))
-        seen.update((look.series, algorithm))
-    order = sorted(range(len(found)), key=places.__getitem__)
+        priorities.append((-1, 0) if look.line.rank == 1 else (num_earlier[look.series], num_earlier[algorithm]))
+        num_earlier.update((look.series, algorithm))
+    order = sorted(range(len(found)), key=priorities.__getitem__)
     return [found[place] for place in order[:most]]
 
 

@@ -97,30 +97,36 @@ def _lay_out_grid(panels: Sequence[Plan], per_row: int, width: float) -> Plan:
     titles = [_wrap_title(panel["layout"]["title"]["text"], width) for panel in panels]
     above = ABOVE + LINE * max(title.count("<br>") for title in titles)
     below = BELOW + SLANTED * any("tickangle" in panel["layout"]["xaxis"] for panel in panels)
-    plot = max(_measure_plot(panel["layout"]) for panel in panels)
-    legend = _measure_legend([trace["name"] for trace in traces if trace["showlegend"]], per_row * width)
-    pitch = above + plot + below
-    height = pitch * math.ceil(len(panels) / per_row) + legend
+    plot_height = max(_measure_plot(panel["layout"]) for panel in panels)
+    legend_height = _measure_legend([trace["name"] for trace in traces if trace["showlegend"]], per_row * width)
+    row_height = above + plot_height + below
+    height = row_height * math.ceil(len(panels) / per_row) + legend_height
     layout: dict[str, Any] = {"template": TEMPLATE, "width": per_row * width, "height": height, "annotations": []}
     layout["margin"] = {"l": 0, "r": 0, "t": 0, "b": 0}
-    layout["legend"] = {"xref": "paper", "yref": "paper", "y": legend / height, "yanchor": "top", "maxheight": legend}
+    layout["legend"] = {
+        "xref": "paper",
+        "yref": "paper",
+        "y": legend_height / height,
+        "yanchor": "top",
+        "maxheight": legend_height,
+    }
     fixed = {"automargin": False}
     for number, panel in enumerate(panels):
         row, column = divmod(number, per_row)
         suffix = _suffix(number)
-        part = panel["layout"]
-        margin = MARGIN | part.get("margin", {})
+        panel_layout = panel["layout"]
+        margin = MARGIN | panel_layout.get("margin", {})
         left = margin["l"] + 10  # the names of bars need more room than numbers
-        across = [(column + left / width) / per_row, (column + 1 - margin["r"] / width) / per_row]
-        top = 1 - (row * pitch + above) / height
-        layout[f"xaxis{suffix}"] = part["xaxis"] | fixed | {"domain": across, "anchor": f"y{suffix}"}
+        x_domain = [(column + left / width) / per_row, (column + 1 - margin["r"] / width) / per_row]
+        top = 1 - (row * row_height + above) / height
+        layout[f"xaxis{suffix}"] = panel_layout["xaxis"] | fixed | {"domain": x_domain, "anchor": f"y{suffix}"}
         layout[f"yaxis{suffix}"] = (
-            part["yaxis"] | fixed | {"domain": [top - plot / height, top], "anchor": f"x{suffix}"}
+            panel_layout["yaxis"] | fixed | {"domain": [top - plot_height / height, top], "anchor": f"x{suffix}"}
         )
         references = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
-        layout["annotations"] += [note | references for note in part.get("annotations", ())]
-        if "barmode" in part:
-            layout["barmode"] = part["barmode"]
+        layout["annotations"] += [note | references for note in panel_layout.get("annotations", ())]
+        if "barmode" in panel_layout:
+            layout["barmode"] = panel_layout["barmode"]
         title = {"text": titles[number], "font": TEMPLATE["layout"]["title"]["font"], "align": "left"}
         begin = (column + (MARGIN["l"] + 10) / width) / per_row
         layout["annotations"].append(TITLE | title | {"x": begin, "y": top, "yshift": 4, "showarrow": False})
@@ -156,19 +162,21 @@ def _measure_legend(names: Sequence[str], width: float) -> float:
 def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
     """Return the traces of all panels on their axes, with each name once in the legend."""
     traces: list[dict[str, Any]] = []
-    listed: set[str] = set()
+    in_legend: set[str] = set()
     for number, panel in enumerate(panels):
-        entries = {trace["legendgroup"]: trace["name"] for trace in panel if trace["showlegend"]}
-        short = {group: re.sub(r", \d+ workers?$", "", name) for group, name in entries.items()}
-        if len(set(short.values())) == len(short):  # each algorithm has one line, which an earlier panel may have named
-            entries |= {group: name for group, name in short.items() if name in listed}
+        name_by_group = {trace["legendgroup"]: trace["name"] for trace in panel if trace["showlegend"]}
+        short_names = {group: re.sub(r", \d+ workers?$", "", name) for group, name in name_by_group.items()}
+        if len(set(short_names.values())) == len(
+            short_names
+        ):  # each algorithm has one line, which an earlier panel may have named
+            name_by_group |= {group: name for group, name in short_names.items() if name in in_legend}
         axes = {"xaxis": f"x{_suffix(number)}", "yaxis": f"y{_suffix(number)}"}
         for trace in panel:
-            name = entries.get(trace["legendgroup"], "")
+            name = name_by_group.get(trace["legendgroup"], "")
             traces.append(
-                trace | axes | {"legendgroup": name, "showlegend": trace["showlegend"] and name not in listed}
+                trace | axes | {"legendgroup": name, "showlegend": trace["showlegend"] and name not in in_legend}
             )
-        listed |= set(entries.values())
+        in_legend |= set(name_by_group.values())
     return traces
 
 

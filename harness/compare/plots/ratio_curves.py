@@ -55,11 +55,11 @@ def statistical_efficiency_over_loss(table: Table) -> go.Figure | None:
 
 
 def _draw_ratio(table: Table, key: str) -> go.Figure | None:
-    chosen, panels, ratios = _choose_curves(table)
-    if not chosen.kept:
+    selection, panels, ratios = _choose_curves(table)
+    if not selection.kept:
         return None
     target = table.target
-    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in chosen.kept))
+    methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in selection.kept))
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}
     for heading, panel in panels.items():
         groups, keys = group_looks(table, panel, methods, is_facet=bool(heading))
@@ -86,8 +86,8 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
     for heading, (panel_lines, keys) in drawn.items():
         plans.append(plan_lines([*panel_lines, *guides], x, y, heading or title, keys=keys))
     figure = go.Figure(plans[0]) if "" in panels else join_facets(plans, title)
-    sentences = _describe_curves(all_lines, [look.cell for look in chosen.kept], key, target)
-    return chosen.noted(captions.add_caption(figure, sentences))
+    sentences = _describe_curves(all_lines, [look.cell for look in selection.kept], key, target)
+    return selection.noted(captions.add_caption(figure, sentences))
 
 
 def _span_axis(axis: Axis) -> list[float]:
@@ -97,23 +97,25 @@ def _span_axis(axis: Axis) -> list[float]:
 @lru_cache(1)  # both figures of a table ask for them
 def _choose_curves(table: Table) -> tuple[Selection, dict[str, list[Look]], dict[int, _Ratios]]:
     """Return the cells that are shown, those of each panel by its title, and their curves by the `id` of the cell."""
-    chosen = Selection(table)
-    panels = split_into_panels(table, chosen)
-    chosen.keep(lambda look: all(run.baseline for run in look.cell.runs), "there is no baseline")
-    chosen.keep(lambda look: not look.cell.values(EXTENT), "only the throughput of the baseline can be compared")
-    chosen.keep(lambda look: not any(run.has_blown_up for run in look.cell.runs), "a run blew up")
-    most = min(MOST, MOST_IN_ALL // len(panels))
-    shown = {id(look) for panel in _restrict_panels(panels, chosen).values() for look in foremost(panel, most)}
-    chosen.keep(lambda look: id(look) in shown, f"only {most} curves fit")
+    selection = Selection(table)
+    panels = split_into_panels(table, selection)
+    selection.keep(lambda look: all(run.baseline for run in look.cell.runs), "there is no baseline")
+    selection.keep(lambda look: not look.cell.values(EXTENT), "only the throughput of the baseline can be compared")
+    selection.keep(lambda look: not any(run.has_blown_up for run in look.cell.runs), "a run blew up")
+    max_curves = min(MOST, MOST_IN_ALL // len(panels))
+    shown_ids = {
+        id(look) for panel in _restrict_panels(panels, selection).values() for look in foremost(panel, max_curves)
+    }
+    selection.keep(lambda look: id(look) in shown_ids, f"only {max_curves} curves fit")
     ratios = {}
-    for look in chosen.kept:
+    for look in selection.kept:
         cell_ratios = _align_runs(look.cell, table.target)
         if cell_ratios:
             ratios[id(look.cell)] = cell_ratios
-    chosen.keep(
+    selection.keep(
         lambda look: id(look.cell) in ratios, "the curve of a baseline is gone, or shares too few values with the runs"
     )
-    return chosen, _restrict_panels(panels, chosen), ratios
+    return selection, _restrict_panels(panels, selection), ratios
 
 
 def _restrict_panels(panels: Mapping[str, Sequence[Look]], chosen: Selection) -> dict[str, list[Look]]:
@@ -121,9 +123,9 @@ def _restrict_panels(panels: Mapping[str, Sequence[Look]], chosen: Selection) ->
     kept_ids = {id(look) for look in chosen.kept}
     restricted = {}
     for heading, panel in panels.items():
-        kept = [look for look in panel if id(look) in kept_ids]
-        if kept:
-            restricted[heading] = kept
+        shown = [look for look in panel if id(look) in kept_ids]
+        if shown:
+            restricted[heading] = shown
     return restricted
 
 

@@ -35,31 +35,31 @@ def time_speedup(table: Table) -> go.Figure | None:
 
 def parallel_efficiency(table: Table) -> go.Figure | None:
     """Plot the throughput speedup per worker against the number of workers."""
-    chosen = Selection(table).with_speedup("throughput")
-    groups = _group_series(chosen)
+    selection = Selection(table).with_speedup("throughput")
+    groups = _group_series(selection)
     if not groups:
         return None
     drawn = [_draw_series(group, "throughput", per_worker=True) for group in groups]
-    x = workers_axis(chosen.kept)
+    x = workers_axis(selection.kept)
     ends = [min(x.ticks), max(x.ticks)]
     y = Axis("parallel efficiency", limits=(0, None))
     ideal = Line(ends, [1, 1], "ideal", GREY, "dot", width=1)
     sentences = ["The parallel efficiency is the speedup in throughput divided by the ideal one."]
-    sentences += _describe_series(drawn, chosen.kept)
+    sentences += _describe_series(drawn, selection.kept)
     sentences.append("On the dotted line at 1, parallelism costs nothing. Below it, workers lose time to each other.")
-    return chosen.noted(captions.add_caption(lines([ideal, *drawn], x, y, "Efficiency of each worker"), sentences))
+    return selection.noted(captions.add_caption(lines([ideal, *drawn], x, y, "Efficiency of each worker"), sentences))
 
 
 def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figure | None:
-    chosen = Selection(table).with_speedup(name)
-    groups = _group_series(chosen)
+    selection = Selection(table).with_speedup(name)
+    groups = _group_series(selection)
     if not groups:
         return None
     fitted = {group[0].tint: group for group in reversed(groups)}  # of two twins, fit only the real one
     fits = []
     for group in fitted.values():
         fits += _fit_laws(group, name)
-    x = workers_axis(chosen.kept, beyond=bool(fits))
+    x = workers_axis(selection.kept, beyond=bool(fits))
     ends = [min(x.ticks), max(x.ticks)]
     # The legend shows the first line of a group, so that line gets a neutral colour and not an algorithm's.
     keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}.values()
@@ -67,12 +67,12 @@ def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figu
     drawn = [Line(ends, ideal, "ideal", GREY, "dot", width=1), Line(ends, [1, 1], "baseline", INK, width=1)]
     for group in groups:
         drawn.append(_draw_series(group, name))
-    axis_title = "speedup" if chosen.kept[0].is_beside_real else "speedup (simulated)"
+    axis_title = "speedup" if selection.kept[0].is_beside_real else "speedup (simulated)"
     figure = lines([*drawn, *keys, *fits], x, Axis(axis_title, log=True, suffix="x"), title)
-    sentences = [meaning, *_describe_series(drawn, chosen.kept), captions.AT_ONE, captions.IDEAL]
+    sentences = [meaning, *_describe_series(drawn, selection.kept), captions.AT_ONE, captions.IDEAL]
     if fits:
         sentences.append("A law is fitted to the points of its colour, and continued to twice as many workers.")
-    return chosen.noted(captions.add_caption(figure, sentences))
+    return selection.noted(captions.add_caption(figure, sentences))
 
 
 def _describe_series(drawn: Sequence[Line], shown: Sequence[Look]) -> list[str]:
@@ -96,15 +96,15 @@ def _group_series(chosen: Selection) -> list[list[Look]]:
 def _draw_series(group: Sequence[Look], name: str, per_worker: bool = False) -> Line:
     first = group[0]
     workers = [look.cell.num_workers for look in group]
-    values = []
+    points = []
     for look in group:
         mean = look.line.speedups[name].value
-        runs = look.cell.values(SPEEDUPS[name])
-        values.append((min(mean, *runs), mean, max(mean, *runs)))
-    table = np.transpose(values)
+        run_speedups = look.cell.values(SPEEDUPS[name])
+        points.append((min(mean, *run_speedups), mean, max(mean, *run_speedups)))
+    columns = np.transpose(points)
     if per_worker:
-        table = table / np.divide(workers, _count_baseline_workers(first))
-    low, means, high = table
+        columns = columns / np.divide(workers, _count_baseline_workers(first))
+    low, means, high = columns
     return Line(workers, means, first.series, first.tint, low=low, high=high, **first.style)
 
 

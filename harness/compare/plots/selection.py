@@ -34,8 +34,8 @@ class Selection:
 
     def limit(self, most: int, noun: str) -> Self:
         """Keep as many cells as there is room for, beginning with the fastest of each series."""
-        first = {id(look) for look in foremost(self.kept, most)}
-        return self.keep(lambda look: id(look) in first, f"only {most} {noun} fit")
+        fitting_ids = {id(look) for look in foremost(self.kept, most)}
+        return self.keep(lambda look: id(look) in fitting_ids, f"only {most} {noun} fit")
 
     def with_speedup(self, name: str) -> Self:
         """Keep the cells that have the speedup `name` of `ranking.SPEEDUPS`."""

@@ -178,14 +178,18 @@ def _log_ticks(values: Sequence[float]) -> list[float]:
     decades = round(math.log10(max(positive) / min(positive)), 9)  # the last bits must not choose the ticks
     if 0 < decades < 0.5:
         return []
-    between: Sequence[float] = (1,)
+    digits: Sequence[float] = (1,)
     if 0 < decades < 1:
-        between = (1, 1.5, 2, 3, 4, 5, 7)
+        digits = (1, 1.5, 2, 3, 4, 5, 7)
     elif decades < 3:
-        between = (1, 2, 5)
-    first = math.floor(math.log10(min(positive))) - 1
-    last = math.ceil(math.log10(max(positive))) + 1
-    return [digit * 10.0**power for power in range(first, last + 1, 1 + (last - first) // 10) for digit in between]
+        digits = (1, 2, 5)
+    first_power = math.floor(math.log10(min(positive))) - 1
+    last_power = math.ceil(math.log10(max(positive))) + 1
+    return [
+        digit * 10.0**power
+        for power in range(first_power, last_power + 1, 1 + (last_power - first_power) // 10)
+        for digit in digits
+    ]
 
 
 def _number(value: float) -> str:
@@ -205,11 +209,11 @@ def titled(title: str) -> dict[str, Any]:
     """Return the layout entries for a plain title, wrapped to the width of a paper's column."""
     lines = textwrap.wrap(title, int(WIDTH / CHARACTER) - 10)
     layout: dict[str, Any] = {"title": {"text": text("\n".join(lines))}, "margin": {}}
-    if more := len(lines) - 1:
+    if num_extra_lines := len(lines) - 1:
         style = TEMPLATE["layout"]
         # the padding refers to the middle of the title's lines
-        layout["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * more}
-        layout["margin"]["t"] = style["margin"]["t"] + 1.6 * FONT_SIZE * more
+        layout["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * num_extra_lines}
+        layout["margin"]["t"] = style["margin"]["t"] + 1.6 * FONT_SIZE * num_extra_lines
     return layout
 
 

@@ -35,8 +35,8 @@ class Slice(NamedTuple):
 
 def first_steps(table: Table) -> go.Figure | None:
     """Plot the first steps of the fastest run that has a timeline, above the first steps of its real twin."""
-    chosen = Selection(table)
-    timelines = _find_fastest_timelines(chosen.kept)
+    selection = Selection(table)
+    timelines = _find_fastest_timelines(selection.kept)
     if not timelines:
         return None
     end_s = min(slices[-1].end_s for _, slices in timelines)
@@ -51,7 +51,7 @@ def first_steps(table: Table) -> go.Figure | None:
                 drawn[activity.doing].append((lane, activity.begin_s / size, min(activity.end_s, end_s) / size))
     x = Axis(f"run time ({clock(shown, name)})")
     shown_ids = {id(look) for look in shown}
-    chosen.keep(lambda look: id(look) in shown_ids, "only the fastest with a timeline is drawn")
+    selection.keep(lambda look: id(look) in shown_ids, "only the fastest with a timeline is drawn")
     first = shown[0]
     title = f"The first steps of {first.pair} with {counted(first.cell.num_workers)}"
     if first.is_another_machine:
@@ -61,7 +61,7 @@ def first_steps(table: Table) -> go.Figure | None:
         sentences.append(f"Only the first {WORKERS} workers are drawn.")
     if len(shown) > 1:
         sentences.append("Look for simulated steps that last longer than the real ones, or differ in order.")
-    return chosen.noted(add_caption(lanes(drawn, x, title, COLOURS), sentences))
+    return selection.noted(add_caption(lanes(drawn, x, title, COLOURS), sentences))
 
 
 def _find_fastest_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:

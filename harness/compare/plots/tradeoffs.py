@@ -23,29 +23,29 @@ ROOM = 1.3  # the margin around the outermost points, as a factor
 
 def efficiency_plane(table: Table) -> go.Figure | None:
     """Plot each cell by its two efficiencies. Points on one grey line reach the target equally fast."""
-    chosen = Selection(table).with_speedup("time_to_target").limit(MOST, "points")
-    shown = chosen.kept
+    selection = Selection(table).with_speedup("time_to_target").limit(MOST, "points")
+    shown = selection.kept
     if len(shown) < 2:
         return None
     throughputs = [look.line.speedups["throughput"].value for look in shown]
     efficiencies = [look.line.speedups["statistical_efficiency"].value for look in shown]
-    across = min(throughputs) / ROOM, max(throughputs) * ROOM
-    up = min(efficiencies) / ROOM, max(efficiencies) * ROOM
+    x_limits = min(throughputs) / ROOM, max(throughputs) * ROOM
+    y_limits = min(efficiencies) / ROOM, max(efficiencies) * ROOM
     mark = "" if shown[0].is_beside_real else " (simulated)"
-    x = Axis(f"speedup in throughput{mark}", log=True, limits=across, suffix="x")
-    y = Axis("statistical efficiency", log=True, limits=up)
+    x = Axis(f"speedup in throughput{mark}", log=True, limits=x_limits, suffix="x")
+    y = Axis("statistical efficiency", log=True, limits=y_limits)
     paths = _draw_paths(shown, list(zip(throughputs, efficiencies, strict=True)))
-    figure = lines([*_draw_equal_speedups(across, up), *paths], x, y, "Where a speedup comes from")
+    figure = lines([*_draw_equal_speedups(x_limits, y_limits), *paths], x, y, "Where a speedup comes from")
     sentences = _describe_paths(paths, shown)
     sentences.append("Along a dotted line, the speedup to the target is the grey number at its end.")
     sentences.append(captions.describe_tuning([look.cell for look in shown]))
-    return chosen.noted(captions.add_caption(figure, sentences))
+    return selection.noted(captions.add_caption(figure, sentences))
 
 
 def time_and_bytes(table: Table) -> go.Figure | None:
     """Plot each cell by its time and its bytes sent to reach the target. Grey steps mark the Pareto frontier."""
-    chosen = Selection(table).keep(lambda look: look.line.reach.reached, MISSED)
-    shown = chosen.keep(lambda look: sent_bytes(look.cell), "nothing was sent").limit(MOST, "points").kept
+    selection = Selection(table).keep(lambda look: look.line.reach.reached, MISSED)
+    shown = selection.keep(lambda look: sent_bytes(look.cell), "nothing was sent").limit(MOST, "points").kept
     if table.key != TARGET or len(shown) < 2:
         return None
     time_unit, time_size = unit([look.line.reach.time_s for look in shown])
@@ -67,7 +67,7 @@ def time_and_bytes(table: Table) -> go.Figure | None:
     sentences = _describe_paths(paths, shown)
     if frontiers:
         sentences.append("Dotted steps join the points that no other point of the same clock beats on both axes.")
-    return chosen.noted(captions.add_caption(figure, sentences))
+    return selection.noted(captions.add_caption(figure, sentences))
 
 
 def sent_bytes(cell: Cell) -> float:
@@ -99,7 +99,9 @@ def _draw_paths(shown: Sequence[Look], places: Sequence[tuple[float, float]]) ->
             counts = [str(look.cell.num_workers) for look in group]
             labelled.add(first.tint)
         path = Line(x, y, first.series, first.tint, width=1, labels=counts, are_labels_optional=True, **first.style)
-        hover = [f"{look.name}: {across:.3g}, {up:.3g}" for look, across, up in zip(group, x, y, strict=True)]
+        hover = [
+            f"{look.name}: {point_x:.3g}, {point_y:.3g}" for look, point_x, point_y in zip(group, x, y, strict=True)
+        ]
         paths.append(replace(path, hover=hover))
     return paths
 

@@ -124,21 +124,21 @@ def _explain_marks(readings: Sequence[tuple[results.Line, Reading]], measure: Me
 def _split_sweep(sweep: Sweep, most: int) -> dict[str, Sweep]:
     """Return the panels by their titles. A single panel has the title ""."""
     design = sweep.design
-    axis = [sweep.setting] if sweep.is_varied else []
-    conditions = [factor for factor in design.condition_factors if factor not in axis]
-    methods = {design.name_method(line.cell, without=axis) for line in sweep.lines}
+    axis_factors = [sweep.setting] if sweep.is_varied else []
+    conditions = [factor for factor in design.condition_factors if factor not in axis_factors]
+    methods = {design.name_method(line.cell, without=axis_factors) for line in sweep.lines}
     fixed = []
     if len(methods) > 1 and _count_pairs(sweep) >= len(methods) + 2:  # otherwise hardly a method has two conditions
         fixed = conditions
-    further = [factor for factor in design.factors if factor not in (*axis, *fixed, "algorithm")]
-    further.sort(key=lambda factor: design.frame[factor].nunique())
+    further_factors = [factor for factor in design.factors if factor not in (*axis_factors, *fixed, "algorithm")]
+    further_factors.sort(key=lambda factor: design.frame[factor].nunique())
     while True:
         panels = {}
         for facet in facets.split_rows(sweep.rows, design, fixed):
             panels[facet.title] = replace(sweep, rows=facet.rows, fixed=fixed, is_along_setting=sweep.is_varied)
-        if max(map(_count_pairs, panels.values())) <= most or not further or _has_single_cells(panels):
+        if max(map(_count_pairs, panels.values())) <= most or not further_factors or _has_single_cells(panels):
             return panels if len(panels) > 1 else {"": sweep}
-        fixed = [*fixed, further.pop(0)]
+        fixed = [*fixed, further_factors.pop(0)]
 
 
 def _has_single_cells(panels: dict[str, Sweep]) -> bool:
@@ -308,13 +308,13 @@ def _draw_series(
 
 def _draw_laws(known: dict[Any, Reading], measure: Measure, ends: Sequence[float], colour: str) -> Iterator[Line]:
     """Yield the ideal line over workers, and Amdahl's law as fitted to the values of the leading series."""
-    held = {count: reading.mean for count, reading in known.items() if "*" not in reading.marks}
-    if measure.baseline or held:
-        of_one = measure.baseline or held[min(held)] / min(held)
-        yield Line(ends, [of_one * end for end in ends], "ideal", GREY, "dot", width=1, is_guide=True)
-    law = amdahl(list(held), list(held.values()))
-    if law and law.contention < 1 and law.is_close(list(held), list(held.values()), FITS):
-        counts = np.geomspace(min(held), ends[1], 30)
+    held_means = {count: reading.mean for count, reading in known.items() if "*" not in reading.marks}
+    if measure.baseline or held_means:
+        per_worker = measure.baseline or held_means[min(held_means)] / min(held_means)
+        yield Line(ends, [per_worker * end for end in ends], "ideal", GREY, "dot", width=1, is_guide=True)
+    law = amdahl(list(held_means), list(held_means.values()))
+    if law and law.contention < 1 and law.is_close(list(held_means), list(held_means.values()), FITS):
+        counts = np.geomspace(min(held_means), ends[1], 30)
         hover = [f"{law.contention:.1%} of the work is serial"] * len(counts)
         yield Line(counts, [law.speedup(count) for count in counts], AMDAHL, colour, "dot", width=1, hover=hover)
 

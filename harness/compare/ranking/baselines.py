@@ -119,11 +119,11 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
             if run.kind == kind:
                 places_by_machine.setdefault(identify_machine(run), []).append(place)
         for machine, places in places_by_machine.items():
-            machines_runs = [compared[place] for place in places]
-            best = _choose_baseline(machines_runs, recorded)
+            machine_runs = [compared[place] for place in places]
+            best = _choose_baseline(machine_runs, recorded)
             if best and len(places_by_machine) > 1:
-                best = _name_machine(replace(best, machine=machine), machines_runs)
-            for place, run in zip(places, _compare_on_machine(machines_runs, best, recorded), strict=True):
+                best = _name_machine(replace(best, machine=machine), machine_runs)
+            for place, run in zip(places, _compare_on_machine(machine_runs, best, recorded), strict=True):
                 compared[place] = run
             if best and any(best.is_that_of(compared[place]) for place in places):
                 baselines.append(best)
@@ -146,8 +146,8 @@ def _compare_on_machine(runs: Sequence[Run], best: Baseline | None, recorded: Ma
 def _name_machine(baseline: Baseline, runs: Sequence[Run]) -> Baseline:
     """Return a baseline whose label has the settings that set the machine of its runs apart."""
     settings = ",".join(list_common_settings([run.hardware for run in runs]))
-    named = [run.changed(varied={"hardware": settings, **run.varied}) for run in baseline.cell.runs]
-    return replace(baseline, cell=replace(baseline.cell, runs=named))
+    labelled_runs = [run.changed(varied={"hardware": settings, **run.varied}) for run in baseline.cell.runs]
+    return replace(baseline, cell=replace(baseline.cell, runs=labelled_runs))
 
 
 def _add_caveat_on_machines(runs: Sequence[Run]) -> list[Run]:
@@ -165,8 +165,8 @@ def _add_caveat_on_machines(runs: Sequence[Run]) -> list[Run]:
 def against(run: Run, baseline: Run | None) -> Run:
     """Return a run with its speedups against a baseline; unchanged if the baseline is None or not comparable."""
     if run.has_blown_up:  # earlier versions recorded speedups for such a run
-        kept = {key: entry for key, entry in run.summary.items() if not is_speedup(key)}
-        return run.changed(summary=kept | {BLEW_UP: True})
+        without_speedups = {key: number for key, number in run.summary.items() if not is_speedup(key)}
+        return run.changed(summary=without_speedups | {BLEW_UP: True})
     if baseline is None or not _is_comparable(run, baseline):
         return run
     if "run/changes" in run.summary or (LIMIT in run.summary and baseline.id == own_id(run)):
@@ -188,7 +188,7 @@ def against(run: Run, baseline: Run | None) -> Run:
         summary[OWN_ID] = own_id(run)
         # The same baseline on another network changes no number, so the summary's remarks on it still hold.
         if any(summary.get(key) != speedups.get(key) for key in _RESULT):
-            summary = {key: entry for key, entry in summary.items() if not depends_on_baseline(key)}
+            summary = {key: number for key, number in summary.items() if not depends_on_baseline(key)}
     if _has_cheaper_step(run, baseline):
         speedups[CHEAPER_STEP] = True
     return run.changed(summary=summary | speedups, baseline=baseline)

@@ -39,8 +39,10 @@ def _list_candidates(run: Run) -> list[Run | None]:
 
 def _has_same_machine(baseline: Run, run: Run) -> bool:
     """Return whether a baseline ran on a run's machine. If its folder is gone, that is assumed."""
-    others = [run] if is_named(run) else [run, run.own_baseline]  # only a baseline's manifest states all defaults
-    return not baseline.config or identify_machine(baseline) in map(identify_machine, filter(None, others))
+    runs_on_machine = (
+        [run] if is_named(run) else [run, run.own_baseline]
+    )  # only a baseline's manifest states all defaults
+    return not baseline.config or identify_machine(baseline) in map(identify_machine, filter(None, runs_on_machine))
 
 
 def _is_sequential(run: Run) -> bool:

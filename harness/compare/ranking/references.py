@@ -28,21 +28,21 @@ def references(runs: Sequence[Run]) -> dict[str, Run]:
 
     If a baseline's folder is gone, the baseline is reconstructed from the speedups against it.
     """
-    known = {run.id: run for run in runs}
+    runs_by_id = {run.id: run for run in runs}
     indexes: dict[Path, dict[str, str]] = {}
-    named = [(own_id(run), run) for run in runs]
-    named += [(run.summary.get(ID), run) for run in runs]
-    for baseline_id, run in named:
-        if baseline_id and baseline_id not in known:
+    referrals = [(own_id(run), run) for run in runs]
+    referrals += [(run.summary.get(ID), run) for run in runs]
+    for baseline_id, run in referrals:
+        if baseline_id and baseline_id not in runs_by_id:
             baseline = _read_baseline(baseline_id, run, indexes)
             if baseline:
-                known[baseline_id] = baseline
+                runs_by_id[baseline_id] = baseline
     for run in sorted(runs, key=lambda run: ("speedup/time_to_target" not in run.summary, OWN_ID in run.summary)):
-        if ID in run.summary and run.summary[ID] not in known:
+        if ID in run.summary and run.summary[ID] not in runs_by_id:
             baseline = _reconstruct_baseline(run)
             if baseline:
-                known[baseline.id] = baseline
-    return {run_id: run for run_id, run in known.items() if _is_usable(run)}
+                runs_by_id[baseline.id] = baseline
+    return {run_id: run for run_id, run in runs_by_id.items() if _is_usable(run)}
 
 
 def _read_baseline(baseline_id: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Run | None:

@@ -310,13 +310,13 @@ def _rank_rows(rows: Sequence[Row]) -> list[Row]:
 
 def _order_line(line: Line) -> tuple:
     """Return a line's sort key: first how many seeds held the target, then the time or the target's metric."""
-    missed = line.failed_share + line.cell.has_blown_up + 3 * line.is_invalid  # such cells come after all others
-    if line.time is not None and missed < 1:
-        return missed, line.time.value / line.work
+    penalty = line.failed_share + line.cell.has_blown_up + 3 * line.is_invalid  # such cells come after all others
+    if line.time is not None and penalty < 1:
+        return penalty, line.time.value / line.work
     if line.missed_loss is None:
-        return missed, math.inf
+        return penalty, math.inf
     if line.cell.first_run.target.rises:
-        return missed, -line.missed_loss
+        return penalty, -line.missed_loss
     if line.had_no_target:  # as in a sweep over workers, all rows under one condition may miss the table's target
-        return missed, float(f"{line.missed_loss:.3g}"), line.missed_s or math.inf
-    return missed, line.missed_loss
+        return penalty, float(f"{line.missed_loss:.3g}"), line.missed_s or math.inf
+    return penalty, line.missed_loss

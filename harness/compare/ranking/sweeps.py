@@ -123,10 +123,10 @@ class Sweep:
 
     @cached_property
     def _groups(self) -> list[list[Line]]:
-        others = [factor for factor in self.design.factors if factor != self.setting]
+        other_factors = [factor for factor in self.design.factors if factor != self.setting]
         groups: dict[tuple, list[Line]] = {}
         for line in self.lines:
-            key = [line.cell.kind, *self.design.get_values(line.cell, others).values()]
+            key = [line.cell.kind, *self.design.get_values(line.cell, other_factors).values()]
             if self.get_value(line) is None:
                 key.append(self.design.get_value(line.cell, self.setting))
             groups.setdefault(tuple(key), []).append(line)
@@ -149,15 +149,15 @@ class Sweep:
     def _name_parts(self, line: Line) -> tuple[str, str, list[str]]:
         """Return the method of a cell's series, words such as " on sim_ethernet", and the series' other conditions."""
         hidden = list(self.fixed)
-        named = list(self._named_conditions)
+        named_settings = list(self._named_conditions)
         if self.is_varied and self.get_value(line) is not None:
             hidden.append(self.setting)
         elif self.is_varied and self.setting in self.design.condition_factors:
-            named.append(self.setting)
+            named_settings.append(self.setting)
         method = self.design.name_method(line.cell, without=hidden)
         machine = ""
         conditions = []
-        for setting, value in self.design.get_values(line.cell, named).items():
+        for setting, value in self.design.get_values(line.cell, named_settings).items():
             is_shown = self.design.has_setting(line.cell, setting) and setting not in self.fixed and value != method
             if setting == "hardware":
                 machine = f" on {value}"

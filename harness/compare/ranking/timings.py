@@ -51,9 +51,9 @@ def _time_baseline(baseline: Run | None, run: Run) -> Run | None:
     if factor:
         baseline = baseline.scale_times(factor)
     summary = {**baseline.summary, COMMAND_ID: get_command(run)}
-    for key, runs_key in ((RECORD_AGE, AGE), ("perf/disturbed_frac", "speedup/baseline_disturbed_frac")):
-        if baseline.id == run.summary[ID] and runs_key in run.summary:
-            summary[key] = run.summary[runs_key]
+    for key, key_in_run in ((RECORD_AGE, AGE), ("perf/disturbed_frac", "speedup/baseline_disturbed_frac")):
+        if baseline.id == run.summary[ID] and key_in_run in run.summary:
+            summary[key] = run.summary[key_in_run]
     return baseline.changed(summary=summary)
 
 

@@ -28,11 +28,11 @@ def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
         names |= _find_hidden_differences(variants, values)
     unnamed: dict[int, dict[str, Any]] = {id(cell): {} for cell in cells}
     for name in sorted(names - {BATCH}):
-        having = [cell for cell in cells if values[id(cell)].get(name, UNSET) != UNSET]
-        varies = len({values[id(cell)][name] for cell in having}) > 1
-        is_named = all(_is_named(name, cell) for cell in having)
+        cells_with_it = [cell for cell in cells if values[id(cell)].get(name, UNSET) != UNSET]
+        varies = len({values[id(cell)][name] for cell in cells_with_it}) > 1
+        is_named = all(_is_named(name, cell) for cell in cells_with_it)
         if varies and not is_named and table.first_run.roles.get(name) != REPETITION:
-            for cell in having:
+            for cell in cells_with_it:
                 unnamed[id(cell)][name] = values[id(cell)][name]
     return unnamed
 
@@ -42,9 +42,9 @@ def _find_hidden_differences(variants: Sequence[Cell], values: Mapping[int, Mapp
     differences: set[str] = set()
     for cell in variants[1:]:
         differences.update(name for name, _ in values[id(cell)].items() ^ values[id(variants[0])].items())
-    named = {name for name in differences if any(_is_named(name, cell) for cell in variants)}
-    components = tuple(f"{name}." for name in named)
-    return {name for name in differences - named if not name.startswith(components)}
+    labelled = {name for name in differences if any(_is_named(name, cell) for cell in variants)}
+    components = tuple(f"{name}." for name in labelled)
+    return {name for name in differences - labelled if not name.startswith(components)}
 
 
 def _is_named(setting: str, cell: Cell) -> bool:

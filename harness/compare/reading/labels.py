@@ -67,7 +67,7 @@ def format_value(name: str, value: Any) -> str:
     if value is None or isinstance(value, bool):
         return _TYPED[str(value)]
     if isinstance(value, tuple):
-        return f"[{','.join(format_value('', item) for item in value)}]"
+        return f"[{','.join(format_value('', member) for member in value)}]"
     if type(value) not in (int, float) or not math.isfinite(value):
         return str(value)
     suffix = name.removeprefix(drop_unit(name))
@@ -112,12 +112,12 @@ def in_brackets(name: str, option: str) -> str:
     >>> in_brackets("sim-ddp(compression=top_k(0.1),period=2)-numa2-w4-s0", "ddp")
     'compression=top_k(0.1),period=2'
     """
-    rest = name.partition(f"-{option}(")[2]
+    after_bracket = name.partition(f"-{option}(")[2]
     depth = 1
-    for place, letter in enumerate(rest):
+    for place, letter in enumerate(after_bracket):
         depth += (letter == "(") - (letter == ")")
         if depth == 0:
-            return rest[:place]
+            return after_bracket[:place]
     return ""
 
 

@@ -10,19 +10,19 @@ from harness.compare.reading.settings import COLUMNS, UNSET, belongs_to_problem,
 
 def distinguished(runs: Sequence[Run]) -> list[Run]:
     """Return the same runs, with the differing settings added to labels that would otherwise be equal."""
-    named = [run.changed(varied={}) for run in runs]
+    labelled_runs = [run.changed(varied={}) for run in runs]
     for column in COLUMNS:
         namesakes: dict[tuple, list[int]] = {}
-        for place, run in enumerate(named):
+        for place, run in enumerate(labelled_runs):
             key: tuple = (getattr(run, column),)
             if column == "algorithm":  # a default may depend on the problem and the workers, which a row shows too
                 key += (run.problem, run.num_workers)
             namesakes.setdefault(key, []).append(place)
         for places in namesakes.values():
-            labels = differing([_list_shown_settings(named[place], column) for place in places])
+            labels = differing([_list_shown_settings(labelled_runs[place], column) for place in places])
             for place, label in zip(places, labels, strict=True):
-                named[place] = _extend_label(named[place], column, label)
-    return _separate_remaining_namesakes(named)
+                labelled_runs[place] = _extend_label(labelled_runs[place], column, label)
+    return _separate_remaining_namesakes(labelled_runs)
 
 
 def _list_shown_settings(run: Run, column: str) -> dict[str, Any]:

@@ -55,9 +55,9 @@ def _name_components(setting: str, runs: Sequence[Run]) -> list[str]:
         components.append(component)
         runs_by_component.setdefault(component, []).append(run)
     names = {}
-    for component, alike in runs_by_component.items():
-        typed = [run for run in alike if _find_typed_option(setting, run)]
-        names[component] = name_option(setting, (typed or alike)[0])
+    for component, component_runs in runs_by_component.items():
+        typed = [run for run in component_runs if _find_typed_option(setting, run)]
+        names[component] = name_option(setting, (typed or component_runs)[0])
     return [names[component] for component in components]
 
 

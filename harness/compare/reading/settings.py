@@ -85,8 +85,13 @@ def goal(config: Mapping[str, Any]) -> dict[str, Any]:
     >>> goal({"target": {"loss": 0.4, "metric": "eval/accuracy", "value": 0.9}})
     {'target.loss': '', 'target': 'eval/accuracy>=0.9'}
     """
-    given = config.get("target", {})
-    target = Target(given.get("loss"), given.get("metric", LOSS), given.get("value"), given.get("mode", "auto"))
+    target_config = config.get("target", {})
+    target = Target(
+        target_config.get("loss"),
+        target_config.get("metric", LOSS),
+        target_config.get("value"),
+        target_config.get("mode", "auto"),
+    )
     if target.level is None or (target.metric == LOSS and not target.rises):
         return {"target.loss": target.level, "target": UNSET}
     relation = ">=" if target.rises else "<="
@@ -183,8 +188,8 @@ def _read_groups(config: Mapping[str, Any], *groups: str) -> dict[str, Any]:
 def _flatten(path: str, value: Any) -> Iterator[tuple[str, Any]]:
     """Yield every setting by dotted name. A mapping with numeric keys, such as the stragglers, is one setting."""
     if isinstance(value, dict) and not all(str(key).isdigit() for key in value):
-        for key, item in value.items():
-            yield from _flatten(f"{path}.{key}", item)
+        for key, child in value.items():
+            yield from _flatten(f"{path}.{key}", child)
     elif path.endswith("._target_"):
         owner = path.removesuffix("._target_")
         if owner not in COLUMNS:  # two options, such as two graphs for gossip, may differ in nothing but their class

@@ -140,6 +140,6 @@ def _suggest_metrics(unknown_metric: str, runs: Sequence[Run]) -> str:
         metrics |= _list_metrics(run)
     if not metrics:
         return "scripts and predictions have no target, so leave it out"
-    known = sorted(metrics)
-    suggested = get_close_matches(unknown_metric, known, n=1) or known
+    sorted_metrics = sorted(metrics)
+    suggested = get_close_matches(unknown_metric, sorted_metrics, n=1) or sorted_metrics
     return f"use {' or '.join(suggested)}"

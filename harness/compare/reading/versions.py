@@ -67,10 +67,10 @@ class _Version:
     def list_conflicts(self, stamps: Stamps) -> list[_File]:
         """Return the files that a run has seen in another state. A file that only one side has read does not count."""
         files = []
-        for file, values in stamps.items():
-            known = self.stamps.get(file, values)
+        for file, run_stamps in stamps.items():
+            version_stamps = self.stamps.get(file, run_stamps)
             # Several files may have one name, such as __init__.py.
-            if not (_are_among(values, known) or _are_among(known, values)):
+            if not (_are_among(run_stamps, version_stamps) or _are_among(version_stamps, run_stamps)):
                 files.append(file)
         return files
 
@@ -154,13 +154,13 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
     if not recorded:
         return by_setting
     sources = [entry for entry in recorded if is_code(entry)]
-    of_problem = _select_files(sources, _list_module_files(run, "problem", "data", "timed_as"))
-    of_method = _select_files(sources, _list_module_files(run, *_METHOD)) - of_problem
-    of_any_method = _select_files(sources, methods_modules) - of_problem
+    problem_code = _select_files(sources, _list_module_files(run, "problem", "data", "timed_as"))
+    method_code = _select_files(sources, _list_module_files(run, *_METHOD)) - problem_code
+    any_method_code = _select_files(sources, methods_modules) - problem_code
     for entry in sources:
-        if entry in of_any_method - of_method and not (of_method and _may_be_imported(entry, sources, recorded)):
+        if entry in any_method_code - method_code and not (method_code and _may_be_imported(entry, sources, recorded)):
             continue
-        is_method = entry in of_any_method or (bool(of_method) and not of_problem)
+        is_method = entry in any_method_code or (bool(method_code) and not problem_code)
         stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_CODE]
         # Earlier releases kept no hash of a file that was edited during the run, so the mark is a version of its own.
         stamp = recorded[entry].removeprefix(UNKNOWN) or UNKNOWN
@@ -173,10 +173,10 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
         kind, _, path = entry.partition(":")
         if setting := get_setting(entry):
             stamps = by_setting[_VERSION_OF_INPUTS.get(setting.partition(".")[0], PROBLEM_DATA)]
-            first = stamp.removeprefix(UNKNOWN)
-            stamps[_File("tree", host, path)] = {first}  # earlier releases have recorded an input as a tree
+            first_stamp = stamp.removeprefix(UNKNOWN)
+            stamps[_File("tree", host, path)] = {first_stamp}  # earlier releases have recorded an input as a tree
             stamps.setdefault(_File("content", setting, _read_value(run, setting) or path), set()).add(
-                get_content(first)
+                get_content(first_stamp)
             )
             continue
         if not is_path(entry) or path.endswith(".py") or stamp.startswith(UNKNOWN):

@@ -23,13 +23,13 @@ def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:
     if len(first) == len(second) == 1:
         yield from _compare_runs(first[0], second[0])
         return
-    ours = _index_runs(first)
-    theirs = _index_runs(second)
-    for name in {**ours, **theirs}:
-        if name in ours and name in theirs:
-            yield from _compare_runs(ours[name], theirs[name])
+    first_by_name = _index_runs(first)
+    second_by_name = _index_runs(second)
+    for name in {**first_by_name, **second_by_name}:
+        if name in first_by_name and name in second_by_name:
+            yield from _compare_runs(first_by_name[name], second_by_name[name])
         else:
-            yield f"{(ours.get(name) or theirs[name]).directory} has no run of the same name on the other side"
+            yield f"{(first_by_name.get(name) or second_by_name[name]).directory} has no run of the same name on the other side"
 
 
 def departures(now: Sequence[Record], then: Sequence[Record], tolerance: float) -> Iterator[str]:

@@ -51,24 +51,24 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
     Raises:
         UserError: if Kaleido or a browser is missing.
     """
-    named: dict[str, Captioned] = {}
-    seen: Counter[str] = Counter()
+    figures_by_name: dict[str, Captioned] = {}
+    tables_per_stem: Counter[str] = Counter()
     for problem, figures in problems:
         stem = re.sub(r"[^\w.,=()-]+", "_", problem)
-        seen[stem] += 1
+        tables_per_stem[stem] += 1
         # A problem may have several tables, such as one without a target.
-        prefix = stem if seen[stem] == 1 else f"{stem}-{seen[stem]}"
+        prefix = stem if tables_per_stem[stem] == 1 else f"{stem}-{tables_per_stem[stem]}"
         if figures:
-            named[f"{prefix}-overview"] = _draw_overview(figures, prefix)
+            figures_by_name[f"{prefix}-overview"] = _draw_overview(figures, prefix)
         for name in sorted(figures, key=lambda name: name != WINNERS.name):  # that map continues the conclusion
-            named[f"{prefix}-{name}"] = figures[name]
+            figures_by_name[f"{prefix}-{name}"] = figures[name]
     folder.mkdir(parents=True, exist_ok=True)
     files = {}
-    for name, (_, figure) in named.items():
+    for name, (_, figure) in figures_by_name.items():
         for suffix in ("pdf", "svg", "png"):
             files[folder / f"{name}.{suffix}"] = figure
     captions = []
-    for name, (reading, figure) in named.items():
+    for name, (reading, figure) in figures_by_name.items():
         captions.append(_format_caption(name, reading, figure))
     # The captions come first, so that an interrupt leaves no figure without one.
     replace_text(folder / "captions.txt", "\n".join(captions))

@@ -184,9 +184,9 @@ def _describe_speedup(table: Table, line: Line) -> Iterator[str]:
         return
     yield from _describe_other_baselines(table, line)
     if line.common_speedups:
-        why = "the run or its baseline missed the target" if line.key == TARGET else "there is no target"
+        reason = "the run or its baseline missed the target" if line.key == TARGET else "there is no target"
         value = f"{table.target.metric} = {line.common_value:.3g}"
-        yield f"The speedup is taken at {value}, the best value that run and baseline both reach, since {why}."
+        yield f"The speedup is taken at {value}, the best value that run and baseline both reach, since {reason}."
     if line.has_baseline_ended_too_soon:
         yield "The baseline ended too soon after the target to settle its time, so a longer one may move the speedup."
 

@@ -96,10 +96,10 @@ def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> N
         for key, value in run.summary.items():
             if isinstance(value, int | float):
                 numeric_keys.add(key)
-    known = sorted(numeric_keys)
+    sorted_keys = sorted(numeric_keys)
     for key in metrics:
-        if runs and key not in known:
-            close = get_close_matches(key, known, n=1)
+        if runs and key not in sorted_keys:
+            close = get_close_matches(key, sorted_keys, n=1)
             hint = f"did you mean {close[0]}?" if close else "summary.json has the keys of a run"
             raise UserError(f"{option}{key}: no run has this number: {hint}")
 

@@ -121,12 +121,12 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
     """
     figures: list[str] = []
     body: list[str] = []
-    seen: Counter[str] = Counter()
+    tables_per_problem: Counter[str] = Counter()
     ranked = tables(runs, metrics)
     for table in ranked:
         problem = table.problem.partition("(")[0]
-        seen[problem] += 1
-        body += _section(table, list(drawn(table)) if seen[problem] <= ILLUSTRATED else [], figures)
+        tables_per_problem[problem] += 1
+        body += _section(table, list(drawn(table)) if tables_per_problem[problem] <= ILLUSTRATED else [], figures)
     body += _show_commands(runs)
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")
@@ -212,8 +212,8 @@ def _show_commands(runs: Sequence[Run]) -> list[str]:
 
 def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
-    named = name_figures(plots)
-    opened = {name: named.pop(name) for name in _choose_open_figures(table, [plot for plot, _ in plots])}
+    folded = name_figures(plots)
+    opened = {name: folded.pop(name) for name in _choose_open_figures(table, [plot for plot, _ in plots])}
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
@@ -229,20 +229,20 @@ def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: lis
     notes = list(conclusions(table))
     if notes:
         yield fold("the simulator's choices, and runs that could not be compared", _list(notes))
-    yield from fold_figures(named, figures)
+    yield from fold_figures(folded, figures)
 
 
 def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
     """Return the names of the figures that are not folded away. They include the metrics of `--metric`."""
     panels = {plot.quantity: plot.name for plot in plots if plot.is_panel and plot.setting}
-    wanted = [panels.get("speedup") or panels.get("throughput"), panels.get("statistical_efficiency")]
-    wanted += ["loss_over_epochs", "loss_over_time"]
+    open_names = [panels.get("speedup") or panels.get("throughput"), panels.get("statistical_efficiency")]
+    open_names += ["loss_over_epochs", "loss_over_time"]
     if list_true_twins(table):
-        wanted.append("predicted_and_measured")
+        open_names.append("predicted_and_measured")
     for key in table.metrics:
-        wanted += [plot.name for plot in plots if plot.key == key][:1]
+        open_names += [plot.name for plot in plots if plot.key == key][:1]
     names = {plot.name for plot in plots}
-    return [name for name in wanted if name in names]
+    return [name for name in open_names if name in names]
 
 
 def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:

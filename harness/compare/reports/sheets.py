@@ -97,18 +97,18 @@ def list_sheets(ranked: Sequence[Table]) -> list[Sheet]:
 def _fill_sheet(table: Table, kind: str) -> Sheet:
     design = table.design
     contests = hold_contests(table, kind)
-    factors = [name for name in design.condition_factors if len({one.condition[name] for one in contests}) > 1]
+    factors = [name for name in design.condition_factors if len({contest.condition[name] for contest in contests}) > 1]
     entries = {id(line): _list_entries(table, line) for line in table.on(kind)}
     headers = _choose_headers(list(entries.values()))
-    placed: list[tuple[Contest, Line]] = []
+    standings: list[tuple[Contest, Line]] = []
     for contest in contests:
-        placed += [(contest, line) for line in contest.standing]
-    outcomes = [_rate_line(table, contest, line) for contest, line in placed]
-    sentences = [list_row_notes(table, *pair, outcome) for pair, outcome in zip(placed, outcomes, strict=True)]
+        standings += [(contest, line) for line in contest.standing]
+    outcomes = [_rate_line(table, contest, line) for contest, line in standings]
+    sentences = [list_row_notes(table, *pair, outcome) for pair, outcome in zip(standings, outcomes, strict=True)]
     letters = _assign_letters(sentences)
 
     rows = []
-    for (contest, line), outcome, row_notes in zip(placed, outcomes, sentences, strict=True):
+    for (contest, line), outcome, row_notes in zip(standings, outcomes, sentences, strict=True):
         results = _format_results(line, [entries[id(line)].get(header, Entry()) for header in headers])
         marks = sorted(filter(None, map(letters.get, row_notes)))
         method = design.name_method(line.cell)

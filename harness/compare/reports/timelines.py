@@ -82,11 +82,11 @@ class Pair:
         upper_begin_us = _find_begin_us(self.upper, self.step)
         lower_begin_us = _find_begin_us(self.lower, self.step)
         begin_us = max(upper_begin_us, lower_begin_us)
-        shift = 10 ** len(str(_find_last_process(self.upper)))  # so that worker 3 is process 3 above, and 13 below
-        lanes = count(shift + _find_last_process(self.lower) + 1)
-        arrows = 1 + max((event.get("bind_id", 0) for event in self.upper.events), default=0)
-        yield from _move_events(self.upper, begin_us - upper_begin_us, 0, lanes, 0)
-        yield from _move_events(self.lower, begin_us - lower_begin_us, shift, lanes, arrows)
+        pid_offset = 10 ** len(str(_find_last_process(self.upper)))  # so that worker 3 is process 3 above, and 13 below
+        free_tids = count(pid_offset + _find_last_process(self.lower) + 1)
+        arrow_offset = 1 + max((event.get("bind_id", 0) for event in self.upper.events), default=0)
+        yield from _move_events(self.upper, begin_us - upper_begin_us, 0, free_tids, 0)
+        yield from _move_events(self.lower, begin_us - lower_begin_us, pid_offset, free_tids, arrow_offset)
 
 
 def write(runs: Sequence[Run], path: Path, console: Console) -> None:
@@ -125,11 +125,11 @@ def _move_events(timeline: Timeline, later_us: float, shift: int, lanes: Iterato
         lanes: yields unused thread ids.
         arrows: the offset for the ids of flow arrows.
     """
-    numbers: dict[int, int] = {}
+    new_tids: dict[int, int] = {}
     for event in timeline.events:
         moved = event | {"pid": event["pid"] + shift}
         if "tid" in event:
-            moved["tid"] = numbers.setdefault(event["tid"], next(lanes))
+            moved["tid"] = new_tids.setdefault(event["tid"], next(lanes))
         if "ts" in event:
             moved["ts"] = microseconds(round((event["ts"] + later_us) * 1000))
         if "bind_id" in event:
@@ -151,15 +151,15 @@ def read(run: Run) -> Timeline:
     """
     path = run.directory / FILE
     if not path.exists():
-        why = "failed real runs and runs of early versions have none"
-        raise UserError(f"{run.directory} has no timeline ({why}): choose another run, or run it again")
+        reason = "failed real runs and runs of early versions have none"
+        raise UserError(f"{run.directory} has no timeline ({reason}): choose another run, or run it again")
     try:
         events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
         timeline = Timeline(run, events)
         complete = timeline.steps.complete
     except (OSError, EOFError, ValueError, KeyError, TypeError) as error:
-        why = "an earlier version wrote it, or it is damaged"
-        raise UserError(f"{path} cannot be compared ({why}): run it again") from error
+        reason = "an earlier version wrote it, or it is damaged"
+        raise UserError(f"{path} cannot be compared ({reason}): run it again") from error
     if complete < 1:
         raise UserError(f"{path} has fewer than two steps, at which it could be aligned: raise budget.epochs")
     return timeline
@@ -167,8 +167,8 @@ def read(run: Run) -> Timeline:
 
 def largest(pair: Pair) -> list[tuple[str, Difference]]:
     """Return the largest differences by name. Together with "everything else" they sum to the last entry."""
-    whole, kinds = differences(pair.upper.steps, pair.lower.steps, pair.step)
-    shown = kinds[:TOP]
+    whole, parts = differences(pair.upper.steps, pair.lower.steps, pair.step)
+    shown = parts[:TOP]
     shown_s = np.sum([(part.first_s, part.second_s) for part in shown], axis=0)
     rest_s = np.array([whole.first_s, whole.second_s]) - shown_s
     rest = Difference(WHOLE, *rest_s.tolist())

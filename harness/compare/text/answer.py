@@ -87,8 +87,8 @@ def list_details(table: Table) -> list[tuple[str, str]]:
     for baseline in table.baselines:
         details.append((f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)))
     details.append(("simulator", judge_simulator(table)))
-    told = " ".join(sentence for _, sentence in summarize(table))
-    return [(label, sentence) for label, sentence in details if sentence not in told]
+    summary = " ".join(sentence for _, sentence in summarize(table))
+    return [(label, sentence) for label, sentence in details if sentence not in summary]
 
 
 def describe_versions(table: Table) -> Iterator[tuple[str, str]]:
@@ -254,9 +254,9 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
         sentence += ": the only sequential setting tried; baseline=tuned tunes it"
     if len({(run.id, round(run.time_scale, 6)) for run in cell.runs}) > len({run.id for run in cell.runs}):
         sentence += "; its time is the mean of several timings, of which each speedup uses one"
-    others = _count_rows_with_another_baseline(table, baseline)
-    if others:
-        sentence += f"; another baseline is kept for {counted(others, 'row')}"
+    num_other_rows = _count_rows_with_another_baseline(table, baseline)
+    if num_other_rows:
+        sentence += f"; another baseline is kept for {counted(num_other_rows, 'row')}"
     return sentence
 
 

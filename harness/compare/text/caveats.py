@@ -130,8 +130,8 @@ def _describe_common_values(table: Table) -> str:
     if not any(line.common_speedups for line in table.lines):
         return ""
     value = f"the best {table.target.metric} that run and baseline both reach"
-    why = "the run or its baseline missed the target" if table.key == TARGET else "there is no target"
-    sentence = f"a speedup with * is taken at {value}, since {why}"
+    reason = "the run or its baseline missed the target" if table.key == TARGET else "there is no target"
+    sentence = f"a speedup with * is taken at {value}, since {reason}"
     if any(line.has_rough_common_value for line in table.lines):
         sentence += "; with ~, between evaluations that are far apart"
     return sentence

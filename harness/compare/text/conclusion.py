@@ -29,9 +29,9 @@ RIVALS = 3  # the most sentences that compare two methods
 
 def conclude(table: Table) -> str:
     """Return the conclusion, with a line for each sentence; "" if the first clock has no contest to tell of."""
-    first, *others = [kind for kind in KINDS if table.on(kind)]
-    sentences = conclude_clock(table, first, OF_FIRST_CLOCK if others else SENTENCES)
-    if not sentences or not others:
+    first_kind, *other_kinds = [kind for kind in KINDS if table.on(kind)]
+    sentences = conclude_clock(table, first_kind, OF_FIRST_CLOCK if other_kinds else SENTENCES)
+    if not sentences or not other_kinds:
         return join_sentences(sentences)
     room = SENTENCES - len(sentences)
     checks = list(filter(None, [describe_order(table), describe_typical_error(table)]))
@@ -91,10 +91,10 @@ def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:
     if contests[0].key == THROUGHPUT:
         lines = table.on(contests[0].lines[0].cell.kind)
         subject = f"Only {SEQUENTIAL}" if any(map(find_baseline_time, lines)) else "No setting"
-        how = " with all seeds" if any(line.reached for line in lines) else ""
+        qualifier = " with all seeds" if any(line.reached for line in lines) else ""
         if lines[-1].is_invalid:
-            how += " in a valid time"
-        return [f"{subject} held the target{how}, so only throughput is compared"]
+            qualifier += " in a valid time"
+        return [f"{subject} held the target{qualifier}, so only throughput is compared"]
     for contest in contests:
         for line in contest.finishers[1:]:
             verdict = contest.judge_against(line)

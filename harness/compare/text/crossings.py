@@ -52,20 +52,20 @@ def _describe_meetings(first: str, second: str, meetings: Sequence[Meeting], con
     """Return a clause for each outcome that two competitors have, with its conditions. The first names both."""
     clauses: list[str] = []
     for outcome in (WON, LOST, *_OPEN):
-        alike = [meeting for meeting in meetings if meeting.outcome == outcome]
-        if not alike:
+        matching = [meeting for meeting in meetings if meeting.outcome == outcome]
+        if not matching:
             continue
         winner, loser = (first, second) if outcome == WON else (second, first)
-        leads = [meeting.lead for meeting in alike if meeting.lead]
+        leads = [meeting.lead for meeting in matching if meeting.lead]
         if outcome in _OPEN:
             claim = _OPEN[outcome] if clauses else _OPEN_AT_FIRST[outcome].format(f"{first} and {second}")
-        elif len(leads) < len(alike) and contests[0].key == EPOCH:  # the loser may be as fast, but has blown up
+        elif len(leads) < len(matching) and contests[0].key == EPOCH:  # the loser may be as fast, but has blown up
             claim = f"{winner} ranks higher" if clauses else f"{winner} ranks above {loser}"
-        elif len(leads) < len(alike):  # the loser has missed the target somewhere
+        elif len(leads) < len(matching):  # the loser has missed the target somewhere
             claim = f"{winner} is faster" if clauses else f"{winner} is faster than {loser}"
         else:
             claim = f"{winner} is {describe_ratios(leads)} as fast" + ("" if clauses else f" as {loser}")
-        clauses.append(f"{claim} {_describe_region([meeting.contest for meeting in alike], contests)}")
+        clauses.append(f"{claim} {_describe_region([meeting.contest for meeting in matching], contests)}")
     return clauses
 
 
@@ -90,11 +90,11 @@ def _describe_region(some: Sequence[Contest], contests: Sequence[Contest]) -> st
     varied = []
     for setting in design.condition_factors:
         values = sorted({contest.condition[setting] for contest in contests}, key=order_value)
-        chosen = {contest.condition[setting] for contest in some}
+        region_values = {contest.condition[setting] for contest in some}
         if len(values) > 1:
             varied.append(setting)
-        if sum(contest.condition[setting] in chosen for contest in contests) == len(some):
-            words = _describe_values(design, setting, sorted(chosen, key=order_value), values)
+        if sum(contest.condition[setting] in region_values for contest in contests) == len(some):
+            words = _describe_values(design, setting, sorted(region_values, key=order_value), values)
             if words:
                 return words
     if len(some) == 1:

@@ -30,13 +30,13 @@ def describe_limits(table: Table, kind: str) -> list[str]:
     if sweep.setting != WORKERS or len(best.lines) == 1:
         return list(limits.describe_ends(best, contest.leader))[:MOST]
     sentences = [*limits.describe_most_workers(best), *limits.describe_slowdowns(best)][:MOST]
-    rivals = {id(line.cell) for line in contest.lines}
-    others = []
+    rival_ids = {id(line.cell) for line in contest.lines}
+    rival_series = []
     for series in sweep.series:
-        if series is not best and any(id(line.cell) in rivals for line in series.lines.values()):
-            others.append(series)
-    if len(sweep.values) >= 3 and len(others) < EXPLAINED:
-        sentences += filter(None, map(limits.describe_end_of_scaling, others))
+        if series is not best and any(id(line.cell) in rival_ids for line in series.lines.values()):
+            rival_series.append(series)
+    if len(sweep.values) >= 3 and len(rival_series) < EXPLAINED:
+        sentences += filter(None, map(limits.describe_end_of_scaling, rival_series))
     return sentences
 
 
@@ -68,9 +68,9 @@ class _Limits:
 
     def describe_most_workers(self, series: Series) -> Iterator[str]:
         """Yield why the most workers that hold the target are below the ideal, and how the next number fails."""
-        held = [line for line in series.lines.values() if self._has_result(line)]
-        yield from self._write(series, held[-1], explain_scaling(held))
-        beyond = [line for count, line in series.lines.items() if count > held[-1].cell.num_workers]
+        with_result = [line for line in series.lines.values() if self._has_result(line)]
+        yield from self._write(series, with_result[-1], explain_scaling(with_result))
+        beyond = [line for count, line in series.lines.items() if count > with_result[-1].cell.num_workers]
         if beyond:
             yield from self._write(series, beyond[0], self._describe_failure(beyond[0]))
 

@@ -81,9 +81,9 @@ def _describe_baseline(table: Table, best: Line, key: str) -> str:
         return f"The best setting ties with {rival}"
     if verdict.outcome != LOST:
         return f"Whether the best setting beats {rival} is undecided"
-    others = [judge_speedup(line, key) for line in table.on(best.cell.kind) if not line.failed_share]
+    verdicts = [judge_speedup(line, key) for line in table.on(best.cell.kind) if not line.failed_share]
     # Other settings may have a slower baseline, or have stopped too early to lose.
-    if any(other and other.wins for other in others) or list_races(table, best.cell.kind):
+    if any(other and other.wins for other in verdicts) or list_races(table, best.cell.kind):
         return f"The best setting loses to {rival}"
     return f"No setting beats {rival}"
 

@@ -42,13 +42,13 @@ def versions(runs: Sequence[Run]) -> str:
         builds = {**run.manifest.get("versions", {}), "commit": commit}
         for name, build in builds.items():
             version = build.partition("+")[0]  # +cpu and +cu126 are builds of one version
-            seen = versions_by_name.setdefault(name, [])
-            if version and version not in seen:
-                seen.append(version)
+            distinct = versions_by_name.setdefault(name, [])
+            if version and version not in distinct:
+                distinct.append(version)
     phrases = []
-    for name, seen in versions_by_name.items():
-        if len(seen) > 1:
-            phrases.append(f"{name} {' and '.join(seen)}")
+    for name, distinct in versions_by_name.items():
+        if len(distinct) > 1:
+            phrases.append(f"{name} {' and '.join(distinct)}")
     return ", ".join(phrases)
 
 

@@ -13,11 +13,11 @@ def describe_placements(table: Table) -> Iterator[tuple[str, str]]:
     for row in list_true_twins(table):
         real = row.first_cell.first_run
         simulated = row.last_cell.first_run
-        wanted = _find_matching_settings(real, simulated)
-        if wanted:
+        changes = _find_matching_settings(real, simulated)
+        if changes:
             memory = simulated.config["hardware"]["memory"]
-            modelled = " and ".join(f"{name}={memory.get(name)}" for name in wanted)
-            fix = " ".join(f"hardware.memory.{name}={value}" for name, value in wanted.items())
+            modelled = " and ".join(f"{name}={memory.get(name)}" for name in changes)
+            fix = " ".join(f"hardware.memory.{name}={value}" for name, value in changes.items())
             difference = f"{simulated.machine} has {modelled}, unlike {real.machine} on its real sockets"
             sentences.append(f"{difference}: to match them, simulate with {fix}")
     for sentence in dict.fromkeys(sentences):
@@ -37,7 +37,7 @@ def _find_matching_settings(real: Run, simulated: Run) -> dict[str, object]:
         policy += f":{socket_of_node[int(node)]}"
     sockets = len({core["socket"] for core in cores})
     pin_policy = hardware.get("pin_policy", "spread")
-    wanted = {"sockets": sockets, "pin_policy": pin_policy, "memory_policy": policy}
+    matching = {"sockets": sockets, "pin_policy": pin_policy, "memory_policy": policy}
     if sockets != memory.get("sockets") or pin_policy != "spread":
-        wanted["cores_per_socket"] = -(-len(cores) // sockets)
-    return {name: value for name, value in wanted.items() if memory.get(name) != value}
+        matching["cores_per_socket"] = -(-len(cores) // sockets)
+    return {name: value for name, value in matching.items() if memory.get(name) != value}

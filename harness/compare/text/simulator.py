@@ -27,17 +27,17 @@ def judge_simulator(table: Table) -> str:
 
 def describe_order(table: Table) -> str:
     """Return whether both clocks put the methods in the same order; "" if no two methods can be compared."""
-    made = choices(table)
-    if not made:
+    all_choices = choices(table)
+    if not all_choices:
         return ""
-    swaps = [swap for choice in made for swap in choice.list_swaps()]
+    swaps = [swap for choice in all_choices for swap in choice.list_swaps()]
     for swap in swaps:
         if swap.is_decided:
             faster = table.design.name_method(swap.faster.first_cell)
             slower = table.design.name_method(swap.slower.first_cell)
-            where = " under some conditions" if len(made) > 1 else ""
+            where = " under some conditions" if len(all_choices) > 1 else ""
             return f"The simulator misses that {faster} beats {slower}{where}"
-    num_rows = sum(len(choice.rows) for choice in made)
+    num_rows = sum(len(choice.rows) for choice in all_choices)
     order = "order" if num_rows == len(table.on("real")) else f"order of the {num_rows} comparable rows"
     if swaps:
         return f"The simulator's {order} differs only where the real runs show no lead"
@@ -185,15 +185,15 @@ def _count_verdicts(verdicts: Sequence[str]) -> str:
 
 def _describe_choices(table: Table) -> str:
     """Return whether the simulator picks the method that wins in real runs; "" if it has no choice to make."""
-    made = choices(table)
-    if not made:
+    all_choices = choices(table)
+    if not all_choices:
         return ""
-    if len(made) == 1:
-        return _describe_choice(made[0])
-    num_right = sum(choice.chosen is choice.best for choice in made)
-    num_ties = sum(choice.is_tie for choice in made)
-    num_undecided = sum(choice.is_undecided for choice in made)
-    sentence = f"it picks {_name_best(made)} in {num_right} of {len(made)} configurations"
+    if len(all_choices) == 1:
+        return _describe_choice(all_choices[0])
+    num_right = sum(choice.chosen is choice.best for choice in all_choices)
+    num_ties = sum(choice.is_tie for choice in all_choices)
+    num_undecided = sum(choice.is_undecided for choice in all_choices)
+    sentence = f"it picks {_name_best(all_choices)} in {num_right} of {len(all_choices)} configurations"
     if num_ties:
         sentence += f", and a method that ties with it in {num_ties}"
     if num_undecided:
@@ -210,12 +210,12 @@ def _name_best(made: Sequence[Choice]) -> str:
 def _describe_choice(choice: Choice) -> str:
     if choice.chosen is choice.best:
         return f"it picks {_name_best([choice])}"
-    chosen = name_algorithm(choice.chosen.first_cell)
+    picked = name_algorithm(choice.chosen.first_cell)
     best = name_algorithm(choice.best.first_cell)
     if choice.is_tie:
-        return f"it picks {chosen}, which ties with {best}"
+        return f"it picks {picked}, which ties with {best}"
     if choice.is_undecided:
-        return f"it picks {chosen}, and the real runs do not show whether {best} is faster"
+        return f"it picks {picked}, and the real runs do not show whether {best} is faster"
     if choice.regret is None:
-        return f"it picks {chosen}, which misses the target in real runs"
-    return f"it picks {chosen}, but {best} is faster in real runs"
+        return f"it picks {picked}, which misses the target in real runs"
+    return f"it picks {picked}, but {best} is faster in real runs"

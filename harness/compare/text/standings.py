@@ -93,12 +93,12 @@ def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pron
     verdicts = [(line, judge_speedup(line, contest.key)) for line in front]
     clauses = []
     for outcome in (WON, TIED, UNDECIDED, LOST):
-        alike = [(line, verdict) for line, verdict in verdicts if verdict and verdict.outcome == outcome]
-        if not alike:
+        matching = [(line, verdict) for line, verdict in verdicts if verdict and verdict.outcome == outcome]
+        if not matching:
             continue
-        lines = [line for line, _ in alike]
+        lines = [line for line, _ in matching]
         subject = pronoun if pronoun and len(lines) == len(front) else name(lines)
-        ratios = describe_ratios([verdict.lead for _, verdict in alike])
+        ratios = describe_ratios([verdict.lead for _, verdict in matching])
         claims = {
             WON: f"{ratios} as fast as {ONE_WORKER}",
             TIED: f"tied with {ONE_WORKER}",

@@ -98,8 +98,8 @@ def parts(table: Table, joins_twins: bool = False) -> Iterator[tuple[str, Grid]]
     heading = f"ranking of {format_label(table.problem)}" if table.key else "time of each primitive"
     yield heading, lay_out_ranking(table, joins_twins)
     twins = [row for row in table.rows if not row.is_another_machine]
-    others = [row for row in table.rows if row.is_another_machine]
-    for rows, model, word in ((twins, "simulated", "error"), (others, f"a model of {ANOTHER}", "difference")):
+    other_machines = [row for row in table.rows if row.is_another_machine]
+    for rows, model, word in ((twins, "simulated", "error"), (other_machines, f"a model of {ANOTHER}", "difference")):
         if any(row.errors for row in rows):
             yield f"{model} against real", lay_out_errors(rows)
         if any(row.causes for row in rows):
@@ -181,9 +181,9 @@ def drop_spare_columns(grid: Grid, console: Console) -> list[str]:
     """Drop optional columns while a table is wider than the console, and return the names of the dropped ones."""
     left_out = []
     for name, headers in SPARE.items():
-        others = [column for column in grid.columns if column.header not in headers]
-        if len(others) < len(grid.columns) and _measure_width(grid) > console.width:
-            grid.columns = others
+        remaining = [column for column in grid.columns if column.header not in headers]
+        if len(remaining) < len(grid.columns) and _measure_width(grid) > console.width:
+            grid.columns = remaining
             left_out.append(name)
     for index, column in enumerate(grid.columns):
         column._index = index  # by its old index, Rich could take a column for the last one, and cut off a character

@@ -212,10 +212,10 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     home = next(contest for contest in contests if any(line is best for line in contest.lines))
     if sum(len(contest.lines) > 1 for contest in contests) > 1:
         return home
-    rivals = set(map(id, home.lines))
+    rival_ids = set(map(id, home.lines))
     method = design.identify_method(best.cell)
-    chosen = [line for line in lines if id(line) in rivals or design.identify_method(line.cell) == method]
-    return Contest(home.condition, chosen, key, design, joins_variants=False)
+    competitors = [line for line in lines if id(line) in rival_ids or design.identify_method(line.cell) == method]
+    return Contest(home.condition, competitors, key, design, joins_variants=False)
 
 
 def list_reported_contests(table: Table, kind: str) -> list[Contest]:

@@ -162,19 +162,25 @@ def choices(table: Table) -> list[Choice]:
 def _compare_orders(rows: Sequence[Row]) -> Choice | None:
     real_lines = [row.lines[0] for row in rows]
     simulated_lines = [row.lines[1] for row in rows]
-    real = [place for place, line in enumerate(real_lines) if line.reach.reached and line.reach.time_s]
-    simulated = [place for place, line in enumerate(simulated_lines) if line.reach.reached]
-    if len(rows) < 2 or not simulated or not real or undecided(real_lines) or undecided(simulated_lines):
+    real_finishers = [place for place, line in enumerate(real_lines) if line.reach.reached and line.reach.time_s]
+    simulated_finishers = [place for place, line in enumerate(simulated_lines) if line.reach.reached]
+    if (
+        len(rows) < 2
+        or not simulated_finishers
+        or not real_finishers
+        or undecided(real_lines)
+        or undecided(simulated_lines)
+    ):
         return None
-    chosen = min(simulated, key=lambda place: simulated_lines[place].reach.time_s)
-    best = min(real, key=lambda place: real_lines[place].reach.time_s)
+    simulated_best = min(simulated_finishers, key=lambda place: simulated_lines[place].reach.time_s)
+    real_best = min(real_finishers, key=lambda place: real_lines[place].reach.time_s)
     regret = None
-    if real_lines[chosen].reach.reached:
-        regret = real_lines[chosen].reach.time_s / real_lines[best].reach.time_s - 1
+    if real_lines[simulated_best].reach.reached:
+        regret = real_lines[simulated_best].reach.time_s / real_lines[real_best].reach.time_s - 1
     correlation = None
     if len(rows) > 2:
         correlation = kendall([(row.lines[0].reach, row.lines[1].reach) for row in rows])
-    return Choice(rows, correlation, rows[chosen], rows[best], regret)
+    return Choice(rows, correlation, rows[simulated_best], rows[real_best], regret)
 
 
 def _judge_times(first: Line, second: Line) -> Verdict | None:

@@ -74,10 +74,10 @@ def _list_baseline_givers(cells: Sequence[Cell], contests: Sequence[Contest]) ->
     givers = []
     for contest in contests:
         for line in contest.lines:
-            given = _list_trained(line.cell.runs)
-            if lacking & given:
+            trained = _list_trained(line.cell.runs)
+            if lacking & trained:
                 givers.append(line.cell)
-                lacking -= given
+                lacking -= trained
     return givers
 
 
@@ -145,14 +145,14 @@ def _read_settings(file: Path) -> list[_Setting]:
     settings: dict[frozenset[str], _Setting] = {}
     for number, job in enumerate(json.loads(file.read_text(encoding="utf-8")).get("jobs", ())):
         seeds = []
-        others = []
+        other_overrides = []
         for override in job["overrides"]:
             match = re.fullmatch(r"\+*seed=(\d+)", override)
             if match:
                 seeds.append(int(match[1]))
             else:
-                others.append(override)
-        setting = settings.setdefault(frozenset(others), _Setting(number, [], []))
+                other_overrides.append(override)
+        setting = settings.setdefault(frozenset(other_overrides), _Setting(number, [], []))
         setting.folders.append(file.parent / job["folder"])
         setting.seeds.extend(seeds)
     return list(settings.values())

@@ -83,8 +83,13 @@ class Result:
         Other algorithms come first, since the variants of one may win together.
         """
         option = self.first.cell.option if self.first else ""
-        others = [duel for duel in self.open_duels if duel.rival is None or duel.rival.cell.option != option]
-        return max((duel.verdict.seeds_needed for duel in others or self.open_duels if duel.verdict), default=0)
+        against_other_algorithms = [
+            duel for duel in self.open_duels if duel.rival is None or duel.rival.cell.option != option
+        ]
+        return max(
+            (duel.verdict.seeds_needed for duel in against_other_algorithms or self.open_duels if duel.verdict),
+            default=0,
+        )
 
     def rate(self, line: Line) -> str:
         """Return the outcome for one cell of the contest, which may also be `LOST`; "" if there was no contest."""

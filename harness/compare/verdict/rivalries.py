@@ -70,14 +70,14 @@ def _follow_duel(
     favourite: str, rivals: list[str], contests: Sequence[Contest], entries: Sequence[dict[str, list[Line]]]
 ) -> Rivalry:
     meetings = []
-    fields = set()
+    line_ups = set()
     for contest, lines_by_name in zip(contests, entries, strict=True):
         present = tuple(name for name in rivals if name in lines_by_name)
         if present and favourite in lines_by_name:
-            others = [line for name in present for line in lines_by_name[name]]
-            meetings.append(_meet(contest, lines_by_name[favourite], others))
-            fields.add(present)
-    return Rivalry(favourite, list(fields.pop()) if len(fields) == 1 else [], meetings)
+            rival_lines = [line for name in present for line in lines_by_name[name]]
+            meetings.append(_meet(contest, lines_by_name[favourite], rival_lines))
+            line_ups.add(present)
+    return Rivalry(favourite, list(line_ups.pop()) if len(line_ups) == 1 else [], meetings)
 
 
 def meet_baseline(contest: Contest) -> Meeting:
