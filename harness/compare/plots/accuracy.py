@@ -136,10 +136,10 @@ def _is_undisturbed(look: Look) -> bool:
     return _choose_quantity(look) in look.row.errors
 
 
-def _select_cells(table: Table, known: Sequence[Look]) -> Selection:
+def _select_cells(table: Table, shown: Sequence[Look]) -> Selection:
     """Return the selection of both cells of each drawn pair, with the reason why each other cell is left out."""
     shown_ids = set()
-    for look in known:
+    for look in shown:
         for cell in look.row.twins.cells:
             shown_ids.add(id(cell))
     selection = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")

@@ -169,17 +169,17 @@ def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> 
     return _Axes(key, OVER[over], x, size, f"{name} over {words}", target if has_level else None)
 
 
-def split_into_panels(table: Table, chosen: Selection) -> dict[str, list[Look]]:
+def split_into_panels(table: Table, selection: Selection) -> dict[str, list[Look]]:
     """Return the cells of each panel by its title. A single panel has the title ""."""
     if not any(list_map_contests(table, kind) for kind in KINDS):
-        return {"": chosen.kept}
-    look_by_cell = {id(look.cell): look for look in chosen.kept}
+        return {"": selection.kept}
+    look_by_cell = {id(look.cell): look for look in selection.kept}
     panels = {}
     for facet in facets.split_rows(table.rows, table.design, table.design.condition_factors)[: facets.MOST]:
         cell_ids = dict.fromkeys(id(line.cell) for row in facet.rows for line in row.lines)
         panels[facet.title] = [look_by_cell[cell_id] for cell_id in cell_ids]
     shown_ids = {id(look) for panel in panels.values() for look in panel}
-    chosen.keep(lambda look: id(look) in shown_ids, f"only {facets.MOST} panels fit")
+    selection.keep(lambda look: id(look) in shown_ids, f"only {facets.MOST} panels fit")
     return panels
 
 

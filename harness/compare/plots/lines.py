@@ -102,7 +102,7 @@ def is_spread(low: float, high: float) -> bool:
 
 def plan_error_bars(values: Numbers, low: Numbers, high: Numbers, colour: str) -> dict[str, Any]:
     """Return Plotly's `error_x` or `error_y` for bars that reach from `low` to `high`."""
-    lengths = {"array": _short(np.subtract(high, values)), "arrayminus": _short(np.subtract(values, low))}
+    lengths = {"array": _round_values(np.subtract(high, values)), "arrayminus": _round_values(np.subtract(values, low))}
     return lengths | {"color": colour, "thickness": 1, "width": 2}
 
 
@@ -139,7 +139,7 @@ def plan_lines(
         remarks: texts at the end of the legend, such as what a mark means.
     """
     if x.log:
-        drawn = [_above_zero(line) for line in drawn if max(line.x, default=0) > 0]
+        drawn = [_clip_to_positive_x(line) for line in drawn if max(line.x, default=0) > 0]
     drawn = [*drawn, *(Line((), (), remark, "#FFFFFF") for remark in remarks)]
     is_crowded = sum(line.sparse for line in drawn) > CROWDED
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT * (1.5 if is_crowded else 1), **titled(title)}
@@ -157,7 +157,7 @@ def plan_lines(
     named_groups = set()
     for number, (line, label_sides) in enumerate([*((key, []) for key in keys), *zip(drawn, sides, strict=True)]):
         group = line.group or f"{number}"
-        traces += _traces(line, group, label_sides, in_legend=names == "legend" and group not in named_groups)
+        traces += _plan_traces(line, group, label_sides, in_legend=names == "legend" and group not in named_groups)
         if line.name:
             named_groups.add(group)
     layout["xaxis"] = x.settings(x_values)
@@ -165,7 +165,7 @@ def plan_lines(
     layout["height"] += SLANTED * x.slanted
     if names == "ends":
         named_lines = [line for line in drawn if line.name]
-        layout["annotations"] = _at_ends(named_lines, x, y)
+        layout["annotations"] = _label_line_ends(named_lines, x, y)
         layout["margin"] |= {"r": 16 + CHARACTER * max((len(line.name) for line in named_lines), default=0)}
     else:
         layout["height"] += legend_height([trace["name"] for trace in traces if trace["showlegend"]])
@@ -188,7 +188,7 @@ def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within:
     return lines([equal, *points], x, y, title)
 
 
-def _above_zero(line: Line) -> Line:
+def _clip_to_positive_x(line: Line) -> Line:
     """Return a line without its points at x <= 0. Plotly would join them to the next one by a horizontal line."""
     low_x, high_x = line.band_x or (line.x, line.x)
     if min([*line.x, *low_x, *high_x], default=1) > 0:
@@ -243,13 +243,13 @@ def _list_corners(points: Sequence[Point]) -> list[Point]:
     return corners
 
 
-def _traces(line: Line, group: str, sides: Sequence[str], in_legend: bool) -> list[dict[str, Any]]:
+def _plan_traces(line: Line, group: str, sides: Sequence[str], in_legend: bool) -> list[dict[str, Any]]:
     common: dict[str, Any] = {"type": "scatter", "legendgroup": group, "visible": True if line.shown else "legendonly"}
-    common |= {"name": text(wrap_name(line.name)), "x": _short(line.x) or NO_POINT}
+    common |= {"name": text(wrap_name(line.name)), "x": _round_values(line.x) or NO_POINT}
     has_text = bool(line.labels) or line.is_guide
     parts = {"lines": line.stroke, "markers": line.marks or has_text, "text": has_text}
     main = common | {
-        "y": _short(line.y) or NO_POINT,
+        "y": _round_values(line.y) or NO_POINT,
         "mode": "+".join(name for name, used in parts.items() if used),
         "line": {
             "color": line.colour,
@@ -260,7 +260,7 @@ def _traces(line: Line, group: str, sides: Sequence[str], in_legend: bool) -> li
         "showlegend": in_legend and bool(line.name),
     }
     if line.marks:
-        main["marker"] = _marker(line)
+        main["marker"] = _plan_marker(line)
     elif has_text:
         main["marker"] = {"size": 7, "opacity": 0}  # Plotly keeps a label away from a mark, but not from a line
     if line.labels:
@@ -281,12 +281,12 @@ def _traces(line: Line, group: str, sides: Sequence[str], in_legend: bool) -> li
     edge = common | {"mode": "lines", "line": {"width": 0, "shape": SHAPES[line.steps]}, "showlegend": False}
     edge |= {"hoverinfo": "skip"}
     filled = {"fill": "tonexty", "fillcolor": faded(line.colour)}
-    low_x, high_x = map(_short, line.band_x or (line.x, line.x))
-    low = edge | {"x": low_x, "y": _short(line.low)}
-    return [low, edge | filled | {"x": high_x, "y": _short(line.high)}, main]
+    low_x, high_x = map(_round_values, line.band_x or (line.x, line.x))
+    low = edge | {"x": low_x, "y": _round_values(line.low)}
+    return [low, edge | filled | {"x": high_x, "y": _round_values(line.high)}, main]
 
 
-def _marker(line: Line) -> dict[str, Any]:
+def _plan_marker(line: Line) -> dict[str, Any]:
     marker: dict[str, Any] = {"color": line.colour, "size": 14, "symbol": SYMBOLS[line.marks]}
     if line.marks != "ring":
         marker["symbol"] = marker["symbol"].replace("circle", line.symbol)
@@ -298,21 +298,21 @@ def _marker(line: Line) -> dict[str, Any]:
     return marker
 
 
-def _short(values: Numbers) -> list[float]:
+def _round_values(values: Numbers) -> list[float]:
     """Round numbers to five digits, which looks the same in a figure and makes files smaller."""
     return [float(f"{value:.5g}") for value in values]
 
 
-def _at_ends(named: Sequence[Line], x: Axis, y: Axis) -> list[dict[str, Any]]:
+def _label_line_ends(named_lines: Sequence[Line], x: Axis, y: Axis) -> list[dict[str, Any]]:
     """Return each line's name as an annotation beside its last point, moved up or down if two would overlap."""
-    places = [y.place(value) for line in named for value in line.y]
+    places = [y.place(value) for line in named_lines for value in line.y]
     low, high = y.limits
     lowest = min(places, default=0) if low is None else y.place(low)
     highest = max(places, default=1) if high is None else y.place(high)
     pixels_per_unit = (
         0.7 * HEIGHT / ((highest - lowest) or 1)
     )  # pixels per unit, on an axis a little longer than its data
-    ascending = sorted(named, key=lambda line: y.place(line.y[-1]))
+    ascending = sorted(named_lines, key=lambda line: y.place(line.y[-1]))
     exact_pixels = [pixels_per_unit * y.place(line.y[-1]) for line in ascending]
     direction = -1 if y.reverse else 1
     notes = []

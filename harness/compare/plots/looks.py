@@ -186,7 +186,7 @@ def _label_machines(cells: Sequence[Cell]) -> dict[int, str]:
     return labels
 
 
-def legend_keys(found: Sequence[Look], by_workers: bool = False) -> list[Line]:
+def legend_keys(shown: Sequence[Look], by_workers: bool = False) -> list[Line]:
     """Return a short legend: an entry for each pair, whatever its clock, and one for each clock.
 
     With one clock there is no such entry, since the lines' own names are as short.
@@ -195,13 +195,13 @@ def legend_keys(found: Sequence[Look], by_workers: bool = False) -> list[Line]:
     Args:
         by_workers: whether each number of workers has an entry of its own.
     """
-    clock_keys = list_clock_keys(found)
+    clock_keys = list_clock_keys(shown)
     if not clock_keys:
         return []
     keys: dict[str, Line] = {}
-    pairs = [look.pair for look in found]
-    for look in sorted(found, key=lambda look: (pairs.index(look.pair), look.cell.num_workers, look.cell.kind)):
-        name = legend_group(look, found, by_workers)
+    pairs = [look.pair for look in shown]
+    for look in sorted(shown, key=lambda look: (pairs.index(look.pair), look.cell.num_workers, look.cell.kind)):
+        name = legend_group(look, shown, by_workers)
         keys.setdefault(name, Line((), (), name, look.shade if by_workers else look.tint, group=name, **look.style))
     return [*keys.values(), *clock_keys]
 
@@ -214,11 +214,11 @@ def list_clock_keys(shown: Sequence[Look]) -> list[Line]:
     return [Line((), (), name, GREY, **styles[name]) for name in sorted(styles)]
 
 
-def legend_group(look: Look, found: Sequence[Look], by_workers: bool = False) -> str:
+def legend_group(look: Look, shown: Sequence[Look], by_workers: bool = False) -> str:
     """Return the name of the entry of `legend_keys` that stands for a cell."""
-    if len(set(map(_name_clock, found))) < 2:
+    if len(set(map(_name_clock, shown))) < 2:
         return look.name if by_workers else look.series
-    if by_workers and any(other.cell.num_workers != look.cell.num_workers for other in found):
+    if by_workers and any(other.cell.num_workers != look.cell.num_workers for other in shown):
         return f"{look.pair}, {counted(look.cell.num_workers)}"
     return look.pair
 

@@ -113,7 +113,7 @@ def _lay_out_grid(panels: Sequence[Plan], per_row: int, width: float) -> Plan:
     fixed = {"automargin": False}
     for number, panel in enumerate(panels):
         row, column = divmod(number, per_row)
-        suffix = _suffix(number)
+        suffix = _name_axis_suffix(number)
         panel_layout = panel["layout"]
         margin = MARGIN | panel_layout.get("margin", {})
         left = margin["l"] + 10  # the names of bars need more room than numbers
@@ -170,7 +170,7 @@ def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
             short_names
         ):  # each algorithm has one line, which an earlier panel may have named
             name_by_group |= {group: name for group, name in short_names.items() if name in in_legend}
-        axes = {"xaxis": f"x{_suffix(number)}", "yaxis": f"y{_suffix(number)}"}
+        axes = {"xaxis": f"x{_name_axis_suffix(number)}", "yaxis": f"y{_name_axis_suffix(number)}"}
         for trace in panel:
             name = name_by_group.get(trace["legendgroup"], "")
             traces.append(
@@ -180,6 +180,6 @@ def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
     return traces
 
 
-def _suffix(number: int) -> str:
+def _name_axis_suffix(number: int) -> str:
     """Return what Plotly appends to the names of the axes of a panel, which is counted from 0."""
     return f"{number + 1}" if number else ""

@@ -75,11 +75,11 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
     metric = "training loss" if target.metric == LOSS else target.metric
     x = Axis(f"{metric} reached", log=not target.rises and min(values) > 0, reverse=not target.rises)
     x = facets.share_axis(x, [Line(values, values)])
-    at_one = Line(_span_axis(x), [1, 1], "baseline", INK, width=1, group="baseline")
+    at_one = Line(_list_axis_ends(x), [1, 1], "baseline", INK, width=1, group="baseline")
     y = facets.share_axis(Axis(NAMES[key], log=True, suffix="x" if key == SPEEDUP else ""), [*all_lines, at_one])
     guides = [at_one]
     if target.level is not None:
-        guides.append(Line([target.level] * 2, _span_axis(y), "target", GREY, "dot", width=1.5, group="target"))
+        guides.append(Line([target.level] * 2, _list_axis_ends(y), "target", GREY, "dot", width=1.5, group="target"))
 
     title = f"{NAMES[key].capitalize()} over the {'loss' if target.metric == LOSS else metric} reached"
     plans = []
@@ -90,7 +90,7 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
     return selection.noted(captions.add_caption(figure, sentences))
 
 
-def _span_axis(axis: Axis) -> list[float]:
+def _list_axis_ends(axis: Axis) -> list[float]:
     return [limit for limit in axis.limits if limit is not None]
 
 
@@ -118,9 +118,9 @@ def _choose_curves(table: Table) -> tuple[Selection, dict[str, list[Look]], dict
     return selection, _restrict_panels(panels, selection), ratios
 
 
-def _restrict_panels(panels: Mapping[str, Sequence[Look]], chosen: Selection) -> dict[str, list[Look]]:
+def _restrict_panels(panels: Mapping[str, Sequence[Look]], selection: Selection) -> dict[str, list[Look]]:
     """Return the panels with only the chosen cells, and without those panels that are then empty."""
-    kept_ids = {id(look) for look in chosen.kept}
+    kept_ids = {id(look) for look in selection.kept}
     restricted = {}
     for heading, panel in panels.items():
         shown = [look for look in panel if id(look) in kept_ids]

@@ -86,10 +86,10 @@ def _count_baseline_workers(look: Look) -> int:
     return look.cell.first_run.summary.get("speedup/baseline_num_workers", 1)
 
 
-def _group_series(chosen: Selection) -> list[list[Look]]:
+def _group_series(selection: Selection) -> list[list[Look]]:
     """Group the cells by series; empty unless some series has several numbers of workers."""
-    pairs = list(dict.fromkeys(look.pair for look in chosen.kept))[:MOST]
-    groups = series(chosen.keep(lambda look: look.pair in pairs, f"only {MOST} lines fit").kept)
+    pairs = list(dict.fromkeys(look.pair for look in selection.kept))[:MOST]
+    groups = series(selection.keep(lambda look: look.pair in pairs, f"only {MOST} lines fit").kept)
     return groups if max(map(len, groups), default=0) > 1 else []
 
 

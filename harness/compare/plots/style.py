@@ -129,7 +129,7 @@ class Axis:
     def settings(self, values: Sequence[float] = ()) -> dict[str, Any]:
         """Return the axis as Plotly's `layout.xaxis` or `layout.yaxis`, for data with these values."""
         layout: dict[str, Any] = {"title": {"text": text(self.title)}, "type": "log" if self.log else "linear"}
-        ticks = self.ticks or (_log_ticks(self._within_limits(values)) if self.log else ())
+        ticks = self.ticks or (_choose_log_ticks(self._select_visible_values(values)) if self.log else ())
         if ticks:
             labels = ticks.values() if isinstance(ticks, Mapping) else [_number(tick) for tick in ticks]
             layout |= {"tickvals": list(ticks), "ticktext": [text(f"{label}{self.suffix}") for label in labels]}
@@ -138,18 +138,18 @@ class Axis:
         if self.slanted:
             layout["tickangle"] = -25
         if self.limits != (None, None):
-            limits = self._filled([self.place(value) for value in values if value > 0 or not self.log])
+            limits = self._complete_limits([self.place(value) for value in values if value > 0 or not self.log])
             layout["range"] = limits[::-1] if self.reverse else limits
         elif self.reverse:
             layout["autorange"] = "reversed"
         return layout
 
-    def _within_limits(self, values: Sequence[float]) -> list[float]:
+    def _select_visible_values(self, values: Sequence[float]) -> list[float]:
         low, high = self.limits
         inside = [value for value in values if (low is None or value >= low) and (high is None or value <= high)]
         return inside + [limit for limit in self.limits if limit is not None]
 
-    def _filled(self, places: Sequence[float]) -> list[float]:
+    def _complete_limits(self, places: Sequence[float]) -> list[float]:
         """Return both limits of the axis. Given only one, Plotly computes the other wrongly if there is a legend."""
         given_low, given_high = self.limits
         low = min(places, default=0) if given_low is None else self.place(given_low)
@@ -166,10 +166,10 @@ class Axis:
         return math.log10(value) if self.log else value
 
 
-def _log_ticks(values: Sequence[float]) -> list[float]:
+def _choose_log_ticks(values: Sequence[float]) -> list[float]:
     """Return ticks such as 1, 2, 5, 10, as many as there is room for; none for a short axis, which looks linear.
 
-    >>> [tick for tick in _log_ticks([1, 80]) if 1 <= tick <= 80]
+    >>> [tick for tick in _choose_log_ticks([1, 80]) if 1 <= tick <= 80]
     [1.0, 2.0, 5.0, 10.0, 20.0, 50.0]
     """
     positive = [value for value in values if value > 0 and math.isfinite(value)]

@@ -115,12 +115,14 @@ def _describe_paths(paths: Sequence[Line], shown: Sequence[Look]) -> list[str]:
     return [*sentences, captions.describe_clocks(paths)]
 
 
-def _draw_equal_speedups(across: tuple[float, float], up: tuple[float, float]) -> Iterator[Line]:
+def _draw_equal_speedups(x_limits: tuple[float, float], y_limits: tuple[float, float]) -> Iterator[Line]:
     """Yield hyperbolas within a box, on which throughput x statistical efficiency is a power of 2."""
-    for power in range(math.ceil(math.log2(across[0] * up[0])), math.ceil(math.log2(across[1] * up[1]))):
+    for power in range(
+        math.ceil(math.log2(x_limits[0] * y_limits[0])), math.ceil(math.log2(x_limits[1] * y_limits[1]))
+    ):
         speedup = 2.0**power
-        left = max(across[0], speedup / up[1])
-        right = min(across[1], speedup / up[0]) / 1.06
+        left = max(x_limits[0], speedup / y_limits[1])
+        right = min(x_limits[1], speedup / y_limits[0]) / 1.06
         label = f"{2**power}x" if power >= 0 else f"1/{2**-power}"
         yield Line([left, right], [speedup / left, speedup / right], "", GREY, "dot", width=1, labels=["", label])
 

@@ -150,11 +150,11 @@ def _count_pairs(sweep: Sweep) -> int:
     return len({series.pair for series in sweep.series})
 
 
-def _choose_pairs(series: Sequence[Series], most: int) -> set[str]:
+def _choose_pairs(all_series: Sequence[Series], most: int) -> set[str]:
     """Return the names to show: the best of each algorithm, then the second of each, and so on."""
     pairs_by_option: dict[str, list[str]] = {}
     turns: dict[str, int] = {}
-    for one in series:
+    for one in all_series:
         earlier = pairs_by_option.setdefault(one.best.cell.option, [])
         if one.pair not in turns:
             turns[one.pair] = len(earlier)
@@ -306,9 +306,9 @@ def _draw_series(
     return replace(line, stroke="dash") if is_dashed else line
 
 
-def _draw_laws(known: dict[Any, Reading], measure: Measure, ends: Sequence[float], colour: str) -> Iterator[Line]:
+def _draw_laws(readings: dict[Any, Reading], measure: Measure, ends: Sequence[float], colour: str) -> Iterator[Line]:
     """Yield the ideal line over workers, and Amdahl's law as fitted to the values of the leading series."""
-    held_means = {count: reading.mean for count, reading in known.items() if "*" not in reading.marks}
+    held_means = {count: reading.mean for count, reading in readings.items() if "*" not in reading.marks}
     if measure.baseline or held_means:
         per_worker = measure.baseline or held_means[min(held_means)] / min(held_means)
         yield Line(ends, [per_worker * end for end in ends], "ideal", GREY, "dot", width=1, is_guide=True)

@@ -37,7 +37,7 @@ def winners(table: Table) -> go.Figure | None:
     for (row, column), contest in winner_map.contests.items():
         x = winner_map.columns.index(column)
         y = winner_map.rows.index(row)
-        lines = [line for words in describe_outcome(contest) for line in _wrap(words, TILE_CHARACTERS)]
+        lines = [line for words in describe_outcome(contest) for line in _wrap_words(words, TILE_CHARACTERS)]
         tiles["base"].append(x - TILE / 2)
         tiles["y"].append(y)
         tiles["hovertext"].append(text(contest.design.name_condition(contest.condition)))
@@ -50,7 +50,7 @@ def winners(table: Table) -> go.Figure | None:
 
     headers = [column.replace("=", "=\n") for column in winner_map.columns]
     widest = max(widest, *(len(line) for header in headers for line in header.split("\n")))
-    names = [_wrap(row, NAME_CHARACTERS) for row in winner_map.rows]
+    names = [_wrap_words(row, NAME_CHARACTERS) for row in winner_map.rows]
     left = 20 + CHARACTER * max((len(line) for name in names for line in name), default=0)
     tallest = max(tallest, *map(len, names))
     kinds = {contest.lines[0].cell.kind for contest in winner_map.contests.values()}
@@ -73,7 +73,7 @@ def _choose_colour(contest: Contest, colour_by_cell: Mapping[int, str]) -> str:
     return pale(colour_by_cell[id(result.first.cell)], WHITE) if result.first else GREY
 
 
-def _wrap(words: str, width: int) -> list[str]:
+def _wrap_words(words: str, width: int) -> list[str]:
     return textwrap.wrap(words.replace("(", " (") if len(words) > width else words, width)
 
 

@@ -277,11 +277,11 @@ def _take_longest(runs: Sequence[Run]) -> list[Run]:
     return [run for run in runs if run.summary.get("progress/sample", 0) == most]
 
 
-def _choose_baseline(runs: Sequence[Run], known: Mapping[str, Run]) -> Baseline | None:
+def _choose_baseline(runs: Sequence[Run], recorded: Mapping[str, Run]) -> Baseline | None:
     """Return the best sequential setting among some runs and their baselines; None if there is none."""
     runs = [run for run in runs if not is_its_own_measure(run) and LIMIT not in run.summary]
     runs_by_setting: dict[tuple, list[Run]] = {}
-    for run in number_versions(complete_runs(list_sequential_runs(runs, known))):
+    for run in number_versions(complete_runs(list_sequential_runs(runs, recorded))):
         runs_by_setting.setdefault(_identify_setting(run), []).append(run)
     names = set()
     cells = []

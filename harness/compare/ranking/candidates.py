@@ -14,9 +14,9 @@ from harness.terminal.caveats import has_invalid_time
 FOUND = ("auto", "fresh", "full", "tuned", "none")
 
 
-def list_sequential_runs(runs: Sequence[Run], known: Mapping[str, Run]) -> list[Run]:
+def list_sequential_runs(runs: Sequence[Run], recorded: Mapping[str, Run]) -> list[Run]:
     """Return the sequential ones of some runs, their original baselines and their present ones, each timing once."""
-    candidates: list[Run | None] = [run for run in runs if run.id in known]
+    candidates: list[Run | None] = [run for run in runs if run.id in recorded]
     for run in runs:
         candidates += _list_candidates(run)
     timings: dict[tuple, Run] = {}

@@ -40,11 +40,11 @@ def assign_roles(runs: Sequence[Run]) -> list[Run]:
     return [run.changed(roles=roles) for run in runs]
 
 
-def change_roles(runs: Sequence[Run], chosen: Mapping[str, str], option: str) -> list[Run]:
+def change_roles(runs: Sequence[Run], typed_roles: Mapping[str, str], option: str) -> list[Run]:
     """Return the same runs with the roles that the user has chosen. A component's role holds for its settings too.
 
     Args:
-        chosen: a role for each of some settings, such as {"algorithm.learning_rate": "condition"}.
+        typed_roles: a role for each of some settings, such as {"algorithm.learning_rate": "condition"}.
         option: the option with which the user has chosen them, such as "--role ".
 
     Raises:
@@ -53,7 +53,7 @@ def change_roles(runs: Sequence[Run], chosen: Mapping[str, str], option: str) ->
     if not runs:
         return []
     roles = dict(runs[0].roles)
-    for typed, role in chosen.items():
+    for typed, role in typed_roles.items():
         setting = str(typed).replace("/", ".")
         affected = [name for name in roles if name == setting]
         if setting not in COLUMNS:

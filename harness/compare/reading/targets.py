@@ -95,22 +95,22 @@ def with_uncertainty(run: Run) -> Run:
     return run
 
 
-def _resolve_target(wanted: Wanted, run_target: Target, option: str) -> Target:
+def _resolve_target(requested: Wanted, run_target: Target, option: str) -> Target:
     """Resolve the target that the user has asked for, given a run's own target.
 
     >>> [str(_resolve_target(wanted, Target(0.4), "")) for wanted in ("eval/accuracy>=0.9", "eval/loss=1", 0.5)]
     ['eval/accuracy >= 0.9', 'eval/loss <= 1', 'train/loss <= 0.5']
     """
-    if isinstance(wanted, Target) and wanted.level is not None:
-        return wanted
-    match = _TYPED.fullmatch(str(wanted).strip())
+    if isinstance(requested, Target) and requested.level is not None:
+        return requested
+    match = _TYPED.fullmatch(str(requested).strip())
     level = math.nan
     if match:
         with suppress(ValueError):
             level = float(match[3])
     if match is None or not math.isfinite(level):
         fix = "such as 0.5 or 'eval/accuracy>=0.9', in quotes for the shell"
-        raise UserError(f"{option}{wanted} must be a number, or a metric with its bound, {fix}")
+        raise UserError(f"{option}{requested} must be a number, or a metric with its bound, {fix}")
     metric, relation, _ = match.groups()
     if metric:
         return Target(None, metric, level, _MODES[relation[0]])

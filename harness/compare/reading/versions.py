@@ -167,8 +167,8 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
         stamps.setdefault(_File("code", "", PurePosixPath(entry).name), set()).add(stamp)
 
     host = str(run.manifest.get("host", {}).get("name"))
-    method_settings = _write_settings(run, *_METHOD)
-    problem_settings = _write_settings(run, "problem", "data", "timed_as")
+    method_settings = _format_settings(run, *_METHOD)
+    problem_settings = _format_settings(run, "problem", "data", "timed_as")
     for entry, stamp in recorded.items():
         kind, _, path = entry.partition(":")
         if setting := get_setting(entry):
@@ -215,14 +215,14 @@ def _read_value(run: Run, setting: str) -> str:
     return str(value or "")
 
 
-def _write_settings(run: Run, *groups: str) -> str:
+def _format_settings(run: Run, *groups: str) -> str:
     return str([run.config.get(group) for group in groups])
 
 
 def _list_module_files(run: Run, *groups: str) -> set[str]:
     """Return the endings of the files that the dotted names in some groups may mean, such as "/study/mine.py"."""
     endings = set()
-    for dotted in re.findall(r"'([A-Za-z_][\w.]*)[.:]\w+'", _write_settings(run, *groups)):
+    for dotted in re.findall(r"'([A-Za-z_][\w.]*)[.:]\w+'", _format_settings(run, *groups)):
         path = ""
         for part in dotted.split("."):
             path += f"/{part}"

@@ -55,17 +55,17 @@ def list_table_notes(table: Table, kind: str) -> Iterator[str]:
         runs += line.cell.runs
     if table.key == TARGET and not any(line.reach.reached for line in table.on(kind)):
         yield "No method held the target with all its seeds, so none wins."
-    for note in _collect(runs, "timed_as/note"):
+    for note in _collect_values(runs, "timed_as/note"):
         yield f"{note[:1].upper()}{note[1:]}."
-    for note in _collect(runs, "measured/note"):
+    for note in _collect_values(runs, "measured/note"):
         yield f"The simulation is scaled by {re.sub(': check [^;]*', '', note)}."
-    if _collect(runs, TEST_SUBSET):
-        yield f"The runs evaluated at most {min(_collect(runs, TEST_SUBSET)):,} test samples."
+    if _collect_values(runs, TEST_SUBSET):
+        yield f"The runs evaluated at most {min(_collect_values(runs, TEST_SUBSET)):,} test samples."
     if any(TIMINGS in run.summary for run in runs):
         yield "The times of short runs are medians of repeated timings."
     if kind == "simulated":
         yield _describe_simulation(table)
-    errors = _collect(runs, "predicted/step_error_frac")
+    errors = _collect_values(runs, "predicted/step_error_frac")
     if errors:
         yield f"The times of steps are predicted, with a median error of up to {max(errors):.0%} in similar runs."
     if any("predicted/error_basis" in run.summary and "predicted/step_error_frac" not in run.summary for run in runs):
@@ -84,7 +84,7 @@ def list_row_notes(table: Table, contest: Contest, line: Line, outcome: str) -> 
     return list(dict.fromkeys(notes))
 
 
-def _collect(runs: list[Run], key: str) -> list:
+def _collect_values(runs: list[Run], key: str) -> list:
     """Return the different values that some runs have for a key of `summary.json`."""
     return list(dict.fromkeys(run.summary[key] for run in runs if run.summary.get(key)))
 

@@ -54,7 +54,9 @@ def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
         for kind in KINDS:
             for contest in hold_contests(table, kind):
                 if len(contest.lines) > 1:
-                    rows.append({"problem": table.problem, CLOCK: kind, **contest.condition, **_describe(contest)})
+                    rows.append(
+                        {"problem": table.problem, CLOCK: kind, **contest.condition, **_describe_contest(contest)}
+                    )
     return make_frame(rows)
 
 
@@ -81,7 +83,7 @@ def list_rows(frame: pd.DataFrame) -> list[Record]:
     return [dict(zip(frame.columns, row, strict=True)) for row in rows]
 
 
-def _describe(contest: Contest) -> Record:
+def _describe_contest(contest: Contest) -> Record:
     record = _describe_result(contest, contest.design.name_method_in_files)
     record["seeds_needed"] = contest.result.seeds_needed or None
     record["seeds_command"] = plan_more_seeds([contest]).command or None
@@ -91,20 +93,20 @@ def _describe(contest: Contest) -> Record:
     return record
 
 
-def _describe_result(contest: Contest, name: Callable[[Cell], str]) -> Record:
+def _describe_result(contest: Contest, name_method: Callable[[Cell], str]) -> Record:
     record: Record = {"decided_by": contest.key, "winner": contest.winner or None}
     if contest.winner and not contest.tied:  # otherwise the winner is a whole algorithm
-        record["winner"] = name(contest.finishers[0].cell)
-    record["leader"] = name(contest.leader.cell) if contest.leader else None
-    record["runner_up"] = name(contest.runner_up.cell) if contest.runner_up else None
+        record["winner"] = name_method(contest.finishers[0].cell)
+    record["leader"] = name_method(contest.leader.cell) if contest.leader else None
+    record["runner_up"] = name_method(contest.runner_up.cell) if contest.runner_up else None
     record |= dict.fromkeys(("lead", "lead_low", "lead_high"))
     if contest.verdict:
         lead = contest.verdict.lead
         record["lead"] = lead.value
         if lead.is_known:
             record |= {"lead_low": lead.low, "lead_high": lead.high}
-    record["tied"] = "; ".join(name(line.cell) for line in contest.tied)
-    record["stopped_early"] = "; ".join(name(race.line.cell) for race in contest.races)
+    record["tied"] = "; ".join(name_method(line.cell) for line in contest.tied)
+    record["stopped_early"] = "; ".join(name_method(race.line.cell) for race in contest.races)
     result = contest.result
     record["outcome"] = result.outcome or None
     record["won_by"] = None

@@ -126,12 +126,12 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
     for table in ranked:
         problem = table.problem.partition("(")[0]
         tables_per_problem[problem] += 1
-        body += _section(table, list(drawn(table)) if tables_per_problem[problem] <= ILLUSTRATED else [], figures)
+        body += _show_section(table, list(drawn(table)) if tables_per_problem[problem] <= ILLUSTRATED else [], figures)
     body += _show_commands(runs)
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")
     if skipped:
-        body += ["<h2>Skipped folders</h2>", *_list(f"{folder.directory}: {folder.reason}" for folder in skipped)]
+        body += ["<h2>Skipped folders</h2>", *_show_list(f"{folder.directory}: {folder.reason}" for folder in skipped)]
     return page(_name_study(ranked), body, figures)
 
 
@@ -171,8 +171,8 @@ def page(title: str, body: Iterable[str], figures: Iterable[str]) -> str:
         title=escape(title),
         style=STYLE,
         body="\n".join(body),
-        plotly=_packed(library),
-        figures=_packed(f"[{','.join(figures)}]".encode()),
+        plotly=_pack_bytes(library),
+        figures=_pack_bytes(f"[{','.join(figures)}]".encode()),
         script=SCRIPT,
     )
 
@@ -190,16 +190,18 @@ def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str
     common = [sentence for sentence, count in counts.items() if count >= REPEATED]
     lines = ['<div class="figures">']
     for caption, (_, figure) in zip(captions, named.values(), strict=True):
-        lines.append(_figure(" ".join(sentence for sentence in caption if sentence not in common), figure, figures))
+        lines.append(
+            _show_figure(" ".join(sentence for sentence in caption if sentence not in common), figure, figures)
+        )
     lines.append("</div>")
     if common:
         lines.append(f'<p class="legend">Notes on these figures: {escape(" ".join(common))}</p>')
     return lines
 
 
-def fold_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
+def fold_figures(captioned: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of some figures, folded away, and append them, as JSON, to `figures`."""
-    return [fold(counted(len(named), "more figure"), show_figures(named, figures))] if named else []
+    return [fold(counted(len(captioned), "more figure"), show_figures(captioned, figures))] if captioned else []
 
 
 def _show_commands(runs: Sequence[Run]) -> list[str]:
@@ -210,25 +212,25 @@ def _show_commands(runs: Sequence[Run]) -> list[str]:
     return [fold(counted(len(commands), "sweep"), commands)]
 
 
-def _section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
+def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
     folded = name_figures(plots)
     opened = {name: folded.pop(name) for name in _choose_open_figures(table, [plot for plot, _ in plots])}
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
-    yield fold(heading, _grid(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
+    yield fold(heading, _show_grid(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
     yield from show_sentences(caveats(table), "caveats")
     yield from show_figures(opened, figures)
     yield from show_sentences(list_details(table), "caveats")
     winners = lay_out_winners(table)
     if winners:
-        yield fold(WINNERS, _grid(winners))
+        yield fold(WINNERS, _show_grid(winners))
     for other_heading, grid in others:
-        yield fold(other_heading, _grid(grid))
+        yield fold(other_heading, _show_grid(grid))
     notes = list(conclusions(table))
     if notes:
-        yield fold("the simulator's choices, and runs that could not be compared", _list(notes))
+        yield fold("the simulator's choices, and runs that could not be compared", _show_list(notes))
     yield from fold_figures(folded, figures)
 
 
@@ -245,7 +247,7 @@ def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
     return [name for name in open_names if name in names]
 
 
-def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
+def _show_figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
     """Return the HTML of a figure with its caption, and append its JSON to `figures`."""
     # The page shows the title itself, so that it can wrap.
     heading, figure.layout.title = figure.layout.title.text, None
@@ -256,7 +258,7 @@ def _figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
         if len(names) <= OPEN_NAMES:
             caption.append(f"<div>{escape(omission(reason, names))}</div>")
         else:
-            caption.append(fold(f"{len(names)} left out, because {reason}", _list(names)))
+            caption.append(fold(f"{len(names)} left out, because {reason}", _show_list(names)))
     opening = '<figure class="wide">' if figure.layout.width else "<figure>"  # such a figure has a row for itself
     return f"{opening}<h3>{heading}</h3>{canvas}<figcaption>{' '.join(caption)}</figcaption></figure>"
 
@@ -268,26 +270,26 @@ def fold(heading: str, content: Iterable[str], is_open: bool = False) -> str:
     )
 
 
-def _grid(grid: Grid) -> Iterator[str]:
+def _show_grid(grid: Grid) -> Iterator[str]:
     """Convert a terminal table to lines of HTML."""
     sides = ["left" if column.justify == "left" else "right" for column in grid.columns]
-    heads = [_cell("th", side, Text(str(column.header))) for side, column in zip(sides, grid.columns, strict=True)]
+    heads = [_show_cell("th", side, Text(str(column.header))) for side, column in zip(sides, grid.columns, strict=True)]
     yield f'<div class="wide"><table><thead><tr>{"".join(heads)}</tr></thead><tbody>'
     for row in zip(*(column.cells for column in grid.columns), strict=True):
-        yield f"<tr>{''.join(_cell('td', side, text) for side, text in zip(sides, row, strict=True))}</tr>"
+        yield f"<tr>{''.join(_show_cell('td', side, text) for side, text in zip(sides, row, strict=True))}</tr>"
     yield "</tbody></table></div>"
 
 
-def _cell(tag: str, side: str, text: Text) -> str:
+def _show_cell(tag: str, side: str, text: Text) -> str:
     return f'<{tag} class="{side} {text.style}">{escape(text.plain)}</{tag}>'
 
 
-def _list(sentences: Iterable[str]) -> Iterator[str]:
+def _show_list(sentences: Iterable[str]) -> Iterator[str]:
     yield "<ul>"
     yield from (f"<li>{escape(sentence)}</li>" for sentence in sentences)
     yield "</ul>"
 
 
-def _packed(data: bytes) -> str:
+def _pack_bytes(data: bytes) -> str:
     """Return bytes in the form that the page's script unpacks."""
     return base64.b64encode(gzip.compress(data, compresslevel=6, mtime=0)).decode()

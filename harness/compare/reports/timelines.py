@@ -117,23 +117,25 @@ def _find_last_process(timeline: Timeline) -> int:
     return max(event["pid"] for event in timeline.events)
 
 
-def _move_events(timeline: Timeline, later_us: float, shift: int, lanes: Iterator[int], arrows: int) -> Iterator[Event]:
+def _move_events(
+    timeline: Timeline, later_us: float, pid_offset: int, free_tids: Iterator[int], arrow_offset: int
+) -> Iterator[Event]:
     """Yield the events of a timeline, shifted and renumbered; the names of processes show their run and clock.
 
     Args:
-        shift: the offset for process ids, which also decide the order of processes.
-        lanes: yields unused thread ids.
-        arrows: the offset for the ids of flow arrows.
+        pid_offset: the offset for process ids, which also decide the order of processes.
+        free_tids: yields unused thread ids.
+        arrow_offset: the offset for the ids of flow arrows.
     """
     new_tids: dict[int, int] = {}
     for event in timeline.events:
-        moved = event | {"pid": event["pid"] + shift}
+        moved = event | {"pid": event["pid"] + pid_offset}
         if "tid" in event:
-            moved["tid"] = new_tids.setdefault(event["tid"], next(lanes))
+            moved["tid"] = new_tids.setdefault(event["tid"], next(free_tids))
         if "ts" in event:
             moved["ts"] = microseconds(round((event["ts"] + later_us) * 1000))
         if "bind_id" in event:
-            moved["bind_id"] = event["bind_id"] + arrows
+            moved["bind_id"] = event["bind_id"] + arrow_offset
         if event["name"] == "process_name":
             moved["args"] = {"name": f"{timeline.clock}: {event['args']['name']}, {timeline.run.name}"}
         if event["name"].endswith("sort_index"):

@@ -62,10 +62,10 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
     ranked = tables(runs)
     for table in ranked:
         namesakes = sum(as_key(part.problem) == as_key(table.problem) for part in parts)
-        section = f"figures/{_as_short_key(table.problem)}"
+        section = f"figures/{_make_short_key(table.problem)}"
         if namesakes:
             section += f"_{namesakes + 1}"
-        drawn_by_key = {f"{section}/{_as_short_key(plot.name)}": figure for plot, figure in drawn(table)}
+        drawn_by_key = {f"{section}/{_make_short_key(plot.name)}": figure for plot, figure in drawn(table)}
         figures |= drawn_by_key
         sweeps = [sweep for sweep in find_sweeps(table) if len(sweep.values) > 1]
         swept = [sweep.setting for sweep in sweeps]
@@ -79,7 +79,7 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
     comparison = ComparisonRun(
         name=f"comparison of {len(runs)} runs",
         config={"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})},
-        summary={key: value for record in rows for key, value in _columns(record).items()},
+        summary={key: value for record in rows for key, value in _flatten_record(record).items()},
         figures=figures,
         tables={TABLE: rows, RUNS: _list_runs(ranked)},
         notes="\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines) or None,
@@ -102,11 +102,11 @@ def _list_runs(ranked: Sequence[Table]) -> list[Record]:
     return list_rows(frame[[*settings, *numbers]])
 
 
-def _as_short_key(text: str) -> str:
+def _make_short_key(text: str) -> str:
     return as_key(shorten_name(text, MAX_KEY))
 
 
-def _columns(record: Record) -> Mapping[str, Any]:
+def _flatten_record(record: Record) -> Mapping[str, Any]:
     """Return a row's columns for W&B's table, with keys such as "digits_mlp/ddp_w2_cpu_sim_cpu/time_error_low"."""
     hardware = [record[f"{kind}_hardware"] for kind in ("real", "simulated") if f"{kind}_hardware" in record]
     row = as_key(f"{record['algorithm']} w{record['num_workers']} {' '.join(hardware)}")

@@ -82,39 +82,39 @@ def _name_baseline(contests: Sequence[Contest]) -> str:
     return f"{name} of {baseline_machines.pop()}" if len(machines) > 1 and len(baseline_machines) == 1 else name
 
 
-def _describe_region(some: Sequence[Contest], contests: Sequence[Contest]) -> str:
+def _describe_region(region: Sequence[Contest], contests: Sequence[Contest]) -> str:
     """Return the values of one factor that mark exactly some conditions, or else the number of these conditions."""
     design = contests[0].design
-    if len(some) == len(contests):
-        return "under both conditions" if len(some) == 2 else f"under all {len(some)} conditions"
+    if len(region) == len(contests):
+        return "under both conditions" if len(region) == 2 else f"under all {len(region)} conditions"
     varied = []
     for setting in design.condition_factors:
         values = sorted({contest.condition[setting] for contest in contests}, key=order_value)
-        region_values = {contest.condition[setting] for contest in some}
+        region_values = {contest.condition[setting] for contest in region}
         if len(values) > 1:
             varied.append(setting)
-        if sum(contest.condition[setting] in region_values for contest in contests) == len(some):
+        if sum(contest.condition[setting] in region_values for contest in contests) == len(region):
             words = _describe_values(design, setting, sorted(region_values, key=order_value), values)
             if words:
                 return words
-    if len(some) == 1:
-        return describe_condition(design, {setting: some[0].condition[setting] for setting in varied})
-    return f"under {len(some)} of {len(contests)} conditions"
+    if len(region) == 1:
+        return describe_condition(design, {setting: region[0].condition[setting] for setting in varied})
+    return f"under {len(region)} of {len(contests)} conditions"
 
 
-def _describe_values(design: Design, setting: str, chosen: Sequence[Any], values: Sequence[Any]) -> str:
+def _describe_values(design: Design, setting: str, region_values: Sequence[Any], all_values: Sequence[Any]) -> str:
     """Return some of a factor's ascending values as a range or a short list; "" if they are neither."""
-    start = values.index(chosen[0])
-    is_range = len(chosen) > 1 and chosen == values[start : start + len(chosen)]
-    if is_range and design.is_numeric(setting) and None not in values:
-        least = design.name_value(setting, chosen[0])
-        most = design.name_value(setting, chosen[-1])
+    start = all_values.index(region_values[0])
+    is_range = len(region_values) > 1 and region_values == all_values[start : start + len(region_values)]
+    if is_range and design.is_numeric(setting) and None not in all_values:
+        least = design.name_value(setting, region_values[0])
+        most = design.name_value(setting, region_values[-1])
         if start == 0:
             return f"up to {most}"
-        return f"from {least} on" if chosen[-1] == values[-1] else f"from {least} to {most}"
-    if len(chosen) > LISTED:
+        return f"from {least} on" if region_values[-1] == all_values[-1] else f"from {least} to {most}"
+    if len(region_values) > LISTED:
         return ""
-    return join_words([describe_condition(design, {setting: value}) for value in chosen])
+    return join_words([describe_condition(design, {setting: value}) for value in region_values])
 
 
 def describe_condition(design: Design, values: dict[str, Any]) -> str:

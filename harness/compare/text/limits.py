@@ -60,19 +60,19 @@ class _Limits:
             if end.cell is best.cell:
                 continue
             if not self._has_result(end):
-                yield from self._write(series, end, self._describe_failure(end))
+                yield from self._state_reason(series, end, self._describe_failure(end))
             elif judge_lines(best, end, self._key).wins:
                 place = self._sweep.describe_value(self._sweep.get_value(best))
-                yield from self._write(series, end, explain_loss(end, best, place))
-        yield from self._write(series, best, explain_scaling([best]))
+                yield from self._state_reason(series, end, explain_loss(end, best, place))
+        yield from self._state_reason(series, best, explain_scaling([best]))
 
     def describe_most_workers(self, series: Series) -> Iterator[str]:
         """Yield why the most workers that hold the target are below the ideal, and how the next number fails."""
         with_result = [line for line in series.lines.values() if self._has_result(line)]
-        yield from self._write(series, with_result[-1], explain_scaling(with_result))
+        yield from self._state_reason(series, with_result[-1], explain_scaling(with_result))
         beyond = [line for count, line in series.lines.items() if count > with_result[-1].cell.num_workers]
         if beyond:
-            yield from self._write(series, beyond[0], self._describe_failure(beyond[0]))
+            yield from self._state_reason(series, beyond[0], self._describe_failure(beyond[0]))
 
     def describe_slowdowns(self, series: Series) -> Iterator[str]:
         """Yield the numbers of workers with which a series loses to its baseline, unless its best cell loses too."""
@@ -105,7 +105,7 @@ class _Limits:
     def _has_result(self, line: Line) -> bool:
         return bool(collect_times(line, self._key).by_seed)
 
-    def _write(self, series: Series, line: Line, reason: str) -> Iterator[str]:
+    def _state_reason(self, series: Series, line: Line, reason: str) -> Iterator[str]:
         """Yield the sentence that gives a reason for one cell; nothing without a reason."""
         if reason and series.is_constant:
             yield f"{series.subject} {reason}."

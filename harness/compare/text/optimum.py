@@ -53,9 +53,11 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
         optimum = f"{sweep.find_series(best).subject} {verb}{_describe_place(best, sweep)}, with {result}"
         clauses = []
         if tied:
-            clauses.append(f"{_list_cells(tied, sweep, named=best)} {'ties' if len(tied) == 1 else 'tie'} with that")
+            clauses.append(
+                f"{_list_cells(tied, sweep, already_named=best)} {'ties' if len(tied) == 1 else 'tie'} with that"
+            )
         if undecided:
-            clauses.append(f"its lead over {_list_cells(undecided, sweep, named=best)} is undecided")
+            clauses.append(f"its lead over {_list_cells(undecided, sweep, already_named=best)} is undecided")
         if clauses:
             optimum += f", but {', and '.join(clauses)}"
     name = partial(_list_cells, sweep=sweep)
@@ -145,8 +147,8 @@ def _has_larger_speedup(lines: Sequence[Line], speedup: float) -> bool:
     return False
 
 
-def _list_cells(lines: Sequence[Line], sweep: Sweep, named: Line | None = None) -> str:
-    """Return the names of some cells, or their number if they are many. The sentence has the series of `named`."""
+def _list_cells(lines: Sequence[Line], sweep: Sweep, already_named: Line | None = None) -> str:
+    """Return the names of some cells, or their number if they are many. The sentence has the series of `already_named`."""
     if len(lines) > NAMED:
         return f"{len(lines)} settings"
     is_one_series = len({series.pair for series in sweep.series}) == 1
@@ -155,7 +157,7 @@ def _list_cells(lines: Sequence[Line], sweep: Sweep, named: Line | None = None) 
         series = sweep.find_series(line)
         if series.is_constant:
             names.append(series.subject)
-        elif is_one_series or (named and series is sweep.find_series(named)):
+        elif is_one_series or (already_named and series is sweep.find_series(already_named)):
             name = sweep.describe_value(sweep.get_value(line))
             names.append(name if "=" in name else f"the run with {name}")
         else:

@@ -201,8 +201,8 @@ def _describe_choices(table: Table) -> str:
     return sentence
 
 
-def _name_best(made: Sequence[Choice]) -> str:
-    if all(choice.has_real_winner for choice in made):
+def _name_best(all_choices: Sequence[Choice]) -> str:
+    if all(choice.has_real_winner for choice in all_choices):
         return "the real winner"
     return "the leader of the real runs"
 

@@ -35,9 +35,7 @@ def describe_beaten(contest: Contest, name: Name, leader: str) -> str:
     if not beaten:
         return ""
     ratios = describe_ratios([contest.judge_against(line).lead for line in beaten])
-    return (
-        f"{name(beaten)} {'takes' if len(beaten) == 1 else 'take'} {ratios} as long as {leader}{_qualify(beaten, TIME)}"
-    )
+    return f"{name(beaten)} {'takes' if len(beaten) == 1 else 'take'} {ratios} as long as {leader}{_describe_marks(beaten, TIME)}"
 
 
 def describe_failures(contest: Contest, name: Name) -> list[str]:
@@ -106,11 +104,11 @@ def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pron
             LOST: f"slower than {ONE_WORKER}, at {ratios} its speed",
         }
         clause = f"{subject} {'is' if len(lines) == 1 else 'are'} {claims[outcome]}"
-        clauses.append(clause + _qualify(lines, SPEEDUP))
+        clauses.append(clause + _describe_marks(lines, SPEEDUP))
     return join_clauses(clauses)
 
 
-def _qualify(lines: Sequence[Line], number: str) -> str:
+def _describe_marks(lines: Sequence[Line], number: str) -> str:
     """Return words such as " (disturbed)" if a number of some cells has a mark; else ""."""
     marks = sorted({word for line in lines for word in name_marks(line, number)})
     return f" ({', '.join(marks)})" if marks else ""

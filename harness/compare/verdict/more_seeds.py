@@ -74,7 +74,7 @@ def _list_baseline_givers(cells: Sequence[Cell], contests: Sequence[Contest]) ->
     givers = []
     for contest in contests:
         for line in contest.lines:
-            trained = _list_trained(line.cell.runs)
+            trained = _collect_trained_ids(line.cell.runs)
             if lacking & trained:
                 givers.append(line.cell)
                 lacking -= trained
@@ -83,10 +83,10 @@ def _list_baseline_givers(cells: Sequence[Cell], contests: Sequence[Contest]) ->
 
 def _find_lacking_baselines(runs: Sequence[Run]) -> set[str]:
     """Return the ids of the baselines with which some runs are compared, and which none of them has trained."""
-    return {run.baseline.id for run in runs if run.baseline} - _list_trained(runs)
+    return {run.baseline.id for run in runs if run.baseline} - _collect_trained_ids(runs)
 
 
-def _list_trained(runs: Sequence[Run]) -> set[str]:
+def _collect_trained_ids(runs: Sequence[Run]) -> set[str]:
     """Return the ids of some runs and of the baselines that they had when they ended."""
     return {run.id for run in runs} | {run.own_baseline.id for run in runs if run.own_baseline}
 

@@ -117,17 +117,17 @@ def _enter_competitors(contests: Sequence[Contest]) -> list[dict[str, list[Line]
     return entries
 
 
-def _meet(contest: Contest, ours: Sequence[Line], theirs: Sequence[Line]) -> Meeting:
+def _meet(contest: Contest, own_lines: Sequence[Line], rival_lines: Sequence[Line]) -> Meeting:
     """Judge the best of our cells, which is the first, against all of theirs."""
-    has_result = bool(collect_times(ours[0], contest.key).by_seed)
-    finishers = [line for line in theirs if collect_times(line, contest.key).by_seed]
+    has_result = bool(collect_times(own_lines[0], contest.key).by_seed)
+    finishers = [line for line in rival_lines if collect_times(line, contest.key).by_seed]
     if contest.leader is None or not (has_result or finishers):
         return Meeting(contest, "")
-    if undecided([*ours, *theirs]):
+    if undecided([*own_lines, *rival_lines]):
         return Meeting(contest, STOPPED)
     if not (has_result and finishers):
         return Meeting(contest, WON if has_result else LOST)
-    verdicts = [judge_lines(ours[0], line, contest.key) for line in finishers]
+    verdicts = [judge_lines(own_lines[0], line, contest.key) for line in finishers]
     verdicts.sort(key=lambda verdict: verdict.lead.value)
     for verdict in verdicts:
         if verdict.outcome == LOST:
