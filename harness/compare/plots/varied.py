@@ -154,11 +154,11 @@ def _choose_pairs(all_series: Sequence[Series], most: int) -> set[str]:
     """Return the names to show: the best of each algorithm, then the second of each, and so on."""
     pairs_by_option: dict[str, list[str]] = {}
     turns: dict[str, int] = {}
-    for one in all_series:
-        earlier = pairs_by_option.setdefault(one.best.cell.option, [])
-        if one.pair not in turns:
-            turns[one.pair] = len(earlier)
-            earlier.append(one.pair)
+    for series in all_series:
+        earlier = pairs_by_option.setdefault(series.best.cell.option, [])
+        if series.pair not in turns:
+            turns[series.pair] = len(earlier)
+            earlier.append(series.pair)
     return set(sorted(turns, key=turns.__getitem__)[:most])
 
 
