@@ -142,15 +142,15 @@ def _select_cells(table: Table, shown: Sequence[Look]) -> Selection:
     for look in shown:
         for cell in look.row.twins.cells:
             shown_ids.add(id(cell))
+
+    def is_shown(look: Look) -> bool:
+        return id(look.cell) in shown_ids
+
     selection = Selection(table).keep(lambda look: len(look.row.lines) == 2, "there is no twin")
-    selection.keep(
-        lambda look: id(look.cell) in shown_ids or not look.row.is_another_machine, f"the model is of {ANOTHER}"
-    )
-    selection.keep(
-        lambda look: id(look.cell) in shown_ids or not look.row.first_cell.is_disturbed, "runs were disturbed"
-    )
+    selection.keep(lambda look: is_shown(look) or not look.row.is_another_machine, f"the model is of {ANOTHER}")
+    selection.keep(lambda look: is_shown(look) or not look.row.first_cell.is_disturbed, "runs were disturbed")
     selection.keep(lambda look: bool(predicted(look.row.last_cell).runs), "the twin is no sound prediction")
-    return selection.keep(lambda look: id(look.cell) in shown_ids, "no times were recorded")
+    return selection.keep(is_shown, "no times were recorded")
 
 
 def _read_epoch_times(look: Look) -> tuple[float, float] | None:

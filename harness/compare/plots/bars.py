@@ -109,7 +109,8 @@ def paired(
         bars_by_kind.setdefault(bar.kind, []).append(bar)
     kinds = sorted(bars_by_kind)
     width = THICKNESS / len(kinds)
-    end = ROOM * max(baseline or 0, *(bar.high for bar in drawn)) or 1
+    longest = max(baseline or 0, *(bar.high for bar in drawn))
+    end = ROOM * longest or 1
     label_style = {"showarrow": False, "xanchor": "left", "xshift": 8, "x": end}
     traces: list[dict[str, Any]] = []
     notes = []

@@ -94,7 +94,9 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     axes = _plan_axes(table, selection.kept, over, key)
     panels = split_into_panels(table, selection)
     max_curves = min(MOST, MOST_IN_ALL // len(panels))
-    shown_ids = {id(look) for panel in panels.values() for look in foremost(panel, max_curves)}
+    shown_ids: set[int] = set()
+    for panel in panels.values():
+        shown_ids.update(map(id, foremost(panel, max_curves)))
     selection.keep(lambda look: id(look) in shown_ids, f"only {max_curves} curves fit")
     if over == "bytes":
         selection.keep(lambda look: any(look.cell.values(SENT)), "nothing was sent")
@@ -106,7 +108,7 @@ def draw_curves(table: Table, over: str, key: str = "") -> go.Figure | None:
     baseline_curves = _average_baselines(table, axes)
     baselines = _draw_baselines(table, baseline_curves, axes)
     methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in selection.kept))
-    drawn: dict[str, tuple[list[Line], list[Line]]] = {}
+    drawn: dict[str, tuple[list[Line], list[Line]]] = {}  # the lines and the legend's entries of each panel
     for heading, panel in panels.items():
         shown = [look for look in panel if curves.get(id(look.cell))]
         if shown:
@@ -147,6 +149,7 @@ def _describe_curves(
 
 
 def _plan_axes(table: Table, all_looks: Sequence[Look], over: str, key: str) -> _Axes:
+    """Return the axes of a figure of the metric `key`, by default the target's, against one of `OVER`."""
     target = table.target
     name = key or ("Loss" if target.metric == LOSS else target.metric)
     key = key or target.metric
@@ -197,7 +200,7 @@ def group_looks(
 def _group_by_method(
     table: Table, shown: Sequence[Look], methods: Sequence[str]
 ) -> tuple[list[tuple[Look, str]], list[Line]]:
-    """Return the same as `group_looks` for a panel of one condition. A method looks alike in all panels."""
+    """Return each look with its method's name, and the legend's entries. A method looks alike in all panels."""
     groups = []
     keys: dict[str, Line] = {}
     for look in shown:
@@ -225,7 +228,8 @@ def _draw_curve(look: Look, mean: Curve | None, group: str, axes: _Axes, has_ban
 def _average_baselines(table: Table, axes: _Axes) -> dict[tuple[str, str], Curve]:
     """Return the curve of each sequential baseline by its clock and name, unless its history is gone or damaged."""
     means = {}
-    for baseline in table.baselines if axes.over != SENT else ():
+    baselines = table.baselines if axes.over != SENT else ()  # a sequential run sends nothing
+    for baseline in baselines:
         _, damaged = with_readable_rows(baseline.cell.runs)
         mean = None if damaged else curve(baseline.cell, axes.over, axes.key)
         if mean:
@@ -248,6 +252,7 @@ def _draw_baselines(table: Table, means: dict[tuple[str, str], Curve], axes: _Ax
 def _draw_panel(
     drawn: Sequence[Line], keys: Sequence[Line], target: Target | None, x: Axis, y: Axis, title: str
 ) -> Plan:
+    """Return a panel with its curves, the target's line, and the legend's entries `keys`."""
     keys = list(keys)
     if sum(line.group == "baseline" for line in drawn) > 1:
         keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
@@ -255,7 +260,7 @@ def _draw_panel(
     if not all(line.name for line in drawn):
         keys.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
     if target and target.level is not None:
-        x_values = [value for line in drawn for value in line.x if value > 0 or not x.log]
+        x_values = list(filter(x.can_show, _list_x_values(drawn)))
         ends = [min(x_values), max(x_values)]
         arrivals = [_find_arrival(line, target) for line in drawn if line.name]
         if not all(arrivals) or _has_more_room_at_start(x, ends, list(filter(None, arrivals))):
@@ -279,10 +284,16 @@ def _needs_log_axis(axes: _Axes, drawn: Sequence[Line]) -> bool:
 
 def _make_log_axis(x: Axis, drawn: Sequence[Line]) -> Axis:
     """Return the x axis of a panel as a logarithmic one."""
-    x_values = [value for line in drawn for value in line.x if value > 0]
+    x_values = [value for value in _list_x_values(drawn) if value > 0]
     powers = range(math.ceil(math.log10(min(x_values))), math.floor(math.log10(max(x_values))) + 1)
-    ticks = [10.0**power for power in powers] if 2 <= len(powers) <= TICKS else []  # more would not fit a narrow panel
+    ticks: list[float] = []
+    if 2 <= len(powers) <= TICKS:  # more would not fit a narrow panel
+        ticks = [10.0**power for power in powers]
     return replace(x, log=True, ticks=ticks)
+
+
+def _list_x_values(drawn: Sequence[Line]) -> list[float]:
+    return [value for line in drawn for value in line.x]
 
 
 def _find_arrival(line: Line, target: Target | None) -> float | None:

@@ -39,11 +39,13 @@ def share_axis(axis: Axis, drawn: Sequence[Line]) -> Axis:
     """Return a y axis whose limits hold the lines of all panels. A limit that it already has stays."""
     places = []
     for line in drawn:
-        places += [axis.place(value) for value in (*line.y, *line.low, *line.high) if value > 0 or not axis.log]
+        places += [axis.place(value) for value in (*line.y, *line.low, *line.high) if axis.can_show(value)]
     if not places:
         return axis
     room = ROOM * (max(places) - min(places)) or ROOM
-    ends = [min(places) - room, max(places) + room]
-    low, high = [10**end for end in ends] if axis.log else ends
+    low = min(places) - room
+    high = max(places) + room
+    if axis.log:  # places are logarithms, and limits are values
+        low, high = 10**low, 10**high
     given_low, given_high = axis.limits
     return replace(axis, limits=(low if given_low is None else given_low, high if given_high is None else given_high))

@@ -155,7 +155,9 @@ def plan_lines(
         sides = _place_labels(drawn, Canvas(x, y, x_values, y_values))
     traces = []
     named_groups = set()
-    for number, (line, label_sides) in enumerate([*((key, []) for key in keys), *zip(drawn, sides, strict=True)]):
+    lines_with_sides: list[tuple[Line, list[str]]] = [(key, []) for key in keys]
+    lines_with_sides += zip(drawn, sides, strict=True)
+    for number, (line, label_sides) in enumerate(lines_with_sides):
         group = line.group or f"{number}"
         traces += _plan_traces(line, group, label_sides, in_legend=names == "legend" and group not in named_groups)
         if line.name:
@@ -183,7 +185,8 @@ def agreement(points: Sequence[Line], x: Axis, y: Axis, title: str = "", within:
     """Return a scatter plot with the diagonal y = x, and a band of `within` around the diagonal."""
     values = [value for line in points for value in (*line.x, *line.y)]
     ends = [min(values) / 1.25, max(values) * 1.25]
-    low, high = ([factor * end for end in ends] for factor in (1 - within, 1 + within))
+    low = [(1 - within) * end for end in ends]
+    high = [(1 + within) * end for end in ends]
     equal = Line(ends, ends, f"equal, ±{within:.0%}", GREY, "dot", low=low, high=high, width=1, is_guide=True)
     return lines([equal, *points], x, y, title)
 
@@ -204,8 +207,8 @@ def _clip_to_positive_x(line: Line) -> Line:
     return replace(clipped, marks=line.marks or "filled") if len(clipped.x) == 1 else clipped
 
 
-def _place_labels(drawn: Sequence[Line], canvas: Canvas) -> list[list[str]]:
-    """Return the side of its point on which each label of each line stands; "" for a label that is not shown."""
+def _add_lines_to_canvas(drawn: Sequence[Line], canvas: Canvas) -> None:
+    """Take the pixels that labels should avoid: strokes, marks, the names of guides, and error bars."""
     for line in drawn:
         points = list(zip(line.x, line.y, strict=True))
         if line.stroke:
@@ -220,6 +223,11 @@ def _place_labels(drawn: Sequence[Line], canvas: Canvas) -> list[list[str]]:
                 canvas.add_stroke([(place, low), (place, high)])
                 canvas.add_mark((place, low))
                 canvas.add_mark((place, high))
+
+
+def _place_labels(drawn: Sequence[Line], canvas: Canvas) -> list[list[str]]:
+    """Return the side of its point on which each label of each line stands; "" for a label that is not shown."""
+    _add_lines_to_canvas(drawn, canvas)
     sides: list[list[str]] = [[] for _ in drawn]
     for number, line in sorted(enumerate(drawn), key=lambda pair: pair[1].are_labels_optional):
         for x, y, label in zip(line.x, line.y, line.labels, strict=False):
@@ -244,21 +252,15 @@ def _list_corners(points: Sequence[Point]) -> list[Point]:
 
 
 def _plan_traces(line: Line, group: str, sides: Sequence[str], in_legend: bool) -> list[dict[str, Any]]:
+    """Return Plotly's traces for a line: the two edges of its band, if it has one, and then the line itself."""
     common: dict[str, Any] = {"type": "scatter", "legendgroup": group, "visible": True if line.shown else "legendonly"}
     common |= {"name": text(wrap_name(line.name)), "x": _round_values(line.x) or NO_POINT}
     has_text = bool(line.labels) or line.is_guide
     parts = {"lines": line.stroke, "markers": line.marks or has_text, "text": has_text}
-    main = common | {
-        "y": _round_values(line.y) or NO_POINT,
-        "mode": "+".join(name for name, used in parts.items() if used),
-        "line": {
-            "color": line.colour,
-            "width": line.width,
-            "shape": SHAPES[line.steps],
-            "dash": line.stroke or "solid",
-        },
-        "showlegend": in_legend and bool(line.name),
-    }
+    mode = "+".join(name for name, used in parts.items() if used)
+    stroke = {"color": line.colour, "width": line.width, "shape": SHAPES[line.steps], "dash": line.stroke or "solid"}
+    main = common | {"y": _round_values(line.y) or NO_POINT, "mode": mode, "line": stroke}
+    main["showlegend"] = in_legend and bool(line.name)
     if line.marks:
         main["marker"] = _plan_marker(line)
     elif has_text:
@@ -278,6 +280,7 @@ def _plan_traces(line: Line, group: str, sides: Sequence[str], in_legend: bool) 
         return [main | {"error_y": plan_error_bars(line.y, line.low, line.high, line.colour)}]
     if line.bars or not len(line.low):
         return [main]
+    # A band consists of two invisible lines, and the upper one is filled down to the lower one.
     edge = common | {"mode": "lines", "line": {"width": 0, "shape": SHAPES[line.steps]}, "showlegend": False}
     edge |= {"hoverinfo": "skip"}
     filled = {"fill": "tonexty", "fillcolor": faded(line.colour)}
@@ -309,9 +312,7 @@ def _label_line_ends(named_lines: Sequence[Line], x: Axis, y: Axis) -> list[dict
     low, high = y.limits
     lowest = min(places, default=0) if low is None else y.place(low)
     highest = max(places, default=1) if high is None else y.place(high)
-    pixels_per_unit = (
-        0.7 * HEIGHT / ((highest - lowest) or 1)
-    )  # pixels per unit, on an axis a little longer than its data
+    pixels_per_unit = 0.7 * HEIGHT / ((highest - lowest) or 1)  # on an axis a little longer than its data
     ascending = sorted(named_lines, key=lambda line: y.place(line.y[-1]))
     exact_pixels = [pixels_per_unit * y.place(line.y[-1]) for line in ascending]
     direction = -1 if y.reverse else 1
@@ -335,7 +336,8 @@ def apart(places: Sequence[float], gap: float) -> list[float]:
         size = 1
         while clusters and clusters[-1][0] > mean:
             previous_mean, previous_size = clusters.pop()
-            mean, size = (mean * size + previous_mean * previous_size) / (size + previous_size), size + previous_size
+            mean = (mean * size + previous_mean * previous_size) / (size + previous_size)
+            size += previous_size
         clusters.append((mean, size))
     moved = [mean for mean, size in clusters for _ in range(size)]
     return [float(place + gap * number) for number, place in enumerate(moved)]

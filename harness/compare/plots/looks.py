@@ -108,11 +108,12 @@ def twins(table: Table) -> list[Look]:
 
 @lru_cache(2)  # every figure of a table, or of its family, asks for them
 def _list_looks(table: Table) -> list[Look]:
+    """Return a `Look` for each line of each row, so that a cell with several twins has several."""
     colour_by_row = colours(table)
     method_colours = [colour_by_row[id(row)] for row in table.rows]
     pairs = _identify_pairs(table.rows)
     pair_numbers = {pair: number for number, pair in enumerate(dict.fromkeys(pairs))}
-    if len(set(colour_by_row.values())) == 1:
+    if len(set(colour_by_row.values())) == 1:  # there is only one method, so each condition gets a colour
         tints = [choose_colour(pair_numbers[pair]) for pair in pairs]
         shades = list(map(choose_colour, range(len(pairs))))
     else:
@@ -243,7 +244,7 @@ def colours(table: Table) -> dict[int, str]:
         if method not in variant_numbers:
             variant_numbers[method] = num_variants[row.last_cell.option]
             num_variants[row.last_cell.option] += 1
-    ordered = sorted(variant_numbers, key=lambda method: variant_numbers[method] > 0)
+    ordered = sorted(variant_numbers, key=lambda method: variant_numbers[method] > 0)  # the best variants come first
     by_method = {method: choose_colour(number) for number, method in enumerate(ordered)}
     return {id(row): by_method[design.identify_method(row.last_cell)] for row in rows}
 
@@ -288,7 +289,9 @@ def series(found: Sequence[Look]) -> list[list[Look]]:
 def with_speedup(found: Sequence[Look], name: str) -> list[Look]:
     """Return the cells that have this speedup; speedups to the target need every seed to have reached it."""
     with_value = [look for look in found if name in look.line.speedups]
-    return [look for look in with_value if name == "throughput" or look.line.reach.reached]
+    if name == "throughput":
+        return with_value
+    return [look for look in with_value if look.line.reach.reached]
 
 
 def foremost(found: Sequence[Look], most: int) -> list[Look]:
@@ -314,7 +317,9 @@ def counted(num_workers: int) -> str:
 def workers_axis(found: Sequence[Look], beyond: bool = False) -> Axis:
     """Return an axis with the cells' numbers of workers; with `beyond`, it extends to twice as many."""
     counts = sorted({look.cell.num_workers for look in found})
-    return Axis("workers", log=True, ticks=[*counts, *([2 * counts[-1]] if beyond else [])])
+    if beyond:
+        counts.append(2 * counts[-1])
+    return Axis("workers", log=True, ticks=counts)
 
 
 def clock(found: Sequence[Look], unit: str) -> str:

@@ -171,7 +171,8 @@ def _has_speedups(lines: Sequence[Line]) -> bool:
 
 def _name_goal(lines: Sequence[Line]) -> str:
     """Return the words for the point at which the runs are compared with their baseline."""
-    if any(line.common_speedups for line in lines) and not any("time_to_target" in line.speedups for line in lines):
+    has_common_speedups = any(line.common_speedups for line in lines)
+    if has_common_speedups and not any("time_to_target" in line.speedups for line in lines):
         return f"the same {lines[0].cell.first_run.target.metric}"
     return "the target"
 

@@ -15,7 +15,9 @@ from harness.compare.plots.style import CHARACTER, FONT_SIZE, SLANTED, TEMPLATE,
 
 MARGIN = TEMPLATE["layout"]["margin"]
 TITLE = {"xref": "paper", "yref": "paper", "xanchor": "left", "yanchor": "bottom", "y": 1, "yshift": 8}
-PLOT, ABOVE, BELOW = 220, 34, 50  # the heights in pixels of a plot, its title and its axis
+PLOT = 220  # the height in pixels of a plot
+ABOVE = 34  # the height in pixels of its title
+BELOW = 50  # the height in pixels of its x axis
 FACET_WIDTH = 320  # the width in pixels of a facet, three of which fill the width of a paper's page
 LINE = 1.6 * FONT_SIZE  # the height in pixels of a line of text
 
@@ -96,20 +98,16 @@ def _lay_out_grid(panels: Sequence[Plan], per_row: int, width: float) -> Plan:
     traces = _share_legend([panel["data"] for panel in panels])
     titles = [_wrap_title(panel["layout"]["title"]["text"], width) for panel in panels]
     above = ABOVE + LINE * max(title.count("<br>") for title in titles)
-    below = BELOW + SLANTED * any("tickangle" in panel["layout"]["xaxis"] for panel in panels)
+    has_slanted_ticks = any("tickangle" in panel["layout"]["xaxis"] for panel in panels)
+    below = BELOW + SLANTED if has_slanted_ticks else BELOW
     plot_height = max(_measure_plot(panel["layout"]) for panel in panels)
     legend_height = _measure_legend([trace["name"] for trace in traces if trace["showlegend"]], per_row * width)
     row_height = above + plot_height + below
     height = row_height * math.ceil(len(panels) / per_row) + legend_height
     layout: dict[str, Any] = {"template": TEMPLATE, "width": per_row * width, "height": height, "annotations": []}
     layout["margin"] = {"l": 0, "r": 0, "t": 0, "b": 0}
-    layout["legend"] = {
-        "xref": "paper",
-        "yref": "paper",
-        "y": legend_height / height,
-        "yanchor": "top",
-        "maxheight": legend_height,
-    }
+    legend_top = legend_height / height
+    layout["legend"] = {"xref": "paper", "yref": "paper", "y": legend_top, "yanchor": "top", "maxheight": legend_height}
     fixed = {"automargin": False}
     for number, panel in enumerate(panels):
         row, column = divmod(number, per_row)
@@ -120,9 +118,8 @@ def _lay_out_grid(panels: Sequence[Plan], per_row: int, width: float) -> Plan:
         x_domain = [(column + left / width) / per_row, (column + 1 - margin["r"] / width) / per_row]
         top = 1 - (row * row_height + above) / height
         layout[f"xaxis{suffix}"] = panel_layout["xaxis"] | fixed | {"domain": x_domain, "anchor": f"y{suffix}"}
-        layout[f"yaxis{suffix}"] = (
-            panel_layout["yaxis"] | fixed | {"domain": [top - plot_height / height, top], "anchor": f"x{suffix}"}
-        )
+        y_domain = [top - plot_height / height, top]
+        layout[f"yaxis{suffix}"] = panel_layout["yaxis"] | fixed | {"domain": y_domain, "anchor": f"x{suffix}"}
         references = {"xref": f"x{suffix}", "yref": f"y{suffix}"}
         layout["annotations"] += [note | references for note in panel_layout.get("annotations", ())]
         if "barmode" in panel_layout:
@@ -166,16 +163,14 @@ def _share_legend(panels: list[list[dict[str, Any]]]) -> list[dict[str, Any]]:
     for number, panel in enumerate(panels):
         name_by_group = {trace["legendgroup"]: trace["name"] for trace in panel if trace["showlegend"]}
         short_names = {group: re.sub(r", \d+ workers?$", "", name) for group, name in name_by_group.items()}
-        if len(set(short_names.values())) == len(
-            short_names
-        ):  # each algorithm has one line, which an earlier panel may have named
+        # If each algorithm has only one line, it shares the entry that an earlier panel has without the workers.
+        if len(set(short_names.values())) == len(short_names):
             name_by_group |= {group: name for group, name in short_names.items() if name in in_legend}
         axes = {"xaxis": f"x{_name_axis_suffix(number)}", "yaxis": f"y{_name_axis_suffix(number)}"}
         for trace in panel:
             name = name_by_group.get(trace["legendgroup"], "")
-            traces.append(
-                trace | axes | {"legendgroup": name, "showlegend": trace["showlegend"] and name not in in_legend}
-            )
+            is_new_entry = trace["showlegend"] and name not in in_legend
+            traces.append(trace | axes | {"legendgroup": name, "showlegend": is_new_entry})
         in_legend |= set(name_by_group.values())
     return traces
 

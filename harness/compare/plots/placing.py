@@ -83,7 +83,7 @@ class Canvas:
         """Return a point's pixels from the lower left corner; NaN for a value that a logarithmic axis cannot show."""
         pixels = []
         for value, axis, (low, high), length in zip(point, self._axes, self._ranges, PLOT, strict=True):
-            place = axis.place(value) if value > 0 or not axis.log else math.nan
+            place = axis.place(value) if axis.can_show(value) else math.nan
             pixels.append(length * (place - low) / (high - low))
         return np.array(pixels)
 
@@ -98,7 +98,7 @@ class Canvas:
 
 def _estimate_range(axis: Axis, values: Sequence[float]) -> tuple[float, float]:
     """Return the positions of the two ends of an axis, as `Axis.place` gives them."""
-    places = [axis.place(value) for value in values if math.isfinite(value) and (value > 0 or not axis.log)]
+    places = [axis.place(value) for value in filter(math.isfinite, values) if axis.can_show(value)]
     given_low, given_high = axis.limits
     low = min(places, default=0) if given_low is None else axis.place(given_low)
     high = max(places, default=1) if given_high is None else axis.place(given_high)

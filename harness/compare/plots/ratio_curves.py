@@ -55,19 +55,21 @@ def statistical_efficiency_over_loss(table: Table) -> go.Figure | None:
 
 
 def _draw_ratio(table: Table, key: str) -> go.Figure | None:
+    """Plot `SPEEDUP` or `EFFICIENCY` against the value reached; None if no cell has such a curve."""
     selection, panels, ratios = _choose_curves(table)
     if not selection.kept:
         return None
     target = table.target
     methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in selection.kept))
     drawn: dict[str, tuple[list[Line], list[Line]]] = {}
+    all_lines: list[Line] = []
     for heading, panel in panels.items():
         groups, keys = group_looks(table, panel, methods, is_facet=bool(heading))
         panel_lines = []
         for look, group in groups:
             panel_lines.append(_draw_curve(look, ratios[id(look.cell)], key, group, has_band=len(panel) <= SHOWN))
         drawn[heading] = panel_lines, keys
-    all_lines = [line for panel_lines, _ in drawn.values() for line in panel_lines]
+        all_lines += panel_lines
 
     values = [value for line in all_lines for value in (line.x[0], line.x[-1])]
     if target.level is not None:
@@ -103,9 +105,9 @@ def _choose_curves(table: Table) -> tuple[Selection, dict[str, list[Look]], dict
     selection.keep(lambda look: not look.cell.values(EXTENT), "only the throughput of the baseline can be compared")
     selection.keep(lambda look: not any(run.has_blown_up for run in look.cell.runs), "a run blew up")
     max_curves = min(MOST, MOST_IN_ALL // len(panels))
-    shown_ids = {
-        id(look) for panel in _restrict_panels(panels, selection).values() for look in foremost(panel, max_curves)
-    }
+    shown_ids: set[int] = set()
+    for panel in _restrict_panels(panels, selection).values():
+        shown_ids.update(map(id, foremost(panel, max_curves)))
     selection.keep(lambda look: id(look) in shown_ids, f"only {max_curves} curves fit")
     ratios = {}
     for look in selection.kept:

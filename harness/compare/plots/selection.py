@@ -24,7 +24,8 @@ class Selection:
 
     def keep(self, condition: Callable[[Look], object], otherwise: str) -> Self:
         """Keep the cells that meet a condition; `otherwise` is the reason for leaving out the rest."""
-        candidates, self.kept = self.kept, []
+        candidates = self.kept
+        self.kept = []
         for look in candidates:
             if condition(look):
                 self.kept.append(look)

@@ -131,14 +131,14 @@ class Axis:
         layout: dict[str, Any] = {"title": {"text": text(self.title)}, "type": "log" if self.log else "linear"}
         ticks = self.ticks or (_choose_log_ticks(self._select_visible_values(values)) if self.log else ())
         if ticks:
-            labels = ticks.values() if isinstance(ticks, Mapping) else [_number(tick) for tick in ticks]
+            labels = ticks.values() if isinstance(ticks, Mapping) else list(map(_number, ticks))
             layout |= {"tickvals": list(ticks), "ticktext": [text(f"{label}{self.suffix}") for label in labels]}
         elif self.suffix:
             layout["ticksuffix"] = text(self.suffix)
         if self.slanted:
             layout["tickangle"] = -25
         if self.limits != (None, None):
-            limits = self._complete_limits([self.place(value) for value in values if value > 0 or not self.log])
+            limits = self._complete_limits([self.place(value) for value in values if self.can_show(value)])
             layout["range"] = limits[::-1] if self.reverse else limits
         elif self.reverse:
             layout["autorange"] = "reversed"
@@ -146,7 +146,10 @@ class Axis:
 
     def _select_visible_values(self, values: Sequence[float]) -> list[float]:
         low, high = self.limits
-        inside = [value for value in values if (low is None or value >= low) and (high is None or value <= high)]
+        inside = []
+        for value in values:
+            if (low is None or value >= low) and (high is None or value <= high):
+                inside.append(value)
         return inside + [limit for limit in self.limits if limit is not None]
 
     def _complete_limits(self, places: Sequence[float]) -> list[float]:
@@ -160,6 +163,10 @@ class Axis:
         if given_high is None:
             high += room
         return [low, high]
+
+    def can_show(self, value: float) -> bool:
+        """Return whether the scale has a place for a value. A logarithmic one has places only for positive values."""
+        return value > 0 or not self.log
 
     def place(self, value: float) -> float:
         """Return the position of a value in Plotly's ranges and annotations: its logarithm on a logarithmic axis."""
@@ -185,11 +192,11 @@ def _choose_log_ticks(values: Sequence[float]) -> list[float]:
         digits = (1, 2, 5)
     first_power = math.floor(math.log10(min(positive))) - 1
     last_power = math.ceil(math.log10(max(positive))) + 1
-    return [
-        digit * 10.0**power
-        for power in range(first_power, last_power + 1, 1 + (last_power - first_power) // 10)
-        for digit in digits
-    ]
+    stride = 1 + (last_power - first_power) // 10
+    ticks: list[float] = []
+    for power in range(first_power, last_power + 1, stride):
+        ticks += [digit * 10.0**power for digit in digits]
+    return ticks
 
 
 def _number(value: float) -> str:

@@ -99,9 +99,8 @@ def _draw_paths(shown: Sequence[Look], places: Sequence[tuple[float, float]]) ->
             counts = [str(look.cell.num_workers) for look in group]
             labelled.add(first.tint)
         path = Line(x, y, first.series, first.tint, width=1, labels=counts, are_labels_optional=True, **first.style)
-        hover = [
-            f"{look.name}: {point_x:.3g}, {point_y:.3g}" for look, point_x, point_y in zip(group, x, y, strict=True)
-        ]
+        points = zip(group, x, y, strict=True)
+        hover = [f"{look.name}: {point_x:.3g}, {point_y:.3g}" for look, point_x, point_y in points]
         paths.append(replace(path, hover=hover))
     return paths
 
@@ -117,9 +116,9 @@ def _describe_paths(paths: Sequence[Line], shown: Sequence[Look]) -> list[str]:
 
 def _draw_equal_speedups(x_limits: tuple[float, float], y_limits: tuple[float, float]) -> Iterator[Line]:
     """Yield hyperbolas within a box, on which throughput x statistical efficiency is a power of 2."""
-    for power in range(
-        math.ceil(math.log2(x_limits[0] * y_limits[0])), math.ceil(math.log2(x_limits[1] * y_limits[1]))
-    ):
+    first_power = math.ceil(math.log2(x_limits[0] * y_limits[0]))
+    end_power = math.ceil(math.log2(x_limits[1] * y_limits[1]))
+    for power in range(first_power, end_power):
         speedup = 2.0**power
         left = max(x_limits[0], speedup / y_limits[1])
         right = min(x_limits[1], speedup / y_limits[0]) / 1.06

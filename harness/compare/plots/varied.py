@@ -73,7 +73,7 @@ def draw_sweep(table: Table, sweep: Sweep, choose: Choose) -> go.Figure | None:
         for series in part.series:
             if series.pair not in pairs:
                 left_out.setdefault(f"only {most} fit", []).append(", ".join(filter(None, (series.name, heading))))
-    styles = _choose_styles(table, [series for panel in shown.values() for series in panel])
+    styles = _choose_styles(table, list(chain.from_iterable(shown.values())))
     readings = _read_shown_cells(shown, measure)
     cells = [line.cell for line, _ in readings]
     if sweep.is_varied:
@@ -132,7 +132,7 @@ def _split_sweep(sweep: Sweep, most: int) -> dict[str, Sweep]:
         fixed = conditions
     further_factors = [factor for factor in design.factors if factor not in (*axis_factors, *fixed, "algorithm")]
     further_factors.sort(key=lambda factor: design.frame[factor].nunique())
-    while True:
+    while True:  # split by one more factor, that with the fewest values, until the lines fit
         panels = {}
         for facet in facets.split_rows(sweep.rows, design, fixed):
             panels[facet.title] = replace(sweep, rows=facet.rows, fixed=fixed, is_along_setting=sweep.is_varied)
@@ -238,7 +238,8 @@ def _describe_lines(sweep: Sweep, drawn: Sequence[Line], cells: Sequence[Cell]) 
     sentences = [captions.describe_means("point", cells)]
     if any(line.bars and len(line.x) > 1 for line in drawn):
         sentences.append(f"A line joins the points that differ in {sweep.word} alone.")
-    if any(line.group == line.name and line.stroke in ("solid", "dash") and not line.marks for line in drawn):
+    series_lines = [line for line in drawn if line.group == line.name]
+    if any(line.stroke in ("solid", "dash") and not line.marks for line in series_lines):
         sentences.append(f"A horizontal line in colour is a result that has no value of {sweep.word}.")
     sentences += [captions.describe_spread(drawn, cells), captions.describe_clocks(drawn)]
     if any(line.marks == "cross" for line in drawn):

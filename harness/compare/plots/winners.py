@@ -37,7 +37,8 @@ def winners(table: Table) -> go.Figure | None:
     for (row, column), contest in winner_map.contests.items():
         x = winner_map.columns.index(column)
         y = winner_map.rows.index(row)
-        lines = [line for words in describe_outcome(contest) for line in _wrap_words(words, TILE_CHARACTERS)]
+        heading, detail = describe_outcome(contest)
+        lines = _wrap_words(heading, TILE_CHARACTERS) + _wrap_words(detail, TILE_CHARACTERS)
         tiles["base"].append(x - TILE / 2)
         tiles["y"].append(y)
         tiles["hovertext"].append(text(contest.design.name_condition(contest.condition)))
@@ -49,7 +50,8 @@ def winners(table: Table) -> go.Figure | None:
     trace |= {"marker": {"color": tile_colours}, "showlegend": False}
 
     headers = [column.replace("=", "=\n") for column in winner_map.columns]
-    widest = max(widest, *(len(line) for header in headers for line in header.split("\n")))
+    for header in headers:
+        widest = max(widest, *map(len, header.split("\n")))
     names = [_wrap_words(row, NAME_CHARACTERS) for row in winner_map.rows]
     left = 20 + CHARACTER * max((len(line) for name in names for line in name), default=0)
     tallest = max(tallest, *map(len, names))
