@@ -82,7 +82,8 @@ class Baseline:
 
     def of_seed(self, seed: int) -> Run:
         """Return the baseline's run with this seed (the median of several), or its median run if none has the seed."""
-        runs = [run for run in self.cell.runs if run.seed == seed] or self.cell.runs
+        with_seed = [run for run in self.cell.runs if run.seed == seed]
+        runs = with_seed or self.cell.runs
         runs = _take_reached(runs) or _take_longest(runs)
         ranked = sorted(runs, key=lambda run: _rank_setting(Cell([run])))
         return ranked[len(ranked) // 2]
@@ -172,18 +173,9 @@ def against(run: Run, baseline: Run | None) -> Run:
     if "run/changes" in run.summary or (LIMIT in run.summary and baseline.id == own_id(run)):
         return run  # the recorded speedups are all that is known
     summary = dict(run.summary)
-    summary.pop(LIMIT, None)
-    summary.pop("speedup/baseline_extent", None)
-    summary.pop(BEST_FACTOR, None)
-    summary.pop(AGE, None)
-    speedups = Speedup(run, baseline).summarize()
-    if run.has_chosen_target and "speedup/time_to_target" in speedups:  # the files of such a table have both speedups
-        speedups |= compare_at_common_value(run.evaluations, baseline.evaluations, run.target)
-    for key in RANGE_KEYS:
-        if key in summary and "speedup/throughput" in summary:
-            speedups[key] = summary[key] * (speedups["speedup/throughput"] / summary["speedup/throughput"])
-    if baseline.id != own_id(run) and baseline.time_scale != 1:
-        speedups[BEST_FACTOR] = baseline.time_scale
+    for stale_key in (LIMIT, "speedup/baseline_extent", BEST_FACTOR, AGE):
+        summary.pop(stale_key, None)
+    speedups = _compute_speedups(run, baseline, summary)
     if summary.get(ID, baseline.id) != baseline.id:
         summary[OWN_ID] = own_id(run)
         # The same baseline on another network changes no number, so the summary's remarks on it still hold.
@@ -192,6 +184,19 @@ def against(run: Run, baseline: Run | None) -> Run:
     if _has_cheaper_step(run, baseline):
         speedups[CHEAPER_STEP] = True
     return run.changed(summary=summary | speedups, baseline=baseline)
+
+
+def _compute_speedups(run: Run, baseline: Run, summary: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a run's speedups against a baseline. The ranges in its `summary` are scaled like its throughput."""
+    speedups = Speedup(run, baseline).summarize()
+    if run.has_chosen_target and "speedup/time_to_target" in speedups:  # the files of such a table have both speedups
+        speedups |= compare_at_common_value(run.evaluations, baseline.evaluations, run.target)
+    for key in RANGE_KEYS:
+        if key in summary and "speedup/throughput" in summary:
+            speedups[key] = summary[key] * (speedups["speedup/throughput"] / summary["speedup/throughput"])
+    if baseline.id != own_id(run) and baseline.time_scale != 1:
+        speedups[BEST_FACTOR] = baseline.time_scale
+    return speedups
 
 
 def _has_cheaper_step(run: Run, baseline: Run) -> bool:
@@ -218,6 +223,7 @@ def is_speedup(key: str) -> bool:
 
 
 def _compare_with_best(run: Run, best: Baseline | None) -> Run:
+    """Return a run compared with the best baseline, or with its own one in the cases listed at the top of this file."""
     if best is None or is_named(run) or is_its_own_measure(run):
         return against(run, run.own_baseline)
     baseline = best.find_partner(run) or run.own_baseline

@@ -39,9 +39,8 @@ def _list_candidates(run: Run) -> list[Run | None]:
 
 def _has_same_machine(baseline: Run, run: Run) -> bool:
     """Return whether a baseline ran on a run's machine. If its folder is gone, that is assumed."""
-    runs_on_machine = (
-        [run] if is_named(run) else [run, run.own_baseline]
-    )  # only a baseline's manifest states all defaults
+    # The run's own baseline counts too, since only a baseline's manifest states all defaults.
+    runs_on_machine = [run] if is_named(run) else [run, run.own_baseline]
     return not baseline.config or identify_machine(baseline) in map(identify_machine, filter(None, runs_on_machine))
 
 

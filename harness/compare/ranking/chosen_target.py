@@ -44,8 +44,11 @@ def choose_target(runs: Sequence[Run]) -> list[Run]:
 
 def learn_differently(first: Cell, second: Cell) -> bool:
     """Return whether two cells end with different losses, with a seed that both have if there is one."""
-    pairs = [(run, other) for run in first.runs for other in second.runs if run.repetition == other.repetition]
-    return not all(_end_alike(run, other) for run, other in pairs or [(first.first_run, second.first_run)])
+    pairs: list[tuple[Run, Run]] = []
+    for run in first.runs:
+        pairs += [(run, other) for other in second.runs if run.repetition == other.repetition]
+    pairs = pairs or [(first.first_run, second.first_run)]
+    return not all(_end_alike(run, other) for run, other in pairs)
 
 
 def _end_alike(run: Run, other: Run) -> bool:

@@ -39,8 +39,10 @@ class Error:
 
     @property
     def is_within_noise(self) -> bool:
-        """Whether the error is no larger than the spread of the real runs, of which that takes three to estimate."""
-        return not self.is_exact and self.ratio.size >= 3 and abs(self.signed) <= (self.spread or -1.0)
+        """Whether the error is no larger than the spread of the real runs. It takes three runs to estimate that."""
+        if self.is_exact or self.ratio.size < 3 or not self.spread:
+            return False
+        return abs(self.signed) <= self.spread
 
     @property
     def missing_runs(self) -> int:
@@ -122,6 +124,7 @@ def predicted(cell: Cell) -> Cell:
 
 
 def _measure_error(real: Cell, simulated: Cell, name: str) -> Error | None:
+    """Return the error in one of `QUANTITIES`, from the runs that can be compared in it; None if there are none."""
     if name in SPEEDUP_NAMES:
         real = _restore_own_baselines(real)
         simulated = _restore_own_baselines(simulated)

@@ -86,7 +86,7 @@ class Line:
 
     @property
     def has_baseline_ended_too_soon(self) -> bool:
-        """Whether the same holds for a baseline of the cell's speedup to the target. The cell's time is unaffected."""
+        """Whether a baseline of the speedup to the target ended too soon. That does not affect the cell's time."""
         for run in self.cell.runs:
             if "speedup/time_to_target" in run.summary and run.baseline and has_ended_too_soon(run.baseline.summary):
                 return True
@@ -212,7 +212,7 @@ class Line:
         return {} if "time_to_target" in self.speedups else self.average_common_speedups()
 
     def average_common_speedups(self) -> Mapping[str, Interval]:
-        """Return the same speedups, even if the cell also has one to the target."""
+        """Return the speedups at the common value, even if the cell also has one to the target."""
         if self.cell.has_blown_up:
             return {}
         speedups = _average_speedups(self.cell, COMMON)

@@ -30,7 +30,7 @@ def references(runs: Sequence[Run]) -> dict[str, Run]:
     """
     runs_by_id = {run.id: run for run in runs}
     indexes: dict[Path, dict[str, str]] = {}
-    referrals = [(own_id(run), run) for run in runs]
+    referrals = [(own_id(run), run) for run in runs]  # the id of a baseline, and a run that refers to it
     referrals += [(run.summary.get(ID), run) for run in runs]
     for baseline_id, run in referrals:
         if baseline_id and baseline_id not in runs_by_id:

@@ -171,7 +171,8 @@ class Table:
 
     def on(self, kind: str) -> list[Line]:
         """Return the lines of one clock, "real" or "simulated", the fastest first."""
-        return sorted((line for line in self.lines if line.cell.kind == kind), key=lambda line: line.rank)
+        lines = [line for line in self.lines if line.cell.kind == kind]
+        return sorted(lines, key=lambda line: line.rank)
 
 
 def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets: bool = True) -> list[Table]:
@@ -238,7 +239,8 @@ def _choose_unit_of_work(runs: Sequence[Run]) -> str:
         return "samples"
     is_weak = all(run.config.get("script", {}).get("scaling") == "weak" for run in runs)
     is_one_script = all(run.config.get("algorithm") == runs[0].config.get("algorithm") for run in runs)
-    if is_weak and is_one_script and len({run.num_workers for run in runs}) > 1:
+    do_workers_vary = len({run.num_workers for run in runs}) > 1
+    if is_weak and is_one_script and do_workers_vary:
         return "batches"
     return ""
 
@@ -261,6 +263,7 @@ def _choose_ranked_time(run: Run) -> str:
 
 
 def _make_rows(runs: Sequence[Run], key: str, unit: str) -> list[Row]:
+    """Return the ranked rows of one problem. A row without a real line gets the nearest measured case."""
     pairs = twins(cells(runs))
     if key:
         rows = [_make_row(pair, pair.cells[0].algorithm, key, unit) for pair in pairs]

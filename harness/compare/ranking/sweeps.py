@@ -6,7 +6,7 @@ local_sgd, 4 workers      o-----o-----o
 all_reduce, 4 workers     -------------         an algorithm without the setting has one cell for all its values
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -65,7 +65,8 @@ class Sweep:
     @cached_property
     def lines(self) -> list[Line]:
         """One line for each cell."""
-        return list({id(line.cell): line for row in self.rows for line in row.lines}.values())
+        line_by_cell = {id(line.cell): line for row in self.rows for line in row.lines}
+        return list(line_by_cell.values())
 
     @cached_property
     def series(self) -> list[Series]:
@@ -119,10 +120,11 @@ class Sweep:
 
     def find_series(self, line: Line) -> Series:
         """Return the series that has a cell."""
-        return next(series for series in self.series if any(line.cell is other.cell for other in series.lines.values()))
+        return next(series for series in self.series if _has_cell(series.lines.values(), line))
 
     @cached_property
     def _groups(self) -> list[list[Line]]:
+        """The lines of each series: they agree in their clock and in all factors but the swept setting."""
         other_factors = [factor for factor in self.design.factors if factor != self.setting]
         groups: dict[tuple, list[Line]] = {}
         for line in self.lines:
@@ -183,6 +185,10 @@ def find_sweeps(table: Table) -> list[Sweep]:
     if all(sweep.setting != WORKERS for sweep in varied):
         varied.append(Sweep(WORKERS, table.rows, table.design))
     return varied
+
+
+def _has_cell(lines: Iterable[Line], line: Line) -> bool:
+    return any(line.cell is other.cell for other in lines)
 
 
 def _list_numeric_factors(table: Table) -> list[str]:

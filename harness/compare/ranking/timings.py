@@ -45,6 +45,7 @@ def apply_timings(run: Run, recorded: Mapping[str, Run]) -> Run:
 
 
 def _time_baseline(baseline: Run | None, run: Run) -> Run | None:
+    """Return a baseline with the timing, the age and the disturbance that a run has recorded for it."""
     if baseline is None or (run.summary.get("time/clock") == "virtual" and not has_timed_baseline(run)):
         return baseline
     factor = get_factor(run.summary, baseline.id)

@@ -42,7 +42,9 @@ def _find_hidden_differences(variants: Sequence[Cell], values: Mapping[int, Mapp
     differences: set[str] = set()
     for cell in variants[1:]:
         differences.update(name for name, _ in values[id(cell)].items() ^ values[id(variants[0])].items())
-    labelled = {name for name in differences if any(_is_named(name, cell) for cell in variants)}
+    labelled: set[str] = set()
+    for cell in variants:
+        labelled |= {name for name in differences if _is_named(name, cell)}
     components = tuple(f"{name}." for name in labelled)
     return {name for name in differences - labelled if not name.startswith(components)}
 

@@ -87,7 +87,8 @@ def list_varied_settings(runs: Sequence[Run]) -> list[str]:
     for name_sets in names_by_options.values():
         for name in frozenset.union(*name_sets) - frozenset.intersection(*name_sets):
             values_by_name[name].add(_LACKING)
-    return [name for name, values in values_by_name.items() if len(values) > 1 or len(swept_options.get(name, ())) > 1]
+    with_several_options = {name for name, option_names in swept_options.items() if len(option_names) > 1}
+    return [name for name, values in values_by_name.items() if len(values) > 1 or name in with_several_options]
 
 
 def _is_seed(setting: str) -> bool:
@@ -106,7 +107,7 @@ def _follows_seed(setting: str, runs: Sequence[Run]) -> bool:
         if not ("seed" in swept or _is_seed(setting)) or not _contains_seed(run.settings[setting], run.seed):
             return False
         values.add((run.seed, run.settings[setting]))
-    return len(values) > 1 and len(values) == len(dict(values))
+    return len(values) > 1 and len(values) == len(dict(values))  # each of several seeds has exactly one value
 
 
 def _contains_seed(value: Any, seed: int) -> bool:

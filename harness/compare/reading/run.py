@@ -217,7 +217,8 @@ class Run:
         """
         config = self.config
         loads_weights = config.get("weights", {}).get("load")
-        if self.is_script or "settings" in config or loads_weights or self.manifest.get("changes"):
+        is_baseline = "settings" in config
+        if self.is_script or is_baseline or loads_weights or self.manifest.get("changes"):
             return self.pair_id
         parts: list[Any] = [self.option, self.problem_option, self.num_workers, self.seed]
         for group in ("algorithm", "problem", "timed_as", "data"):

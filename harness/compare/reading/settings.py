@@ -85,13 +85,8 @@ def goal(config: Mapping[str, Any]) -> dict[str, Any]:
     >>> goal({"target": {"loss": 0.4, "metric": "eval/accuracy", "value": 0.9}})
     {'target.loss': '', 'target': 'eval/accuracy>=0.9'}
     """
-    target_config = config.get("target", {})
-    target = Target(
-        target_config.get("loss"),
-        target_config.get("metric", LOSS),
-        target_config.get("value"),
-        target_config.get("mode", "auto"),
-    )
+    group = config.get("target", {})
+    target = Target(group.get("loss"), group.get("metric", LOSS), group.get("value"), group.get("mode", "auto"))
     if target.level is None or (target.metric == LOSS and not target.rises):
         return {"target.loss": target.level, "target": UNSET}
     relation = ">=" if target.rises else "<="

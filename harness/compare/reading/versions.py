@@ -76,6 +76,7 @@ class _Version:
 
 
 def _are_among(stamps: set[str], others: set[str]) -> bool:
+    """Return whether each of some stamps shows the same state of a file as one of the others."""
     return all(any(not has_changed(stamp, other) for other in others) for stamp in stamps - others)
 
 
@@ -86,6 +87,7 @@ def number_versions(runs: Sequence[Run]) -> list[Run]:
     methods_modules = set()
     for run in runs:
         methods_modules |= _list_module_files(run, *_METHOD)
+    # For each setting of a version and its option, collect the stamps of the runs by their places, the oldest first.
     histories: dict[tuple[str, str], dict[int, Stamps]] = {}
     for place in sorted(range(len(runs)), key=lambda place: str(runs[place].manifest.get("created"))):
         run = runs[place]
@@ -151,14 +153,23 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
         loss = _File("loss", _read_value(run, "problem.loss"), "the evaluation of a loss of means and sums")
         by_setting[PROBLEM_CODE][loss] = {definition}
     recorded = read_stamps(run.directory)
-    if not recorded:
-        return by_setting
+    if recorded:
+        _add_code_stamps(by_setting, run, recorded, methods_modules)
+        _add_data_stamps(by_setting, run, recorded)
+    return by_setting
+
+
+def _add_code_stamps(
+    by_setting: dict[str, Stamps], run: Run, recorded: Mapping[str, str], methods_modules: set[str]
+) -> None:
+    """Add the stamp of each Python file that a run has recorded to the code of the algorithm or of the problem."""
     sources = [entry for entry in recorded if is_code(entry)]
     problem_code = _select_files(sources, _list_module_files(run, "problem", "data", "timed_as"))
     method_code = _select_files(sources, _list_module_files(run, *_METHOD)) - problem_code
     any_method_code = _select_files(sources, methods_modules) - problem_code
     for entry in sources:
-        if entry in any_method_code - method_code and not (method_code and _may_be_imported(entry, sources, recorded)):
+        is_of_other_method = entry in any_method_code - method_code
+        if is_of_other_method and not (method_code and _may_be_imported(entry, sources, recorded)):
             continue
         is_method = entry in any_method_code or (bool(method_code) and not problem_code)
         stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_CODE]
@@ -166,6 +177,9 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
         stamp = recorded[entry].removeprefix(UNKNOWN) or UNKNOWN
         stamps.setdefault(_File("code", "", PurePosixPath(entry).name), set()).add(stamp)
 
+
+def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[str, str]) -> None:
+    """Add the stamps of the inputs that a run's settings name, and of its other files and folders that are no code."""
     host = str(run.manifest.get("host", {}).get("name"))
     method_settings = _format_settings(run, *_METHOD)
     problem_settings = _format_settings(run, "problem", "data", "timed_as")
@@ -175,21 +189,20 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
             stamps = by_setting[_VERSION_OF_INPUTS.get(setting.partition(".")[0], PROBLEM_DATA)]
             first_stamp = stamp.removeprefix(UNKNOWN)
             stamps[_File("tree", host, path)] = {first_stamp}  # earlier releases have recorded an input as a tree
-            stamps.setdefault(_File("content", setting, _read_value(run, setting) or path), set()).add(
-                get_content(first_stamp)
-            )
+            typed_path = _read_value(run, setting) or path
+            stamps.setdefault(_File("content", setting, typed_path), set()).add(get_content(first_stamp))
             continue
         if not is_path(entry) or path.endswith(".py") or stamp.startswith(UNKNOWN):
             continue
         name = path.rpartition("/")[2]
         is_method = name in method_settings and name not in problem_settings
         # Code also mentions folders that are no data, such as one for its figures.
-        if kind != "tree" or "." in name or is_method or name in problem_settings:
+        is_plain_folder = kind == "tree" and "." not in name
+        if not is_plain_folder or is_method or name in problem_settings:
             stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_DATA]
             stamps[_File(kind, host, path)] = {stamp}
             if content := get_content(stamp):
                 stamps[_File(kind, "", path)] = {content}
-    return by_setting
 
 
 def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, str]) -> bool:
