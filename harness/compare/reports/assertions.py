@@ -29,7 +29,8 @@ def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:
         if name in first_by_name and name in second_by_name:
             yield from _compare_runs(first_by_name[name], second_by_name[name])
         else:
-            yield f"{(first_by_name.get(name) or second_by_name[name]).directory} has no run of the same name on the other side"
+            unpaired = first_by_name.get(name) or second_by_name[name]
+            yield f"{unpaired.directory} has no run of the same name on the other side"
 
 
 def departures(now: Sequence[Record], then: Sequence[Record], tolerance: float) -> Iterator[str]:

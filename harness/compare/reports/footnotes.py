@@ -134,11 +134,12 @@ def _describe_standing(contest: Contest, line: Line, outcome: str) -> Iterator[s
         yield "The runs stopped too early to tell whether the method beats the fastest one."
     elif outcome == UNDECIDED and (result.is_led_by_baseline or not has_rivals):
         yield "The runs do not tell whether this method or the sequential baseline is faster."
-    if is_slowdown(line) or (outcome == LOST and result.is_led_by_baseline and line.speedups and line.reach.reached):
+    has_lost_to_baseline = outcome == LOST and result.is_led_by_baseline
+    if is_slowdown(line) or (has_lost_to_baseline and line.speedups and line.reach.reached):
         yield "The sequential baseline is faster."
-    if line is not contest.leader or not (contest.winner and contest.runner_up and contest.verdict):
+    if line is not contest.leader or not contest.winner:
         return
-    if doubt_predictions(line, contest.runner_up, contest.verdict.lead.value):
+    if contest.runner_up and contest.verdict and doubt_predictions(line, contest.runner_up, contest.verdict.lead.value):
         yield "The lead may lie within the error of the predicted steps."
 
 

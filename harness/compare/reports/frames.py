@@ -26,7 +26,8 @@ METHOD_COLUMNS = ("winner", "leader", "runner_up", "tied", "stopped_early", "won
 
 def list_ranked_runs(ranked: Sequence[Table]) -> list[Run]:
     """Return the runs that count in some tables, with the speedups that these show, in the order of the rows."""
-    return list({run.directory: run for table in ranked for run in table.runs}.values())
+    run_by_folder = {run.directory: run for table in ranked for run in table.runs}
+    return list(run_by_folder.values())
 
 
 def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
@@ -54,9 +55,8 @@ def tabulate_winners(ranked: Sequence[Table]) -> pd.DataFrame:
         for kind in KINDS:
             for contest in hold_contests(table, kind):
                 if len(contest.lines) > 1:
-                    rows.append(
-                        {"problem": table.problem, CLOCK: kind, **contest.condition, **_describe_contest(contest)}
-                    )
+                    condition = {"problem": table.problem, CLOCK: kind, **contest.condition}
+                    rows.append(condition | _describe_contest(contest))
     return make_frame(rows)
 
 

@@ -88,6 +88,7 @@ def _split_pages(sheet: Sheet, has_headings: bool) -> list[list[SheetRow]]:
 
 
 def _write_latex_page(sheet: Sheet, has_headings: bool) -> list[str]:
+    """Return the lines of one `table` environment. With `has_headings`, each condition stands above its rows."""
     headers = _stack_headers(sheet, has_headings)
     columns = "l" * (len(headers) - len(sheet.headers)) + "r" * len(sheet.headers)
     size = rf"\footnotesize\setlength{{\tabcolsep}}{{{GAP_PT // 2}pt}}"
@@ -100,10 +101,11 @@ def _write_latex_page(sheet: Sheet, has_headings: bool) -> list[str]:
     has_groups = len({row.condition for row in sheet.rows}) < len(sheet.rows)
     previous = None
     for row in sheet.rows:
-        if row.values != previous and (previous is None or has_headings or has_groups):
-            lines.append(r"\hline")
-        if row.values != previous and has_headings:
-            lines.append(rf"\multicolumn{{{len(columns)}}}{{@{{}}l}}{{{_escape_latex(row.condition)}}} \\")
+        if row.values != previous:  # another condition begins
+            if previous is None or has_headings or has_groups:
+                lines.append(r"\hline")
+            if has_headings:
+                lines.append(rf"\multicolumn{{{len(columns)}}}{{@{{}}l}}{{{_escape_latex(row.condition)}}} \\")
         previous = row.values
         lines += _write_latex_row(row, has_headings)
     lines += [r"\hline", r"\end{tabular}\par\smallskip", r"\parbox{\linewidth}{\footnotesize\raggedright"]
@@ -112,6 +114,7 @@ def _write_latex_page(sheet: Sheet, has_headings: bool) -> list[str]:
 
 
 def _write_latex_row(row: SheetRow, has_headings: bool) -> list[str]:
+    """Return the LaTeX lines of a row. The further lines of each column are set in smaller type."""
     stacks = [list(map(_escape_latex, stack)) for stack in _stack_row(row, has_headings)]
     method = stacks[-len(row.results) - 1]
     if row.outcome in _LATEX_STYLES:
@@ -175,7 +178,8 @@ def _escape_punctuation(match: re.Match) -> str:
     """Escape a character of Markdown. An underscore within a word and a colon before a space mean nothing."""
     before = match.string[match.start() - 1 : match.start()]
     after = match.string[match.end() : match.end() + 1]
-    is_harmless = (match[0] == "_" and before.isalnum() and after.isalnum()) or (match[0] == ":" and after == " ")
+    is_within_word = before.isalnum() and after.isalnum()
+    is_harmless = (match[0] == "_" and is_within_word) or (match[0] == ":" and after == " ")
     return match[0] if is_harmless else f"\\{match[0]}"
 
 
@@ -184,13 +188,12 @@ def _escape_latex(words: str) -> str:
     parts = []
     for letter in unicodedata.normalize("NFC", " ".join(words.split())):
         base, *accents = list(unicodedata.normalize("NFD", letter))
+        has_known_accent = base.isascii() and len(accents) == 1 and accents[0] in _ACCENTS and letter < "\u0180"
         if letter in _LATEX:
             parts.append(_LATEX[letter])
         elif letter in _GREEK:
             parts.append(f"$\\{unicodedata.name(letter).split()[-1].lower()}$")
-        elif (letter.isascii() and letter.isprintable()) or (
-            base.isascii() and len(accents) == 1 and accents[0] in _ACCENTS and letter < "\u0180"
-        ):
+        elif (letter.isascii() and letter.isprintable()) or has_known_accent:
             parts.append(letter)
         else:
             parts.append(f"U+{ord(letter):04X}")

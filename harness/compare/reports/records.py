@@ -247,7 +247,8 @@ def _list_errors(row: Row) -> Iterator[tuple[str, Any]]:
         yield f"{name}_cause", part
 
 
-def _list_results(line: Line) -> Iterator[tuple[str, Any]]:
+def _list_results(line: Line) -> Iterator[tuple[str, Any]]:  # noqa: C901 - a flat list of independent columns
+    """Yield the keys and values of a twin's results, in the order of the columns."""
     yield "hardware", line.cell.hardware
     yield "rank", line.rank
     yield "runs", len(line.cell.runs)

@@ -186,13 +186,14 @@ def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") 
 def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of some figures side by side, and append them, as JSON, to `figures`."""
     captions = [re.split(r"(?<=\.) (?=[A-Z])", reading) for reading, _ in named.values()]
-    counts = Counter(sentence for caption in captions for sentence in caption[1:])  # the first says what is shown
+    counts: Counter[str] = Counter()
+    for caption in captions:
+        counts.update(caption[1:])  # the first sentence says what is shown
     common = [sentence for sentence, count in counts.items() if count >= REPEATED]
     lines = ['<div class="figures">']
     for caption, (_, figure) in zip(captions, named.values(), strict=True):
-        lines.append(
-            _show_figure(" ".join(sentence for sentence in caption if sentence not in common), figure, figures)
-        )
+        specific = " ".join(sentence for sentence in caption if sentence not in common)
+        lines.append(_show_figure(specific, figure, figures))
     lines.append("</div>")
     if common:
         lines.append(f'<p class="legend">Notes on these figures: {escape(" ".join(common))}</p>')
@@ -215,7 +216,8 @@ def _show_commands(runs: Sequence[Run]) -> list[str]:
 def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
     folded = name_figures(plots)
-    opened = {name: folded.pop(name) for name in _choose_open_figures(table, [plot for plot, _ in plots])}
+    open_names = _choose_open_figures(table, [plot for plot, _ in plots])
+    opened = {name: folded.pop(name) for name in open_names}
     (heading, ranking), *others = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
@@ -250,7 +252,8 @@ def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
 def _show_figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
     """Return the HTML of a figure with its caption, and append its JSON to `figures`."""
     # The page shows the title itself, so that it can wrap.
-    heading, figure.layout.title = figure.layout.title.text, None
+    heading = figure.layout.title.text
+    figure.layout.title = None
     canvas = f'<div id="figure{len(figures)}" style="height: {figure.layout.height:.0f}px"></div>'
     figures.append(figure.to_json())
     caption = [escape(reading)]
@@ -265,9 +268,8 @@ def _show_figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
 
 def fold(heading: str, content: Iterable[str], is_open: bool = False) -> str:
     """Return lines of HTML below a heading, a click on which shows or hides them."""
-    return "\n".join(
-        [f"<details{' open' if is_open else ''}><summary>{escape(heading)}</summary>", *content, "</details>"]
-    )
+    opening = "<details open>" if is_open else "<details>"
+    return "\n".join([f"{opening}<summary>{escape(heading)}</summary>", *content, "</details>"])
 
 
 def _show_grid(grid: Grid) -> Iterator[str]:

@@ -97,7 +97,10 @@ def list_sheets(ranked: Sequence[Table]) -> list[Sheet]:
 def _fill_sheet(table: Table, kind: str) -> Sheet:
     design = table.design
     contests = hold_contests(table, kind)
-    factors = [name for name in design.condition_factors if len({contest.condition[name] for contest in contests}) > 1]
+    factors = []
+    for name in design.condition_factors:
+        if len({contest.condition[name] for contest in contests}) > 1:
+            factors.append(name)
     entries = {id(line): _list_entries(table, line) for line in table.on(kind)}
     headers = _choose_headers(list(entries.values()))
     standings: list[tuple[Contest, Line]] = []
@@ -146,8 +149,12 @@ def _assign_letters(sentences_by_row: Sequence[Sequence[str]]) -> dict[str, str]
 
 def _choose_headers(entries_by_row: Sequence[dict[str, Entry]]) -> list[str]:
     """Return the headers of the time and of the other results that some row has."""
-    time, *others = entries_by_row[0]
-    return [time, *(header for header in others if any(entries[header].text for entries in entries_by_row))]
+    time_header, *other_headers = entries_by_row[0]
+    headers = [time_header]
+    for header in other_headers:
+        if any(entries[header].text for entries in entries_by_row):
+            headers.append(header)
+    return headers
 
 
 def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
@@ -181,7 +188,7 @@ def _list_metrics(table: Table) -> list[str]:
 
 def _count_seeds(line: Line, *keys: str) -> int:
     """Return the number of seeds with a run that has all these keys of `summary.json`."""
-    return len({run.repetition for run in line.cell.runs if all(key in run.summary for key in keys)})
+    return len({run.repetition for run in line.cell.runs if set(keys) <= run.summary.keys()})
 
 
 def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
@@ -267,7 +274,8 @@ def _explain_numbers(table: Table, kind: str, headers: Sequence[str]) -> list[st
     has_speedups = SPEEDUP_HEADERS["time_to_target"] in headers
     averaged = "Times and speedups" if SPEEDUP_HEADERS["throughput"] in headers else "Times"
     sentences = ["n is the number of seeds."]
-    if any(len(line.cell.runs) > 1 for line in lines):
+    has_means = any(len(line.cell.runs) > 1 for line in lines)
+    if has_means:
         sentences = [f"{averaged} are geometric means over n seeds."]
     if any(0 < _count_seeds(line, line.key) < _count_seeds(line) for line in lines):
         sentences.append("Where n reads k of m, only k of the m seeds have these results.")
@@ -278,14 +286,14 @@ def _explain_numbers(table: Table, kind: str, headers: Sequence[str]) -> list[st
         sentences.append("Sent is the arithmetic mean of the bytes that all workers sent until the target.")
     metrics = [key for key in _list_metrics(table) if key in headers]
     if metrics:
-        deviation = " ± standard deviation" if any(len(line.cell.runs) > 1 for line in lines) else ""
+        deviation = " ± standard deviation" if has_means else ""
         sentences.append(f"For {join_words(metrics)}, the table has the arithmetic mean{deviation} of the final value.")
     return sentences
 
 
 def _explain_intervals(lines: Sequence[Line]) -> list[str]:
     """Return a sentence for each kind of interval that some lines have."""
-    sentences = {}
+    sentences = {}  # the keys give the sentences their order
     for line in lines:
         speedups = line.common_speedups or line.speedups
         intervals = [line.time, speedups.get("time_to_target"), speedups.get("statistical_efficiency")]

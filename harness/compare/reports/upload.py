@@ -76,13 +76,17 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
         parts.append(Part(table.problem, sentences, list(drawn_by_key), swept, logarithmic))
     rows = records(runs)
     groups = {run.manifest.get("group") for run in runs}
+    summary: dict[str, Any] = {}
+    for record in rows:
+        summary.update(_flatten_record(record))
+    notes = "\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines)
     comparison = ComparisonRun(
         name=f"comparison of {len(runs)} runs",
         config={"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})},
-        summary={key: value for record in rows for key, value in _flatten_record(record).items()},
+        summary=summary,
         figures=figures,
         tables={TABLE: rows, RUNS: _list_runs(ranked)},
-        notes="\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines) or None,
+        notes=notes or None,
         group=groups.pop() if len(groups) == 1 else None,
     )
     return comparison, parts
@@ -110,9 +114,8 @@ def _flatten_record(record: Record) -> Mapping[str, Any]:
     """Return a row's columns for W&B's table, with keys such as "digits_mlp/ddp_w2_cpu_sim_cpu/time_error_low"."""
     hardware = [record[f"{kind}_hardware"] for kind in ("real", "simulated") if f"{kind}_hardware" in record]
     row = as_key(f"{record['algorithm']} w{record['num_workers']} {' '.join(hardware)}")
-    return {
-        f"{as_key(record['problem'])}/{row}/{key}": value for key, value in record.items() if COLUMNS.fullmatch(key)
-    }
+    prefix = f"{as_key(record['problem'])}/{row}"
+    return {f"{prefix}/{key}": value for key, value in record.items() if COLUMNS.fullmatch(key)}
 
 
 def as_key(text: str) -> str:

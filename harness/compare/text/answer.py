@@ -244,15 +244,9 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
             sentence += f" ({line.reached})"
         if line.lost:
             sentence += " (not held)"
-    if baseline.is_tuned:
-        sentence += ": tuned, and the best of the sequential settings tried"
-    elif baseline.is_from_recipe:
-        sentence += ": the problem's recipe has measured its settings as the best"
-    elif baseline.tried > 1:
-        sentence += f": only the best of the {baseline.tried} sequential settings tried; baseline=tuned tunes it"
-    else:
-        sentence += ": the only sequential setting tried; baseline=tuned tunes it"
-    if len({(run.id, round(run.time_scale, 6)) for run in cell.runs}) > len({run.id for run in cell.runs}):
+    sentence += f": {_describe_tuning(baseline)}"
+    timings = {(run.id, round(run.time_scale, 6)) for run in cell.runs}
+    if len(timings) > len({run.id for run in cell.runs}):
         sentence += "; its time is the mean of several timings, of which each speedup uses one"
     num_other_rows = _count_rows_with_another_baseline(table, baseline)
     if num_other_rows:
@@ -260,9 +254,20 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
     return sentence
 
 
+def _describe_tuning(baseline: Baseline) -> str:
+    if baseline.is_tuned:
+        return "tuned, and the best of the sequential settings tried"
+    if baseline.is_from_recipe:
+        return "the problem's recipe has measured its settings as the best"
+    if baseline.tried > 1:
+        return f"only the best of the {baseline.tried} sequential settings tried; baseline=tuned tunes it"
+    return "the only sequential setting tried; baseline=tuned tunes it"
+
+
 def _count_rows_with_another_baseline(table: Table, baseline: Baseline) -> int:
     count = 0
     for line in table.on(baseline.cell.kind):
-        if any(ID in run.summary and baseline.serves(run) and not baseline.is_that_of(run) for run in line.cell.runs):
+        compared_runs = [run for run in line.cell.runs if ID in run.summary]
+        if any(baseline.serves(run) and not baseline.is_that_of(run) for run in compared_runs):
             count += 1
     return count

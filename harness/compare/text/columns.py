@@ -166,9 +166,11 @@ def _format_line(
     sent_header = "sent\na step" if table.key == SCRIPT_STEP else "sent"
     time = _format_time(line, unit)
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
+    algorithm = row.name if line.cell is row.first_cell else row.alias
+    # Headers that consist of spaces are different keys for columns without a heading.
     return {
         "#": rank,
-        "algorithm": spell_label(row.name if line.cell is row.first_cell else row.alias, line.cell.first_run),
+        "algorithm": spell_label(algorithm, line.cell.first_run),
         "workers": str(line.cell.num_workers),
         BATCH: _format_batch(line),
         **settings,
@@ -198,7 +200,8 @@ def _format_line(
 def _format_baseline_limit(line: Line) -> str:
     if not line.cell.values(LIMIT):
         return ""
-    return "no baseline" if any(caveat.kind == "no_baseline" for caveat in line.caveats) else "short baseline"
+    lacks_baseline = any(caveat.kind == "no_baseline" for caveat in line.caveats)
+    return "no baseline" if lacks_baseline else "short baseline"
 
 
 def _format_batch(line: Line) -> str:

@@ -91,7 +91,8 @@ def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:
     if contests[0].key == THROUGHPUT:
         lines = table.on(contests[0].lines[0].cell.kind)
         subject = f"Only {SEQUENTIAL}" if any(map(find_baseline_time, lines)) else "No setting"
-        qualifier = " with all seeds" if any(line.reached for line in lines) else ""
+        have_some_seeds_reached = any(line.reached for line in lines)
+        qualifier = " with all seeds" if have_some_seeds_reached else ""
         if lines[-1].is_invalid:
             qualifier += " in a valid time"
         return [f"{subject} held the target{qualifier}, so only throughput is compared"]
@@ -108,7 +109,8 @@ def _name_fastest_run(table: Table, kind: str) -> str:
     design = table.design
     overall = Contest({}, table.on(kind), table.key, design)
     best = overall.leader
-    if best is None or overall.tied or overall.races or len({line.cell.problem for line in overall.lines}) > 1:
+    has_several_problems = len({line.cell.problem for line in overall.lines}) > 1
+    if best is None or overall.tied or overall.races or has_several_problems:
         return ""
     verdict = judge_speedup(best)
     if verdict is None or not verdict.wins:

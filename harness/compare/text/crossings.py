@@ -73,12 +73,13 @@ def _name_baseline(contests: Sequence[Contest]) -> str:
     """Return the name of the sequential baseline, with its machine if conditions on other machines share it."""
     machines = set()
     baseline_machines: set[str] = set()
+    worker_counts = set()
     for contest in contests:
         for line in contest.lines:
             machines.add(line.cell.machine)
+            worker_counts.add(line.cell.num_workers)
             baseline_machines.update(run.baseline.machine for run in line.cell.runs if run.baseline)
-    has_single_workers = any(line.cell.num_workers == 1 for contest in contests for line in contest.lines)
-    name = "the sequential baseline" if has_single_workers else ONE_WORKER
+    name = "the sequential baseline" if 1 in worker_counts else ONE_WORKER
     return f"{name} of {baseline_machines.pop()}" if len(machines) > 1 and len(baseline_machines) == 1 else name
 
 

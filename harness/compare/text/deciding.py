@@ -32,7 +32,9 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
     num_seeds = count_needed_seeds(contests)
     if not num_seeds:
         return ""
-    verdicts = [duel.verdict for contest in contests for duel in contest.result.open_duels if duel.verdict]
+    verdicts = []
+    for contest in contests:
+        verdicts += [duel.verdict for duel in contest.result.open_duels if duel.verdict]
     if all(verdict.has_one_seed for verdict in verdicts if verdict.seeds_needed):
         sentence = f"one seed does not decide this, so run {num_seeds}"
     elif num_seeds == MOST_SEEDS:

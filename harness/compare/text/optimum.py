@@ -53,17 +53,15 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
         optimum = f"{sweep.find_series(best).subject} {verb}{_describe_place(best, sweep)}, with {result}"
         clauses = []
         if tied:
-            clauses.append(
-                f"{_list_cells(tied, sweep, already_named=best)} {'ties' if len(tied) == 1 else 'tie'} with that"
-            )
+            tie = "ties" if len(tied) == 1 else "tie"
+            clauses.append(f"{_list_cells(tied, sweep, already_named=best)} {tie} with that")
         if undecided:
             clauses.append(f"its lead over {_list_cells(undecided, sweep, already_named=best)} is undecided")
         if clauses:
             optimum += f", but {', and '.join(clauses)}"
     name = partial(_list_cells, sweep=sweep)
-    lead = _describe_lead(contest) or describe_beaten(
-        contest, name, "the fastest" if contest.key == EPOCH else "the best"
-    )
+    leader_name = "the fastest" if contest.key == EPOCH else "the best"
+    lead = _describe_lead(contest) or describe_beaten(contest, name, leader_name)
     baseline = _describe_baseline(table, best, contest.key)
     failures = join_clauses(describe_failures(contest, name))
     if contest.races:  # that matters most, since the leader may still lose
@@ -85,14 +83,17 @@ def _describe_baseline(table: Table, best: Line, key: str) -> str:
         return f"Whether the best setting beats {rival} is undecided"
     verdicts = [judge_speedup(line, key) for line in table.on(best.cell.kind) if not line.failed_share]
     # Other settings may have a slower baseline, or have stopped too early to lose.
-    if any(other and other.wins for other in verdicts) or list_races(table, best.cell.kind):
+    does_another_win = any(other and other.wins for other in verdicts)
+    if does_another_win or list_races(table, best.cell.kind):
         return f"The best setting loses to {rival}"
     return f"No setting beats {rival}"
 
 
 def _describe_lead(contest: Contest) -> str:
     """Return by how much the leader beats the best other algorithm under its condition; "" if it does not."""
-    for line in contest.finishers if "algorithm" in contest.design.method_factors else ():
+    if "algorithm" not in contest.design.method_factors:
+        return ""
+    for line in contest.finishers:
         if line.cell.option != contest.finishers[0].cell.option:
             verdict = contest.judge_against(line)
             name = contest.design.name_method(line.cell)
@@ -148,7 +149,7 @@ def _has_larger_speedup(lines: Sequence[Line], speedup: float) -> bool:
 
 
 def _list_cells(lines: Sequence[Line], sweep: Sweep, already_named: Line | None = None) -> str:
-    """Return the names of some cells, or their number if they are many. The sentence has the series of `already_named`."""
+    """Return the names of some cells, or their number if they are many. A series that is `already_named` is omitted."""
     if len(lines) > NAMED:
         return f"{len(lines)} settings"
     is_one_series = len({series.pair for series in sweep.series}) == 1

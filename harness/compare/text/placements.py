@@ -1,5 +1,6 @@
 """Says if a twin places its workers or its memory in another way than a run on real sockets has."""
 
+import math
 from collections.abc import Iterator
 
 from harness.compare.ranking.rows import Table
@@ -39,5 +40,5 @@ def _find_matching_settings(real: Run, simulated: Run) -> dict[str, object]:
     pin_policy = hardware.get("pin_policy", "spread")
     matching = {"sockets": sockets, "pin_policy": pin_policy, "memory_policy": policy}
     if sockets != memory.get("sockets") or pin_policy != "spread":
-        matching["cores_per_socket"] = -(-len(cores) // sockets)
+        matching["cores_per_socket"] = math.ceil(len(cores) / sockets)
     return {name: value for name, value in matching.items() if memory.get(name) != value}

@@ -55,6 +55,7 @@ def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) 
     for factor in design.factors:
         values = {design.get_value(line.cell, factor) for line in affected}
         is_telling = len(values) < len({design.get_value(line.cell, factor) for line in lines})
-        if factor != "algorithm" and is_telling and len(values) <= LISTED and None not in values:
+        can_be_listed = len(values) <= LISTED and None not in values
+        if factor != "algorithm" and is_telling and can_be_listed:
             settings.append(" or ".join(design.name_value(factor, value) for value in sorted(values, key=order_value)))
     return f"{words} with {join_words(settings)}" if settings else words

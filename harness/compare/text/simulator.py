@@ -107,7 +107,7 @@ def describe_other_machines(table: Table) -> str:
 
 
 def advise_on_other_machines(table: Table) -> str:
-    """Return the same sentence and, if the table has no true twins, their hardware and the command that runs them."""
+    """Return which machines are not the real ones. If the table has no true twins, also say how to run them."""
     other_machines = describe_other_machines(table)
     if not other_machines or list_true_twins(table):
         return other_machines

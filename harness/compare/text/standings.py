@@ -35,7 +35,8 @@ def describe_beaten(contest: Contest, name: Name, leader: str) -> str:
     if not beaten:
         return ""
     ratios = describe_ratios([contest.judge_against(line).lead for line in beaten])
-    return f"{name(beaten)} {'takes' if len(beaten) == 1 else 'take'} {ratios} as long as {leader}{_describe_marks(beaten, TIME)}"
+    verb = "takes" if len(beaten) == 1 else "take"
+    return f"{name(beaten)} {verb} {ratios} as long as {leader}{_describe_marks(beaten, TIME)}"
 
 
 def describe_failures(contest: Contest, name: Name) -> list[str]:
@@ -61,7 +62,8 @@ def _name_failure(line: Line) -> str:
     if line.is_invalid:
         return "had no valid time"
     if line.cell.has_blown_up:
-        return "blew up" if all(run.has_blown_up for run in line.cell.runs) else "blew up in some runs"
+        have_all_blown_up = all(run.has_blown_up for run in line.cell.runs)
+        return "blew up" if have_all_blown_up else "blew up in some runs"
     failure = "did not hold the target" if line.lost else "missed the target"
     return failure if line.failed_share == 1 else f"{failure} in some runs"
 
@@ -75,7 +77,8 @@ def _describe_front(contest: Contest, front: Sequence[Line], name: Name) -> str:
     is_everyone = len(front) == len(contest.lines)
     if all(verdict.outcome == TIED for verdict in verdicts):
         return f"{name(front)} tie" if is_everyone else f"{name(front)} tie as {fastest}"
-    runs = "one seed" if all(line.cell.has_one_seed for line in front) else "these runs"
+    has_one_seed = all(line.cell.has_one_seed for line in front)
+    runs = "one seed" if has_one_seed else "these runs"
     has_gap = front[-1] is not contest.finishers[len(front) - 1]  # a beaten cell is faster than a noisy one
     if has_gap or any(judge_lines(*pair, contest.key).wins for pair in pairwise(front)):
         return f"{name(front[:1])} leads, but {runs} cannot separate it from {name(contest.tied)}"

@@ -40,7 +40,9 @@ def _drop_machine(command: str) -> frozenset[str]:
 def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:
     """Return those of some runs that belong to a job's sweep; none if it is no job of a sweep."""
     sweep = job.manifest.get("group")
-    return [run for run in runs if sweep and run.manifest.get("group") == sweep]
+    if not sweep:
+        return []
+    return [run for run in runs if run.manifest.get("group") == sweep]
 
 
 def join_commands(commands: Sequence[str]) -> str:

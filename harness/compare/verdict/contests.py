@@ -104,7 +104,8 @@ class Contest:
             return self.design.name_method(self.leader.cell)
         option = self.leader.cell.option
         has_other_algorithms = any(line.cell.option != option for line in self.lines)
-        return option if has_other_algorithms and all(line.cell.option == option for line in self.tied) else ""
+        are_tied_variants = all(line.cell.option == option for line in self.tied)
+        return option if has_other_algorithms and are_tied_variants else ""
 
     @cached_property
     def runner_up(self) -> Line | None:
@@ -209,8 +210,9 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     key = contests[0].key
     lines = table.on(kind)
     best = Contest({}, lines, key, design).leader or lines[0]
-    home = next(contest for contest in contests if any(line is best for line in contest.lines))
-    if sum(len(contest.lines) > 1 for contest in contests) > 1:
+    home = next(contest for contest in contests if id(best) in map(id, contest.lines))
+    has_map = sum(len(contest.lines) > 1 for contest in contests) > 1
+    if has_map:
         return home
     rival_ids = set(map(id, home.lines))
     method = design.identify_method(best.cell)
@@ -225,5 +227,7 @@ def list_reported_contests(table: Table, kind: str) -> list[Contest]:
 
 def list_races(table: Table, kind: str) -> list[Undecided]:
     """Return the cells of a clock that stopped too early to have lost their contest."""
-    races = {id(race.line.cell): race for contest in list_reported_contests(table, kind) for race in contest.races}
+    races: dict[int, Undecided] = {}
+    for contest in list_reported_contests(table, kind):
+        races |= {id(race.line.cell): race for race in contest.races}
     return list(races.values())

@@ -78,7 +78,7 @@ class Choice:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether it chooses another one, and the real runs do not show which of the two is faster."""
+        """Whether the simulator chooses another method, and the real runs do not show which of the two is faster."""
         return self._judge_chosen() in (UNDECIDED, LOST)
 
     @property
@@ -132,9 +132,11 @@ def find_faster_baseline(table: Table, clock: str) -> Winner | None:
     """Return a clock's sequential baseline as the winner, if it reaches the target before the first row; else None."""
     first = table.on(clock)[0]
     baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.serves(first.cell.first_run)]
-    if table.key != TARGET or not baselines or not baselines[0].reach.reached or not first.time or first.is_invalid:
+    if table.key != TARGET or not baselines:
         return None
     baseline = baselines[0]
+    if not baseline.reach.reached or not first.time or first.is_invalid:
+        return None
     ids = {run.id for run in baseline.cell.runs}
     is_compared = any(run.baseline and run.baseline.id in ids for run in first.cell.runs)
     if not is_compared or any(run.id in ids for run in first.cell.runs):
@@ -149,8 +151,10 @@ def find_faster_baseline(table: Table, clock: str) -> Winner | None:
 
 def choices(table: Table) -> list[Choice]:
     """Compare the simulator's order of the methods with the real one, under each condition."""
+    if not table.key:  # the table times communication primitives
+        return []
     groups: dict[tuple, list[Row]] = {}
-    for row in table.rows if table.key else ():
+    for row in table.rows:
         if row.real and row.simulated and not row.real.mark(TIME) and not row.is_another_machine:
             condition: list = []
             for line in row.lines:
@@ -160,17 +164,14 @@ def choices(table: Table) -> list[Choice]:
 
 
 def _compare_orders(rows: Sequence[Row]) -> Choice | None:
+    """Return the simulator's choice among twins; None unless both clocks have a leader that no short run may beat."""
     real_lines = [row.lines[0] for row in rows]
     simulated_lines = [row.lines[1] for row in rows]
     real_finishers = [place for place, line in enumerate(real_lines) if line.reach.reached and line.reach.time_s]
     simulated_finishers = [place for place, line in enumerate(simulated_lines) if line.reach.reached]
-    if (
-        len(rows) < 2
-        or not simulated_finishers
-        or not real_finishers
-        or undecided(real_lines)
-        or undecided(simulated_lines)
-    ):
+    if len(rows) < 2 or not simulated_finishers or not real_finishers:
+        return None
+    if undecided(real_lines) or undecided(simulated_lines):
         return None
     simulated_best = min(simulated_finishers, key=lambda place: simulated_lines[place].reach.time_s)
     real_best = min(real_finishers, key=lambda place: real_lines[place].reach.time_s)

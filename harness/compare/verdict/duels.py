@@ -41,6 +41,7 @@ def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
         return None
     if all(map(_is_baseline_itself, runs)) or not _has_sequential_baseline(line):
         return None
+    # The judge gets times in units of the baseline's time: 1 / speedup for the cell, and 1 for the baseline.
     times = {}
     for seed, speedups in by_seed(Cell(runs), partial(value, key=speedup_key)).items():
         times[seed] = [1 / speedup for speedup in dict.fromkeys(speedups)]
@@ -93,8 +94,10 @@ def judge_stopped_baseline(line: Line) -> Trend:
 
 
 def _list_stopped_baselines(line: Line) -> list[Run]:
+    if not _has_sequential_baseline(line):
+        return []
     baselines = []
-    for run in line.cell.runs if _has_sequential_baseline(line) else ():
+    for run in line.cell.runs:
         if run.baseline and LIMIT not in run.summary and has_stopped_before(run.baseline, run.summary[TARGET]):
             baselines.append(run.baseline)
     return baselines
@@ -102,7 +105,9 @@ def _list_stopped_baselines(line: Line) -> list[Run]:
 
 def collect_times(line: Line, key: str) -> Times:
     """Return a cell's times for a unit of work. It has none if a run blew up, is invalid, or missed the target."""
-    if line.cell.has_blown_up or line.is_invalid or not (key == THROUGHPUT or line.reach.reached):
+    if line.cell.has_blown_up or line.is_invalid:
+        return Times({})
+    if key != THROUGHPUT and not line.reach.reached:
         return Times({})
     return _read_times(line, key)
 

@@ -111,7 +111,8 @@ def judge(first: Times, second: Times) -> Verdict:
         return Verdict(lead, WON, has_one_seed)
     if lead.value < 1 / floor and high < 1:
         return Verdict(lead, LOST, has_one_seed)
-    if is_timing_known and not uncertainty and low >= 1 / NOISE and high <= NOISE:
+    is_within_noise = low >= 1 / NOISE and high <= NOISE
+    if is_timing_known and not uncertainty and is_within_noise:
         return Verdict(lead, TIED, has_one_seed)
     return Verdict(lead, UNDECIDED, has_one_seed, _count_seeds(lead, has_one_seed, uncertainty))
 

@@ -56,7 +56,8 @@ def plan_more_seeds(contests: Sequence[Contest]) -> MoreSeeds:
     sweeps = {next(iter(find_sweep_folders([run])), None) for run in runs}
     folder = sweeps.pop() if len(sweeps) == 1 else None
     extension = _extend_sweep(folder, runs, num_seeds) if folder else MoreSeeds()
-    if extension.command or len(cells) > MOST_COMMANDS or any(cell.machine == "torchrun" for cell in cells):
+    uses_torchrun = any(cell.machine == "torchrun" for cell in cells)
+    if extension.command or len(cells) > MOST_COMMANDS or uses_torchrun:
         return extension._replace(wait_s=wait_s)
     new_seeds = _choose_new_seeds({run.seed for run in runs}, num_seeds - fewest)
     commands = [command(cell, [], new_seeds) for cell in cells]
@@ -118,7 +119,8 @@ def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> MoreSeed
             overrides.append(saved.move_paths(argument))
     settings = _read_settings(folder / SWEEP_FILE)
     # The comparison may have only some of the jobs, but an extension must keep them all.
-    seeds = max((setting.seeds for setting in settings), key=len, default=[]) or sorted({run.seed for run in runs})
+    typed_seeds = max((setting.seeds for setting in settings), key=len, default=[])
+    seeds = typed_seeds or sorted({run.seed for run in runs})
     seeds += _choose_new_seeds(seeds, num_seeds - len(set(seeds)))
     values = ",".join(map(str, seeds))
     if len(seeds) > LISTED and seeds == list(range(len(seeds))):

@@ -91,7 +91,8 @@ def _list_twin_placement(real_runs: Sequence[Run]) -> list[str]:
     """Return the overrides that give a twin the sockets and policies on which all these real runs agree."""
     commands = [shlex.split(run.summary.get("run/twin_command", "")) for run in real_runs]
     overrides = [word for word in commands[0] if word.startswith("hardware.memory.")]
-    return [override for override in overrides if all(override in command for command in commands)]
+    common_words = set(commands[0]).intersection(*commands)
+    return [override for override in overrides if override in common_words]
 
 
 def _format_command(arguments: Sequence[str], folder: Path) -> str:

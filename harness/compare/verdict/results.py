@@ -50,7 +50,9 @@ class Result:
     @property
     def outcome(self) -> str:
         """`WON`, `TIED` or `UNDECIDED`; "" if there was no contest."""
-        return combine_outcomes(duel.outcome for duel in self.open_duels) if self.is_contested else ""
+        if not self.is_contested:
+            return ""
+        return combine_outcomes(duel.outcome for duel in self.open_duels)
 
     @property
     def is_led_by_baseline(self) -> bool:
@@ -83,13 +85,9 @@ class Result:
         Other algorithms come first, since the variants of one may win together.
         """
         option = self.first.cell.option if self.first else ""
-        against_other_algorithms = [
-            duel for duel in self.open_duels if duel.rival is None or duel.rival.cell.option != option
-        ]
-        return max(
-            (duel.verdict.seeds_needed for duel in against_other_algorithms or self.open_duels if duel.verdict),
-            default=0,
-        )
+        against_others = [duel for duel in self.open_duels if duel.rival is None or duel.rival.cell.option != option]
+        deciding_duels = against_others or self.open_duels
+        return max((duel.verdict.seeds_needed for duel in deciding_duels if duel.verdict), default=0)
 
     def rate(self, line: Line) -> str:
         """Return the outcome for one cell of the contest, which may also be `LOST`; "" if there was no contest."""

@@ -69,6 +69,7 @@ def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
 def _follow_duel(
     favourite: str, rivals: list[str], contests: Sequence[Contest], entries: Sequence[dict[str, list[Line]]]
 ) -> Rivalry:
+    """Return the favourite's meetings with some rivals. `entries` has the cells of each contest by competitor."""
     meetings = []
     line_ups = set()
     for contest, lines_by_name in zip(contests, entries, strict=True):
@@ -118,7 +119,7 @@ def _enter_competitors(contests: Sequence[Contest]) -> list[dict[str, list[Line]
 
 
 def _meet(contest: Contest, own_lines: Sequence[Line], rival_lines: Sequence[Line]) -> Meeting:
-    """Judge the best of our cells, which is the first, against all of theirs."""
+    """Judge the best cell of one side, which is the first of `own_lines`, against all cells of the other side."""
     has_result = bool(collect_times(own_lines[0], contest.key).by_seed)
     finishers = [line for line in rival_lines if collect_times(line, contest.key).by_seed]
     if contest.leader is None or not (has_result or finishers):

@@ -118,13 +118,10 @@ def _can_end_early(run: Run) -> bool:
     if EPOCH not in run.summary:
         return True
     config = run.config
-    return not (
-        depends_on_length(config)
-        or is_its_own_measure(run)
-        or config["target"]["resolution"] is None
-        or config.get("data", {}).get("order") == "permuted"
-        or config.get("hardware", {}).get("deaths")
-    )
+    if depends_on_length(config) or is_its_own_measure(run) or config["target"]["resolution"] is None:
+        return False
+    is_permuted = config.get("data", {}).get("order") == "permuted"
+    return not is_permuted and not config.get("hardware", {}).get("deaths")
 
 
 def _round_up(number: float) -> str:
