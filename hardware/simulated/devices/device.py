@@ -157,6 +157,7 @@ class Device(ABC):
         return ExchangeWork(self, part, tensors, source, timeout_s, block)
 
     def _block_host(self, part: Part, timeout_s: float) -> None:
+        """Block the host until the part ends. Raise if it needs a rank that dies, or if the timeout expires."""
         left_s = timeout_s
         if self._engine.deaths and part.breaks():
             give_up_s = self._engine.current.now() + timeout_s
@@ -302,13 +303,11 @@ class HostDevice(Processor[Part], Device):
         current = self._engine.current
         worker = self._engine.current.beside
         enough_offers = self._offers + offers
-        while (
-            worker
-            and not worker.finished
-            and self._offers < enough_offers
-            and current.local_s < min(until_s, worker.local_s)
-        ):
-            current.local_s = min(until_s, worker.local_s)
+        while worker and not worker.finished and self._offers < enough_offers:
+            blocked_until_s = min(until_s, worker.local_s)
+            if current.local_s >= blocked_until_s:
+                break
+            current.local_s = blocked_until_s
             self._engine.sync()  # the worker may have computed further meanwhile
 
 

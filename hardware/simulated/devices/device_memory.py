@@ -71,7 +71,7 @@ class DeviceMemory:
         del self._sizes[key], self._watched[key]
 
     def _change(self, key: int, nbytes: int) -> None:
-        rounded = -(-nbytes // BLOCK_BYTES) * BLOCK_BYTES
+        rounded = (nbytes + BLOCK_BYTES - 1) // BLOCK_BYTES * BLOCK_BYTES
         self.now_bytes += rounded - self._sizes[key]
         self._sizes[key] = rounded
         self.peak_bytes = max(self.peak_bytes, self.now_bytes)

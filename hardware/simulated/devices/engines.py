@@ -32,11 +32,8 @@ class Kernels:
         self._streams[stream] = None
         if len(self._streams) == 1:
             return 0.0
-        busy = [
-            other
-            for other in self._streams
-            if other.end_s > begin_s and other.computing.within(begin_s, begin_s + alone_s)
-        ]
+        end_s = begin_s + alone_s
+        busy = [other for other in self._streams if other.end_s > begin_s and other.computing.within(begin_s, end_s)]
         if not busy:
             return 0.0
         until_s = min(begin_s + len(busy) * alone_s, max(other.end_s for other in busy))

@@ -221,7 +221,7 @@ def _call_at_end_of_backward(action: Callable[[], Any]) -> None:
 
 
 @contextmanager
-def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterator[None]:
+def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterator[None]:  # noqa: C901 - small closures
     """Let torch itself complete futures and works of simulated ranks as the ranks do, until the context ends."""
 
     def get_outstanding() -> Outstanding:

@@ -69,13 +69,13 @@ class Packer:
         elif account.steps and account.steps[-1].at_s == inf:
             return  # the device has not reached the last step of the timeline
         else:
-            ends_s = [step.at_s for step in account.steps[-1:]] + [
-                exchange.end_s for exchange in account.exchanges[-1:]
-            ]
+            ends_s = [step.at_s for step in account.steps[-1:]]
+            ends_s += [exchange.end_s for exchange in account.exchanges[-1:]]
             account.packed_from_s = max(ends_s)
         self._old_s = self._engine.current.local_s
 
     def _pack_until(self, end_s: float) -> None:
+        """Pack the intervals before `end_s`, with a cut at both ends of each span that may still be asked for."""
         account = self._device.account
         first_s, last_s = self._find_span_s()
         begin_s = max(account.packed_from_s, first_s)
@@ -112,6 +112,7 @@ def pack_intervals(activities: Sequence[np.ndarray], cuts_s: np.ndarray) -> list
         return np.searchsorted(np.sort(times_s), begins_s, side="right")
 
     is_active = [count_passed(intervals[:, 0]) > count_passed(intervals[:, 1]) for intervals in clipped]
+    # Sort the pieces between edges by cut, then by their activities, and merge the equal ones.
     kinds = np.array([*is_active, count_passed(cuts_s)])  # (activities + 1, pieces)
     order = np.lexsort(kinds)
     kinds = kinds[:, order]

@@ -49,21 +49,22 @@ def is_the_users(path: str) -> bool:
 def frames(activities: Iterable[Activity]) -> dict[Activity, FrameType]:
     """Return the innermost frame of each activity that has begun and not ended."""
     frame_by_thread = sys._current_frames()
-    thread_ids = {
-        activity: activity.thread.ident or 0
-        for activity in activities
-        if activity.thread is not None and not activity.finished
-    }
-    return {activity: frame_by_thread[ident] for activity, ident in thread_ids.items() if ident in frame_by_thread}
+    innermost = {}
+    for activity in activities:
+        if activity.thread is not None and not activity.finished:
+            thread_id = activity.thread.ident or 0
+            if thread_id in frame_by_thread:
+                innermost[activity] = frame_by_thread[thread_id]
+    return innermost
 
 
 def find_places(activities: Sequence[Activity]) -> dict[Activity, object]:
     """Return where in the user's code each activity is."""
     innermost = frames(activities)
-    return {
-        activity: code_place(innermost.get(activity)) if activity.where is None else activity.where()
-        for activity in activities
-    }
+    places: dict[Activity, object] = {}
+    for activity in activities:
+        places[activity] = code_place(innermost.get(activity)) if activity.where is None else activity.where()
+    return places
 
 
 def describe_waits(activities: Sequence[Activity]) -> str:
@@ -73,10 +74,11 @@ def describe_waits(activities: Sequence[Activity]) -> str:
     for activity in activities:
         reason = activity.waits_for if isinstance(activity.waits_for, str) else activity.waits_for()
         waiting.setdefault(f"{reason}{places[activity]}", []).append(activity.name)
-    return "; ".join(
-        f"{names[0]} waits for {reason}" if len(names) == 1 else f"{', '.join(names)} wait for {reason}"
-        for reason, names in waiting.items()
-    )
+    clauses = []
+    for reason, names in waiting.items():
+        verb = "waits" if len(names) == 1 else "wait"
+        clauses.append(f"{', '.join(names)} {verb} for {reason}")
+    return "; ".join(clauses)
 
 
 def describe_failure(error: BaseException, subject: str) -> TwinclockError:

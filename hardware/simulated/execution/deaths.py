@@ -30,7 +30,8 @@ def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
         is_independent = evaluates_average(program, machine.num_ranks) and not program.algorithm.synchronous
         has_whole_model = not program.algorithm.splits_model and program.preflight.replica_size == 1
         has_survivors = len({*engine.died, worker.rank}) < worker.num_workers
-        if is_independent and has_whole_model and has_survivors and worker.sees_values and not program.servers():
+        others_continue = is_independent and has_whole_model and has_survivors
+        if others_continue and worker.sees_values and not program.servers():
             worker._observer.report_death(engine.current.dies_s - engine.origin_s)
         raise
 
@@ -54,9 +55,8 @@ def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Wo
         workers = sorted(workers, key=lambda worker: (-worker._observer.samples, worker.rank))
     models = (worker._last_observed() for worker in workers)
     model = next((model for model in models if model is not None), None)
-    evaluated_samples = max(
-        (observation.samples for observation in execution.observations if not observation.is_probe), default=0
-    )
+    evaluations = [observation for observation in execution.observations if not observation.is_probe]
+    evaluated_samples = max((evaluation.samples for evaluation in evaluations), default=0)
     if model is not None and samples > evaluated_samples:
         buffers = execution.observations[-1].buffers if execution.observations else {}
         if has_servers:

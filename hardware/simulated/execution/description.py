@@ -174,4 +174,4 @@ class Description(Hardware):
     @property
     def workers_per_core(self) -> int:
         """The number of workers that take turns on the fullest core."""
-        return 1 if self.cores is None else -(-self.workers_offered // self.cores)
+        return 1 if self.cores is None else (self.workers_offered + self.cores - 1) // self.cores

@@ -56,6 +56,7 @@ class SimulatedPlace(MemoryPlace):
         gpu = getattr(machine.compute_of(rank), "gpu", None)
         hosts = machine.fabric.hosts
         if isinstance(device, StreamDevice) and gpu and machine.memory is None and (hosts == hosts[0]).all():
+            # All ranks are GPUs of one host, so they can share that host's memory.
             self.host_memory = SimulatedHostMemory(machine.engine, device, gpu.host_memory_bytes_per_s)
 
     def live(self, body: Callable[[], None], num_peers: int) -> None:
@@ -91,8 +92,9 @@ class SimulatedPlace(MemoryPlace):
     @override
     def nodes(self) -> tuple[int, ...]:
         memory = self._machine.memory
-        ranks = range(self.num_workers)
-        return super().nodes if memory is None else tuple(memory.socket(rank) for rank in ranks)
+        if memory is None:
+            return super().nodes
+        return tuple(memory.socket(rank) for rank in range(self.num_workers))
 
     @property
     @override
@@ -134,8 +136,8 @@ class SimulatedPlace(MemoryPlace):
     def totals(self) -> dict[str, Any]:
         fabric = self._machine.fabric
         models = self._machine.models
-        sizes = {SENT: fabric.sent_bytes[self.rank], THROUGH_HOST: fabric.host_bytes[self.rank]}
-        return {key: int(size) for key, size in sizes.items()} | (models.totals() if models and not self.rank else {})
+        totals = {SENT: int(fabric.sent_bytes[self.rank]), THROUGH_HOST: int(fabric.host_bytes[self.rank])}
+        return totals | (models.totals() if models and self.rank == 0 else {})
 
     @override
     def read_sent_bytes(self, ranks: Sequence[int]) -> int:

@@ -86,8 +86,8 @@ class _Offload(DispatchMode):
 
 def _is_worth_offloading(inputs: list[torch.Tensor]) -> bool:
     """Return whether the inputs are large dense floats, and not channels-last, which decides the result's layout."""
-    are_dense_floats = all(
-        tensor.is_cpu and tensor.layout is torch.strided and tensor.is_floating_point() for tensor in inputs
-    )
-    have_plain_layout = are_dense_floats and all(tensor.dim() < 4 or tensor.is_contiguous() for tensor in inputs)
-    return have_plain_layout and sum(tensor.numel() for tensor in inputs) >= MIN_ELEMENTS
+    for tensor in inputs:
+        is_dense_float = tensor.is_cpu and tensor.layout is torch.strided and tensor.is_floating_point()
+        if not is_dense_float or (tensor.dim() >= 4 and not tensor.is_contiguous()):
+            return False
+    return sum(tensor.numel() for tensor in inputs) >= MIN_ELEMENTS

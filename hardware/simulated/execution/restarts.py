@@ -47,11 +47,8 @@ def since(machine: Machine, start_s: float) -> Machine:
     hardware: Any = machine
     slowdowns = {rank: _shift_times(factors, start_s) for rank, factors in hardware.slowdowns.items()}
     changes = {link: _shift_times(factors, start_s) for link, factors in hardware.network.changes.items()}
-    return replace(
-        hardware,
-        slowdowns=slowdowns,
-        network=replace(hardware.network, changes=changes) if changes else hardware.network,
-    )
+    network = replace(hardware.network, changes=changes) if changes else hardware.network
+    return replace(hardware, slowdowns=slowdowns, network=network)
 
 
 def _shift_times(factors: Mapping[float, float], start_s: float) -> dict[float, float]:

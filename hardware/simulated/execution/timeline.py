@@ -45,16 +45,17 @@ def _build_timeline(name: str, account: Account) -> WorkerTimeline:
     ]
     waits = [wait._replace(begin_s=wait.begin_s - origin_s, end_s=wait.end_s - origin_s) for wait in account.waits]
     event_times_s = ([exchange.end_s for exchange in exchanges], [wait.end_s for wait in waits], steps_s)
+    last_times_s = [times_s[-1] for times_s in event_times_s if times_s]
+    # A list that has reached `events_kept` lacks all later events.
+    cut_off_s = [times_s[-1] for times_s in event_times_s if len(times_s) == account.events_kept]
     return WorkerTimeline(
         name=name,
         steps_s=steps_s,
         computing_s=computing_s,
         exchanges=exchanges,
         waits=waits,
-        finish_s=max([0.0, *(times_s[-1] for times_s in event_times_s if times_s), *_find_ends_s(computing_s)]),
-        known_until_s=min(
-            (times_s[-1] for times_s in event_times_s if len(times_s) == account.events_kept), default=inf
-        ),
+        finish_s=max([0.0, *last_times_s, *_find_ends_s(computing_s)]),
+        known_until_s=min(cut_off_s, default=inf),
     )
 
 

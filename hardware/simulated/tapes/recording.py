@@ -126,7 +126,9 @@ class Recorder(Follower):
     def _get_writer(self) -> Writer | None:
         """Return the writer of the calling rank; None if the present call is not to be written."""
         writer = self._thread.writer
-        return None if writer is None or writer.inside or self.tape.why_spoiled else writer
+        if writer is None or writer.inside or self.tape.why_spoiled:
+            return None
+        return writer
 
     def _intercept(self, target: Any, name: str, write: Method) -> None:
         """Pass a rank's own calls of a method to `write`, which first gets its writer and the original method."""

@@ -89,11 +89,8 @@ class _Repeating(DispatchMode):
     def entered(self) -> Iterator[None]:
         """Charge the operators of the calling thread in a block."""
         sees_flags = self._meter.sees_views, self._meter.sees_waits
-        with (
-            self._meter.prepared(),
-            self,
-            self._native.watching(self, self._charge, self._fail, *sees_flags, self._tally),
-        ):
+        watching = self._native.watching(self, self._charge, self._fail, *sees_flags, self._tally)
+        with self._meter.prepared(), self, watching:
             yield
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
@@ -117,6 +114,7 @@ class _Repeating(DispatchMode):
         return output
 
     def _charge(self, number: int) -> bool:
+        """Charge a call that the library has run. Return False if its price is unknown, so that the mode gets it."""
         if self._skips():
             return True
         price = self._prices[self._steps.is_stepping].get(number)
