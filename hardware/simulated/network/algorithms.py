@@ -65,7 +65,7 @@ def _plan_direct_all_reduce(ranks: int, payload_bytes: float) -> Plan:
     return plans.one_by_one(ranks, parts, parts)
 
 
-Maker = Callable[[int, float, Request], Plan]  # (ranks, payload bytes, request)
+Maker = Callable[[int, float, Request], Plan]  # takes the number of ranks p, the payload's bytes n, and the request
 
 ALGORITHMS: dict[str, dict[str, Maker]] = {
     "all_reduce": {

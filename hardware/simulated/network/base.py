@@ -33,6 +33,11 @@ class Wires:
     route: Route
 
 
+def name_ports(kind: str, count: int, ports: tuple[str, str] = ("up", "down")) -> list[str]:
+    """Return the link names `<kind><i>.<port>` of `count` nodes: all their first ports, then all their second ports."""
+    return [f"{kind}{i}.{port}" for port in ports for i in range(count)]
+
+
 @dataclass(frozen=True)
 class Network(Component, ABC):
     """Describes how devices are connected. Every worker has one device.
@@ -82,7 +87,7 @@ class Network(Component, ABC):
     @property
     def breaks(self) -> bool:
         """Whether `changes` breaks any link at any time."""
-        return any(factor == 0 for factors in self.changes.values() for factor in factors.values())
+        return any(0 in factors.values() for factors in self.changes.values())
 
     def check(self, num_devices: int) -> None:
         """Refuse a network that cannot connect this many devices.

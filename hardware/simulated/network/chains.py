@@ -25,9 +25,8 @@ def broadcast(hosts: np.ndarray, payload_bytes: float, root: int, slices: int, i
     >>> [(one.sources.tolist(), one.destinations.tolist(), times) for one, times in plan.rounds]
     [([1], [2], 1), ([2], [0], 1), ([1, 2], [2, 0], 2)]
     """
-    return _plan_along_chains(
-        [_rotate_to_root(ring, root) for ring in rails.rings(hosts)], payload_bytes, slices, in_flight
-    )
+    chains = [_rotate_to_root(ring, root) for ring in rails.rings(hosts)]
+    return _plan_along_chains(chains, payload_bytes, slices, in_flight)
 
 
 def reduce(hosts: np.ndarray, payload_bytes: float, root: int, slices: int, in_flight: int) -> Plan:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import numpy as np
 from typing_extensions import override
 
-from hardware.simulated.network.base import Network, Wires
+from hardware.simulated.network.base import Network, Wires, name_ports
 from hardware.simulated.network.protocol import Nccl
 from harness.rules import Count, NonNegative, Positive
 
@@ -51,8 +51,7 @@ class SharedCard(Network):
         """Return `device<i>.out` and `device<i>.in` inside hosts, `host<i>.up` and `host<i>.down` between them."""
         hosts = self.hosts(num_devices)
         num_hosts = int(hosts[-1]) + 1
-        names = [f"device{i}.{port}" for port in ("out", "in") for i in range(num_devices)]
-        names += [f"host{i}.{port}" for port in ("up", "down") for i in range(num_hosts)]
+        names = name_ports("device", num_devices, ("out", "in")) + name_ports("host", num_hosts)
         counts = [num_devices, num_devices, num_hosts, num_hosts]
         latency_s = np.repeat([self.inside_latency_s, 0.0, self.latency_s, 0.0], counts)
         bandwidth = np.repeat(2 * [self.inside_bandwidth_bytes_per_s] + 2 * [self.reached_bytes_per_s], counts)

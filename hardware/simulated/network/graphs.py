@@ -6,14 +6,12 @@ from typing import Any
 
 def is_edge(edge: Any) -> bool:
     """Return whether a setting is a list [one end, other end, latency in s, bytes/s] with valid numbers."""
-    return (
-        isinstance(edge, list)
-        and len(edge) == 4
-        and all(isinstance(end, str) for end in edge[:2])
-        and all(isinstance(number, (int, float)) for number in edge[2:])
-        and edge[2] >= 0
-        and edge[3] > 0
-    )
+    if not isinstance(edge, list) or len(edge) != 4:
+        return False
+    start, end, latency_s, bytes_per_s = edge
+    has_names = isinstance(start, str) and isinstance(end, str)
+    has_numbers = isinstance(latency_s, (int, float)) and isinstance(bytes_per_s, (int, float))
+    return has_names and has_numbers and latency_s >= 0 and bytes_per_s > 0
 
 
 def find_shortest_paths(source: str, directed: list[tuple]) -> dict[str, tuple[str, ...]]:

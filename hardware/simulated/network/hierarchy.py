@@ -26,7 +26,7 @@ def hierarchical_all_reduce(hosts: np.ndarray, payload_bytes: float) -> Plan:
         return _plan_through_first_ranks(len(hosts), groups, payload_bytes)
     (size,) = sizes
     inside = _plan_rings(len(hosts), groups, payload_bytes / size, size - 1)
-    rails = [np.array([group[i] for group in groups]) for i in range(size)]
+    rails = list(np.stack(groups, axis=1))  # rail i has the i-th rank of every host
     between = _plan_rings(len(hosts), rails, payload_bytes / size / len(groups), 2 * (len(groups) - 1))
     return plans.one_by_one(len(hosts), inside, between, inside)
 
@@ -56,9 +56,8 @@ def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes:
     for axis in (2, 1, 0):
         size = mesh.shape[axis]
         payload_bytes /= size
-        outward.append(
-            _plan_rings(len(hosts), list(np.moveaxis(mesh, axis, -1).reshape(-1, size)), payload_bytes, size - 1)
-        )
+        groups = list(np.moveaxis(mesh, axis, -1).reshape(-1, size))
+        outward.append(_plan_rings(len(hosts), groups, payload_bytes, size - 1))
     levels = {"reduce_scatter": outward, "all_gather": outward[::-1], "all_reduce": outward + outward[::-1]}
     return plans.one_by_one(len(hosts), *levels[kind])
 

@@ -83,9 +83,10 @@ def count_bus_bytes(kind: str, num_ranks: int, payload_bytes: float) -> float:
 
 def select_timings(measured: Sequence[Timings], kind: str, num_hosts: int, num_ranks: int) -> list[Timings]:
     """Return the timings that apply to a group, one for each number of ranks, in ascending order."""
-    tables = [table for table in measured if (table.num_hosts > 1) == (num_hosts > 1) and table.kind in (kind, *RINGS)]
-    if kind not in RINGS:
-        tables = [table for table in tables if table.kind == kind] or tables
+    same_reach = [table for table in measured if (table.num_hosts > 1) == (num_hosts > 1)]
+    tables = [table for table in same_reach if table.kind in (kind, *RINGS)]
+    if kind not in RINGS and any(table.kind == kind for table in tables):
+        tables = [table for table in tables if table.kind == kind]
     if tables and num_hosts > 1:
         counts = {table.ranks_per_host for table in tables}
         per_host = min((count for count in counts if count * num_hosts >= num_ranks), default=max(counts))
@@ -102,9 +103,9 @@ def interpolate_timings(
     """Return the result of `Timings.split_time` for a group of this many ranks."""
     log_ranks = np.log([table.num_ranks for table in selected])
     latencies_s, rates = zip(*(table.split_time(payload_bytes, assumed_s) for table in selected), strict=True)
-    return float(np.interp(np.log(num_ranks), log_ranks, latencies_s)), float(
-        np.interp(np.log(num_ranks), log_ranks, rates)
-    )
+    latency_s = float(np.interp(np.log(num_ranks), log_ranks, latencies_s))
+    rate = float(np.interp(np.log(num_ranks), log_ranks, rates))
+    return latency_s, rate
 
 
 class MeasuredPlans:

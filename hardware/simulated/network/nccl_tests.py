@@ -53,7 +53,7 @@ def read_timings(path: Path) -> list[Timings]:
         UserError: if there is no table, or one that does not say what was measured.
     """
     times_by_group: dict[tuple[str, int, int], dict[float, list[float]]] = defaultdict(lambda: defaultdict(list))
-    files = sorted(file for file in path.rglob("*") if file.is_file()) if path.is_dir() else [path]
+    files = sorted(filter(Path.is_file, path.rglob("*"))) if path.is_dir() else [path]
     for file in files:
         for test in _split_tests(_read_text(file)):
             _check_test(test, file)
@@ -64,10 +64,11 @@ def read_timings(path: Path) -> list[Timings]:
     if not times_by_group:
         fix = f"name the output of any of {', '.join(_KINDS)}"
         raise UserError(f"measured.collectives={path} has no table of nccl-tests on several GPUs: {fix}")
-    return [
-        Timings(*group, sorted(times_s), [median(times_s[size]) for size in sorted(times_s)])
-        for group, times_s in sorted(times_by_group.items())
-    ]
+    timings = []
+    for group, times_s in sorted(times_by_group.items()):
+        sizes_bytes = sorted(times_s)
+        timings.append(Timings(*group, sizes_bytes, [median(times_s[size]) for size in sizes_bytes]))
+    return timings
 
 
 def _read_text(file: Path) -> str:
@@ -86,7 +87,8 @@ def _join_rows(text: str) -> Iterator[str]:
     for line in (_LOG.sub("", raw_line) for raw_line in text.splitlines()):
         start = _ROW_START.search(line)
         results = _RESULT.findall(line, start.end() if start else 0)
-        if pieces and (start or len(pieces) > 2 or any(pattern.search(line) for pattern in (_NAME, _RANK, _HEADER))):
+        is_heading = any(pattern.search(line) for pattern in (_NAME, _RANK, _HEADER))
+        if pieces and (start or len(pieces) > 2 or is_heading):
             yield " ".join(pieces)
             pieces = []
         if start and len(results) < 2:
@@ -105,8 +107,11 @@ def _split_tests(text: str) -> Iterator[_Test]:
         name = _NAME.search(line)
         rank = _RANK.search(line)
         header = _HEADER.search(line)
-        if (test.rows and (name or rank or header)) or (rank and int(rank["rank"]) in test.ranks):
-            yield from [test] if test.rows else []
+        ends_table = test.rows and (name or rank or header)
+        repeats_rank = rank and int(rank["rank"]) in test.ranks
+        if ends_table or repeats_rank:
+            if test.rows:
+                yield test
             test = _Test()
         if rank:
             test.ranks[int(rank["rank"])] = rank
@@ -116,8 +121,10 @@ def _split_tests(text: str) -> Iterator[_Test]:
             test.header = header[0]
         elif test.header:
             row = (_ROW_WITH_ROOT if "root" in test.header else _ROW).search(line)
-            test.rows += [row] if row and int(row["count"]) and float(row["time"]) else []
-    yield from [test] if test.rows else []
+            if row and int(row["count"]) and float(row["time"]):
+                test.rows.append(row)
+    if test.rows:
+        yield test
 
 
 def _check_test(test: _Test, file: Path) -> None:

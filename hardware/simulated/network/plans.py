@@ -36,6 +36,7 @@ step-synchronous program of matching sends and receives; a greater depth pipelin
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from itertools import permutations
 
 import numpy as np
 
@@ -92,9 +93,8 @@ class Plan:
             routed_s: the latency of each transfer's route, shape (transfers,).
         """
         waits_for_acks = (payload_bytes > self.window_bytes) & (routed_s > 0)
-        most = np.where(
-            waits_for_acks, self.window_bytes / self.efficiency / np.where(waits_for_acks, 2 * routed_s, 1.0), np.inf
-        )
+        round_trip_s = np.where(waits_for_acks, 2 * routed_s, 1.0)
+        most = np.where(waits_for_acks, self.window_bytes / self.efficiency / round_trip_s, np.inf)
         if self.gap_s:
             return np.where(payload_bytes > 0, np.minimum(most, payload_bytes / self.efficiency / self.gap_s), most)
         return most
@@ -210,8 +210,7 @@ def pairwise_all_to_all(num_ranks: int, payload_bytes: float) -> Plan:
         payload_bytes: the size of what one rank holds.
     """
     part = payload_bytes / num_ranks
-    steps = [step((i, (i + k) % num_ranks, part) for i in range(num_ranks)) for k in range(1, num_ranks)]
-    return Plan(num_ranks, tuple((step, 1) for step in steps))
+    return _plan_shifts(num_ranks, range(1, num_ranks), part)
 
 
 def unequal_all_to_all(parts: np.ndarray) -> Plan:
@@ -241,7 +240,7 @@ def at_once(plan: Plan) -> Plan:
 def direct_all_to_all(num_ranks: int, payload_bytes: float) -> Plan:
     """Return the plan in which every rank sends all its parts at once."""
     part = payload_bytes / num_ranks
-    pairs = ((i, j, part) for i in range(num_ranks) for j in range(num_ranks) if i != j)
+    pairs = ((i, j, part) for i, j in permutations(range(num_ranks), 2))
     return Plan(num_ranks, ((step(pairs), 1),) if num_ranks > 1 else ())
 
 
@@ -253,8 +252,7 @@ def direct_all_gather(num_ranks: int, payload_bytes: float) -> Plan:
 def dissemination_barrier(num_ranks: int) -> Plan:
     """Return the plan in which rank i notifies rank i + 2^k at step k."""
     reaches = [2**k for k in range((num_ranks - 1).bit_length())]
-    steps = [step((i, (i + reach) % num_ranks, 0.0) for i in range(num_ranks)) for reach in reaches]
-    return Plan(num_ranks, tuple((step, 1) for step in steps))
+    return _plan_shifts(num_ranks, reaches, 0.0)
 
 
 def direct_gather(num_ranks: int, payload_bytes: float, root: int = 0) -> Plan:
@@ -302,6 +300,14 @@ def reverse(plan: Plan) -> Plan:
 def one_by_one(num_ranks: int, *parts: Plan) -> Plan:
     """Return the plan that runs several plans of the same ranks one after the other."""
     return Plan(num_ranks, tuple(row for plan in parts for row in plan.rounds))
+
+
+def _plan_shifts(num_ranks: int, distances: Iterable[int], part_bytes: float) -> Plan:
+    """Return a plan with one step for each distance, in which rank i sends `part_bytes` to rank i + distance."""
+    rounds = []
+    for distance in distances:
+        rounds.append((step((i, (i + distance) % num_ranks, part_bytes) for i in range(num_ranks)), 1))
+    return Plan(num_ranks, tuple(rounds))
 
 
 def _plan_ring(num_ranks: int, payload_bytes: float, num_steps: int) -> Plan:

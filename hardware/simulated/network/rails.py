@@ -40,7 +40,11 @@ def rings(hosts: np.ndarray) -> list[list[int]]:
     num_rings = min(map(len, groups))
     if 1 in (num_rings, len(groups)):
         return [list(range(len(hosts)))]
-    return [[rank for group in groups for rank in [*group[first:], *group[:first]]] for first in range(num_rings)]
+    ring_ranks: list[list[int]] = [[] for _ in range(num_rings)]
+    for first, ring in enumerate(ring_ranks):
+        for group in groups:
+            ring.extend(group[first:] + group[:first])
+    return ring_ranks
 
 
 def edges(paths: list[list[int]]) -> tuple[np.ndarray, np.ndarray, np.ndarray]:

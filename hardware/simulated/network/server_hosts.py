@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import numpy as np
 from typing_extensions import override
 
-from hardware.simulated.network.base import Network, Wires
+from hardware.simulated.network.base import Network, Wires, name_ports
 
 # TCP between two processes of one host; assumed, as in conf/hardware/sim_cpu.yaml.
 LOOPBACK_LATENCY_S = 1.0e-5
@@ -30,7 +30,8 @@ class WithServers(Network):
         """Return the device of `network` whose links each rank uses, shape (num_ranks,)."""
         if self.have_own_hosts:
             per_host = getattr(self.network, "devices_per_host", 1)
-            further_hosts = -(-self.servers.start // per_host) + np.arange(num_ranks - self.servers.start)
+            num_worker_hosts = (self.servers.start + per_host - 1) // per_host
+            further_hosts = num_worker_hosts + np.arange(num_ranks - self.servers.start)
             return np.append(np.arange(self.servers.start), per_host * further_hosts)
         hosts = self.network.hosts(self.servers.start)
         workers_by_host = [np.flatnonzero(hosts == host) for host in np.unique(hosts)[: len(self.servers)]]
@@ -72,7 +73,7 @@ class WithServers(Network):
             hops = outer.route(devices[sources], devices[destinations])
             return np.column_stack([loopback, np.where(loopback[:, None] < 0, hops, -1)])
 
-        names = [f"server{number}.{port}" for port in ("out", "in") for number in range(count)]
+        names = name_ports("server", count, ("out", "in"))
         bytes_per_s = LOOPBACK_BYTES_PER_S
         remote_devices = devices[hosts != hosts[0]]
         if len(remote_devices):  # a host reaches itself no more slowly than it reaches the next one

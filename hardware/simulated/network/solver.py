@@ -3,7 +3,10 @@
 (Bertsekas, Gallager, Data Networks, 1992, section 6.5.2: progressive filling.) A *job* is one plan in flight; its ranks
 follow the rule in plans.py. A *transfer* flows over the links of its route until its last byte has left, then travels
 for its latency. When transfers begin or leave, the rates of those that share a link with them, directly or through
-others, are solved again, once per instant; no other transfer is considered. `s` is the `State` of arrays.py.
+others, are solved again, once per instant; no other transfer is considered.
+
+`s` is the `State` of arrays.py, `t` an index into `s.transfers`, and `slot` an index into `s.ranks`. A rank's *prefix*
+is the number of its first steps whose transfers have all arrived.
 """
 
 import numpy as np
@@ -37,7 +40,7 @@ _NEW_RANK = np.zeros(1, RANK)
 
 
 @njit(cache=True, nogil=True)
-def run(state, until_s):
+def run(state, until_s):  # noqa: C901 - the compiled event loop
     """Advance until ranks have ended, the next event is later than `until_s`, or an array is too small."""
     s = borrowed(state)
     while True:
@@ -244,6 +247,7 @@ def _is_broken(s, send):
 
 @inlined
 def _attach(s, t, send):
+    """Put a transfer at the head of the list of each link on its route, and count its bytes there."""
     hops = s.nodes.shape[1]
     for hop in range(send.hops):
         index = s.routes[send.route + hop]
@@ -264,6 +268,7 @@ def _attach(s, t, send):
 
 @inlined
 def _detach(s, t):
+    """Take a transfer out of the list of each link on its route."""
     hops = s.nodes.shape[1]
     transfer = s.transfers[t]
     for hop in range(transfer.hops):
@@ -337,7 +342,7 @@ def _collect_component(s, link):
 
 
 @inlined
-def _fill_rates(s, num_links, num_members):
+def _fill_rates(s, num_links, num_members):  # noqa: C901 - a compiled inner loop
     """Determine the rates by progressive filling: repeatedly, the link with the least to offer settles its transfers.
 
     Transfers that cannot use that much get the most they can, and leave the rest to others.
@@ -388,6 +393,7 @@ def _settle_rate(s, transfer, rate):
 
 @inlined
 def _set_rates(s, num_members):
+    """Apply the new rates, and move each changed transfer in the heap to the time at which its last byte leaves."""
     for i in range(num_members):
         transfer = s.transfers[s.members[i]]
         if transfer.new_rate != transfer.rate:

@@ -6,14 +6,14 @@ Links are directed and named after a host and a port, or after their two ends: `
 from collections import Counter
 from dataclasses import dataclass
 from itertools import pairwise
-from math import prod
+from math import ceil, prod
 from operator import itemgetter
 from typing import Annotated, Any, ClassVar
 
 import numpy as np
 from typing_extensions import override
 
-from hardware.simulated.network.base import GroupedNetwork, Network, Wires
+from hardware.simulated.network.base import GroupedNetwork, Network, Wires, name_ports
 from hardware.simulated.network.graphs import find_shortest_paths, is_edge
 from harness.errors import UserError, require
 from harness.rules import Count, NonNegative, Positive, Within, optional
@@ -42,9 +42,8 @@ class Switch(Network):
         """Return the links `host<i>.up` and `host<i>.down`."""
         latency_s = np.repeat([self.latency_s, 0.0], num_devices)
         bandwidth = np.full(2 * num_devices, self.bandwidth_bytes_per_s)
-        return Wires(
-            _name_ports("host", num_devices), latency_s, bandwidth, lambda a, b: np.stack([a, num_devices + b], 1)
-        )
+        names = name_ports("host", num_devices)
+        return Wires(names, latency_s, bandwidth, lambda a, b: np.stack([a, num_devices + b], 1))
 
 
 @dataclass(frozen=True)
@@ -76,18 +75,17 @@ class Torus(Network):
         size = prod(self.shape)
         rule = f"must have room for {num_devices} ranks, workers and servers (or take fewer hardware.num_workers)"
         require(size >= num_devices, "hardware.network.shape", rule, self.shape)
-        directions = [f"{dimension}{sign}" for dimension in range(len(self.shape)) for sign in "+-"]
-        names = [f"host{host}.{direction}" for direction in directions for host in range(size)]
+        names = []
+        for dimension in range(len(self.shape)):
+            names += name_ports("host", size, (f"{dimension}+", f"{dimension}-"))
         latency_s = np.full(len(names), self.latency_s)
         bandwidth = np.full(len(names), self.bandwidth_bytes_per_s)
         return Wires(names, latency_s, bandwidth, self._route)
 
     def _route(self, sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
         size = prod(self.shape)
-        position, target = (
-            np.array(np.unravel_index(sources, self.shape)),
-            np.array(np.unravel_index(destinations, self.shape)),
-        )
+        position = np.array(np.unravel_index(sources, self.shape))  # (dimensions, transfers)
+        target = np.array(np.unravel_index(destinations, self.shape))
         hops = [np.empty((len(sources), 0), np.int64)]
         for dimension, length in enumerate(self.shape):
             ahead = (target[dimension] - position[dimension]) % length
@@ -130,7 +128,7 @@ class FatTree(GroupedNetwork):
         """Return the links `host<i>.up`, `host<i>.down`, `leaf<i>.up` and `leaf<i>.down`."""
         leaf_of = self._group_servers(np.arange(num_devices) // self.hosts_per_leaf, self.server_leaf)
         num_leaves = int(leaf_of.max()) + 1
-        names = _name_ports("host", num_devices) + _name_ports("leaf", num_leaves)
+        names = name_ports("host", num_devices) + name_ports("leaf", num_leaves)
         leaf_bandwidth = self.bandwidth_bytes_per_s * self.hosts_per_leaf / self.oversubscription
         bandwidth = np.repeat([self.bandwidth_bytes_per_s, leaf_bandwidth], [2 * num_devices, 2 * num_leaves])
 
@@ -170,8 +168,8 @@ class Rails(Network):
 
     def wires(self, num_devices: int) -> Wires:
         """Return `device<i>.out` and `device<i>.in` inside hosts, `card<i>.up` and `card<i>.down` between them."""
-        slots = -(-num_devices // self.devices_per_host) * self.devices_per_host
-        names = [f"device{i}.{port}" for port in ("out", "in") for i in range(slots)] + _name_ports("card", slots)
+        slots = ceil(num_devices / self.devices_per_host) * self.devices_per_host  # the devices of whole hosts
+        names = name_ports("device", slots, ("out", "in")) + name_ports("card", slots)
         latency_s = np.repeat([self.inside_latency_s, 0.0, self.latency_s, 0.0], slots)
         inside, outside = self.inside_bandwidth_bytes_per_s, self.bandwidth_bytes_per_s
         bandwidth = np.repeat([inside, inside, outside, outside], slots)
@@ -179,7 +177,8 @@ class Rails(Network):
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
             per_host = self.devices_per_host
             relay = sources // per_host * per_host + destinations % per_host  # source's host, destination's rail
-            same_host, same_device = sources // per_host == destinations // per_host, relay == sources
+            same_host = sources // per_host == destinations // per_host
+            same_device = relay == sources
             return np.stack(
                 [
                     np.where(same_device, -1, sources),
@@ -235,9 +234,11 @@ class Sites(GroupedNetwork):
         inside = self.inside_latency_s, self.inside_bandwidth_bytes_per_s
         rails = Rails({}, {}, self.devices_per_host, *inside, self.latency_s, self.bandwidth_bytes_per_s)
         slots = self._find_slots(num_devices)
-        local, sites = rails.wires(int(slots[-1]) + 1), self.sites(num_devices)
-        first_site_link, num_sites = len(local.names), int(sites.max()) + 1
-        names = local.names + [f"site{site}.{port}" for port in ("up", "down") for site in range(num_sites)]
+        local = rails.wires(int(slots[-1]) + 1)
+        sites = self.sites(num_devices)
+        first_site_link = len(local.names)
+        num_sites = int(sites.max()) + 1
+        names = local.names + name_ports("site", num_sites)
         latency_s = np.append(local.latency_s, np.repeat([self.site_latency_s, 0.0], num_sites))
         bandwidth = np.append(local.bandwidth_bytes_per_s, np.full(2 * num_sites, self.site_bandwidth_bytes_per_s))
 
@@ -296,7 +297,7 @@ class Star(GroupedNetwork):
         """Return the links `host<i>.up`, `host<i>.down`, `site<i>.up` and `site<i>.down`."""
         sites = len(self.up_bytes_per_s)
         site_of = self._group_servers(np.arange(num_devices) % sites, self.server_site)
-        names = _name_ports("host", num_devices) + _name_ports("site", sites)
+        names = name_ports("host", num_devices) + name_ports("site", sites)
         latency_s = np.concatenate([np.full(2 * num_devices, self.latency_s), self.latencies_s, self.latencies_s])
         hosts = np.full(2 * num_devices, self.bandwidth_bytes_per_s)
         bandwidth = np.concatenate([hosts, self.up_bytes_per_s, self.down_bytes_per_s])
@@ -335,7 +336,9 @@ class Edges(Network):
             require(is_edge(edge), "hardware.network.edges", rule, edge)
             twins = [other for other in self.edges if set(other[:2]) == set(edge[:2])]
             require(len(twins) == 1, "hardware.network.edges", "must name each pair of ends once", twins)
-        names = Counter(f"{a}-{b}" for end, other, *_ in self.edges for a, b in ((end, other), (other, end)))
+        names = Counter[str]()
+        for a, b, *_ in self.edges:
+            names.update([f"{a}-{b}", f"{b}-{a}"])
         name, times = max(names.items(), key=itemgetter(1), default=("", 1))
         rule = "must have ends that give each link, named one-other, a name of its own"
         require(times == 1, "hardware.network.edges", rule, name)
@@ -357,7 +360,7 @@ class Edges(Network):
 
         These are `device<i>.out` and `device<i>.in`, or one `host<i>` that the workers of a host share.
         """
-        num_hosts = -(-num_devices // self.devices_per_host)
+        num_hosts = ceil(num_devices / self.devices_per_host)
         directed = [(a, b, *cost) for a, b, *cost in self.edges] + [(b, a, *cost) for a, b, *cost in self.edges]
         inside = {f"host{host}": self.inside_latency_s for host in range(num_hosts)}
         if self.inside_per_device:
@@ -390,7 +393,3 @@ class Edges(Network):
             return table
 
         return Wires(names, np.array(latency_s), np.array(bandwidth), route)
-
-
-def _name_ports(kind: str, count: int) -> list[str]:
-    return [f"{kind}{i}.{port}" for port in ("up", "down") for i in range(count)]

@@ -26,11 +26,11 @@ def binomial_broadcast_at_once(num_ranks: int, payload_bytes: float, root: int =
     """
     rounds = []
     for hops in range((num_ranks - 1).bit_length()):
-        pairs = [
-            (i, i + reach) for i in range(num_ranks) if i.bit_count() == hops for reach in _list_reaches(num_ranks)
-        ]
-        rows = [(a, b) for a, b in pairs if a < b - a and b < num_ranks]
-        rounds.append((step(((a + root) % num_ranks, (b + root) % num_ranks, payload_bytes) for a, b in rows), 1))
+        senders = [i for i in range(num_ranks) if i.bit_count() == hops]
+        pairs = []
+        for i in senders:
+            pairs += [(i, i + reach) for reach in _list_reaches(num_ranks) if i < reach < num_ranks - i]
+        rounds.append((step(((a + root) % num_ranks, (b + root) % num_ranks, payload_bytes) for a, b in pairs), 1))
     return Plan(num_ranks, tuple(rounds))
 
 
@@ -93,6 +93,7 @@ def double_tree(num_ranks: int, payload_bytes: float, num_chunks: int) -> Plan:
 
 
 def _list_reaches(num_ranks: int) -> list[int]:
+    """Return the powers of two below `num_ranks`, which are the distances that transfers cover."""
     return [2**k for k in range((num_ranks - 1).bit_length())]
 
 
@@ -131,12 +132,11 @@ def _find_heights(parents: dict[int, int]) -> dict[int, int]:
 def recursive_doubling(num_ranks: int, payload_bytes: float) -> Plan:
     """Return the plan in which every rank exchanges the whole payload with the ranks at distance 1, 2, 4, ...
 
-    >>> [one.payload_bytes.tolist() for one in recursive_doubling(3, 8.0).make_steps()]
+    >>> [one.payload_bytes.tolist() for one in recursive_doubling(3, 8.0).steps()]
     [[8.0], [8.0, 8.0], [8.0]]
     """
-    return _plan_exchanges(
-        num_ranks, payload_bytes, [(2**k, payload_bytes) for k in range(_count_inner_ranks(num_ranks).bit_length() - 1)]
-    )
+    exchanges = [(distance, payload_bytes) for distance in _list_reaches(_count_inner_ranks(num_ranks))]
+    return _plan_exchanges(num_ranks, payload_bytes, exchanges)
 
 
 def halving_doubling(num_ranks: int, payload_bytes: float) -> Plan:
