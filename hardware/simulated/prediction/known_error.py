@@ -63,7 +63,7 @@ _SERVERS_OVER_TCP = _make_error(-0.36, -0.02, 0.16, "nine published steps of Byt
 _CONVOLUTION_GPUS = ("V100", "A100", "H100", "H200", "4090")  # parts of their names
 _TRANSFORMER = "transformer"
 _CONVOLUTIONAL = "convolutional"
-_HOST_FRAC = 0.2  # of a step in which the device waits for its host, from which the host's speed decides
+_HOST_FRAC = 0.2  # the host's speed decides if the device waits for it in more than this fraction of a step
 _SLOW_BYTES_PER_S, _SLOW_LATENCY_S = 1e10, 1e-4  # the measured runs had the links of a cluster for training
 
 
@@ -90,9 +90,10 @@ def find_unchecked(program: Program, period: float, has_slow_links: bool) -> lis
 
 def find_beyond_dense(program: Program) -> list[Feature]:
     """Return the features by which a run's step differs from that of a dense model in 16 bits."""
+    splits_context = any(axis.name == "context" and axis.size > 1 for axis in program.preflight.axes)
     features = {
         Feature.FLOAT8: bool(program.preflight.float8),
-        Feature.CONTEXT_PARALLELISM: any(axis.name == "context" and axis.size > 1 for axis in program.preflight.axes),
+        Feature.CONTEXT_PARALLELISM: splits_context,
         Feature.EXPERTS: program.problem.is_fake and bool(experts_in(model_to_look_at(program.problem))),
     }
     return [feature for feature, applies in features.items() if applies]
@@ -103,7 +104,8 @@ def classify_model(program: Program) -> str:
     modules = list(model_to_look_at(program.problem).modules())
     if any("attention" in type(module).__name__.lower() for module in modules):
         return _TRANSFORMER
-    return _CONVOLUTIONAL if any(isinstance(module, nn.Conv2d) for module in modules) else ""
+    has_convolutions = any(isinstance(module, nn.Conv2d) for module in modules)
+    return _CONVOLUTIONAL if has_convolutions else ""
 
 
 class Cluster(NamedTuple):
@@ -142,11 +144,12 @@ def known_error(
     """
     gpu_names = {device.gpu.name if device.kernels and device.gpu else "" for device in devices}
     is_split = any(axis.size > 1 and not axis.own_batches for axis in axes)
-    error: KnownError | str
-    if set(unchecked) == {Feature.REPLICAS, Feature.SLOW_LINKS} and model == _CONVOLUTIONAL and cluster.uses_tcp:
+    is_convolutional_over_tcp = model == _CONVOLUTIONAL and cluster.uses_tcp
+    error: KnownError | str  # a text names what none of the measured runs had
+    if set(unchecked) == {Feature.REPLICAS, Feature.SLOW_LINKS} and is_convolutional_over_tcp:
         return {"predicted/error_basis": "unknown: of separate replicas, only a few steps of gossip were checked"}
     is_published = set(unchecked) - {Feature.SERVERS_LIKE_BYTEPS} == {Feature.SLOW_LINKS}
-    if unchecked and not (is_published and model == _CONVOLUTIONAL and cluster.uses_tcp):
+    if unchecked and not (is_published and is_convolutional_over_tcp):
         error = " or ".join(unchecked)
     elif len(gpu_names) > 1 or "" in gpu_names:
         error = "such devices"
@@ -181,7 +184,9 @@ def _find_for_transformers(gpu: str, is_split: bool, beyond: Sequence[Feature], 
         return "the preset of these GPUs"
     if cluster.has_step:
         return _GIVEN_STEP
-    return _HOPPER if is_hopper else MODEL_PARALLEL if is_split else DATA_PARALLEL
+    if is_hopper:
+        return _HOPPER
+    return MODEL_PARALLEL if is_split else DATA_PARALLEL
 
 
 def _find_for_convolutions(gpu: str, cluster: Cluster, has_servers: bool) -> KnownError | str:

@@ -20,17 +20,18 @@ def add_prediction(simulation: PredictedSimulation, network: Network, program: P
     workers = [place for place in simulation.places if place.rank < num_workers]
     for place in workers:
         place.steps.sent.cut()
-    servers = range(num_workers, num_workers + program.algorithm.servers())
+    server_ranks = range(num_workers, num_workers + program.algorithm.servers())
+    server_steps = {place.rank: place.steps for place in simulation.places if place.rank in server_ranks}
     predicted = Predicted(
-        {place.rank: place.steps for place in workers},
-        [place.finish_s for place in workers],
-        machine.num_ranks,
-        samples,
-        machine.compute_of,
-        {place.rank: place.steps for place in simulation.places if place.rank in servers},
-        simulation.symmetry,
-        is_slow(network.wires(machine.num_ranks), simulation.traffic()),
-        Cluster(
+        steps={place.rank: place.steps for place in workers},
+        finish_s=[place.finish_s for place in workers],
+        num_ranks=machine.num_ranks,
+        samples=samples,
+        device_of=machine.compute_of,
+        servers=server_steps,
+        symmetry=simulation.symmetry,
+        has_slow_links=is_slow(network.wires(machine.num_ranks), simulation.traffic()),
+        cluster=Cluster(
             num_hosts=len(set(machine.fabric.hosts.tolist())),
             uses_tcp=isinstance(machine.fabric.protocol, NcclOverTcp),
             has_step=machine.compute_factor is not None,

@@ -29,7 +29,7 @@ class PredictedSimulation(Simulation):
         is_asynchronous, has_rounds: see `PredictedPlace`.
 
     Attributes:
-        symmetry: that of the ranks, if only the first rank of each class is simulated; None if all are.
+        symmetry: the ranks' symmetry, if only the first rank of each class is simulated; None if all are.
         classes: for each rank, the simulated rank that stands for it.
     """
 
@@ -59,8 +59,10 @@ class PredictedSimulation(Simulation):
         """Run the simulated ranks, and fail afterwards if they do not show the time of all ranks."""
         super().run_lives(lives, look, stop)
         links = self.machine.fabric.links
-        if self.failure is None and isinstance(links, CollapsedLinks) and (doubt := links.verdict()):
-            self.failure = CannotCollapse(doubt)
+        if self.failure is None and isinstance(links, CollapsedLinks):
+            doubt = links.verdict()
+            if doubt:
+                self.failure = CannotCollapse(doubt)
 
     @override
     def reports(self) -> list[WorkerReport]:
@@ -85,9 +87,10 @@ def build_prediction(
         symmetry: if given, only the first rank of each of its classes is simulated.
         replays: whether the devices can record repeated work and replay it.
     """
-    fabric = (
-        build_fabric(hardware, name_of) if symmetry is None else _build_collapsed_fabric(hardware, name_of, symmetry)
-    )
+    if symmetry is None:
+        fabric = build_fabric(hardware, name_of)
+    else:
+        fabric = _build_collapsed_fabric(hardware, name_of, symmetry)
     paces = build_paces(hardware, fabric, seed, num_servers)
     machine = build_machine(hardware, fabric, paces, num_servers)
     accelerator = TapedDevice if replays else StreamDevice

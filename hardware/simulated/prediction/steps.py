@@ -38,8 +38,8 @@ class Steps:
 
     Attributes:
         begins: a signal for the beginning of each step.
-        sent: what it has sent before its first step, and in each.
-        reports: those of a server.
+        sent: what the rank has sent before its first step, and in each step.
+        reports: the rank's calls of `observe`, if it is a server.
     """
 
     def __init__(self, device: Device, sent: SentLog | None = None) -> None:
@@ -83,7 +83,7 @@ class Predicted:
         samples: samples of a step, over all workers.
         device_of: returns the description of a rank's device.
         servers: the steps of the algorithm's servers, by rank.
-        symmetry: that of the ranks, if not all were simulated.
+        symmetry: the ranks' symmetry, if not all were simulated.
         has_slow_links: whether bytes have passed a link that is slower than those of the measured runs.
     """
 
@@ -106,9 +106,8 @@ class Predicted:
             return metrics | {"predicted/unknown": str(reason)}
         if not times:
             return {}
-        metrics |= (
-            times | self._compute_fractions(windows, program) | self._compute_rates(times["predicted/step_s"], program)
-        )
+        metrics |= times | self._compute_fractions(windows, program)
+        metrics |= self._compute_rates(times["predicted/step_s"], program)
         unchecked = find_unchecked(program, times.get("predicted/period", 1), self.has_slow_links)
         devices = list(map(self.device_of, self.steps))
         host_frac = metrics["predicted/host_frac"]
@@ -137,7 +136,7 @@ class Predicted:
         return windows, times if step_s > 0 else {}
 
     def _time_rounds(self, program: Program) -> tuple[list[Window], dict[str, Any]]:
-        """Return the same for a server's rounds. The first period is left out, and the last, which the budget cuts."""
+        """Return the windows and times of a server's rounds, without the first period and the last, which is cut."""
         rounds = program.preflight.rounds
         period = program.preflight.period or 1
         assert rounds is not None
@@ -164,9 +163,8 @@ class Predicted:
         """Return how the workers spent their time."""
         spans_s = [window.end_s - window.begin_s for window in windows]
         if program.algorithm.synchronous:  # stages of a pipeline begin and end their steps at different times
-            spans_s = [max(window.end_s for window in windows) - max(window.begin_s for window in windows)] * len(
-                windows
-            )
+            common_s = max(window.end_s for window in windows) - max(window.begin_s for window in windows)
+            spans_s = [common_s] * len(windows)
         splits = [steps.split(window) for steps, window in zip(self.steps.values(), windows, strict=True)]
 
         def average_fraction(name: str) -> float:
@@ -176,7 +174,7 @@ class Predicted:
             "predicted/compute_frac": min(1.0, average_fraction("compute_s")),
             "predicted/exposed_comm_frac": average_fraction("exposed_s"),
             "predicted/bubble_frac": max(0.0, average_fraction("idle_s")),  # rounding
-            "predicted/host_frac": round(average_fraction("issuing_s"), 12) + 0.0,
+            "predicted/host_frac": round(average_fraction("issuing_s"), 12) + 0.0,  # adding 0.0 clears a negative zero
         }
 
     def _compute_rates(self, step_s: float, program: Program) -> dict[str, float]:
@@ -199,17 +197,16 @@ class Predicted:
         kinds = getattr(memory, "kinds", {})
         kinds = kinds and kinds | {"activations": memory.peak_bytes - sum(kinds.values())}
         metrics = {f"predicted/memory/{kind}_bytes": nbytes for kind, nbytes in kinds.items()}
-        metrics["predicted/peak_memory_bytes_max"] = max(
-            steps.device.memory.peak_bytes for steps in self.steps.values()
-        )
+        peaks_bytes = [steps.device.memory.peak_bytes for steps in self.steps.values()]
+        metrics["predicted/peak_memory_bytes_max"] = max(peaks_bytes)
         if self.servers:
             rank = max(self.servers, key=lambda rank: self.servers[rank].device.memory.peak_bytes)
             metrics["predicted/server_memory_bytes_max"] = peak_bytes = self.servers[rank].device.memory.peak_bytes
             if (server_bytes := self.device_of(rank).memory_bytes) is not None:
                 metrics["predicted/server_free_bytes"] = int(server_bytes) - peak_bytes
-        return metrics | (
-            {} if capacity_bytes is None else {"predicted/memory/free_bytes": int(capacity_bytes) - memory.peak_bytes}
-        )
+        if capacity_bytes is not None:
+            metrics["predicted/memory/free_bytes"] = int(capacity_bytes) - memory.peak_bytes
+        return metrics
 
     @property
     def _fullest(self) -> int:

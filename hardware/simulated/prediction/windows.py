@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from hardware.simulated.prediction.steps import Steps
 
 GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
-MOST_STEPS, MOST_WORK = 1200, 600  # unless a worker would take more, or the simulated ranks together would run more
+MOST_STEPS = 1200  # no run is repeated if a worker would take more steps than this
+MOST_WORK = 600  # nor if the simulated ranks together would do the work of more steps than this
 STATISTICS = 1e-4  # bytes per parameter, up to which a payload is taken for statistics
 REPLAYED_WORK = 0.03  # the host's time for a replayed step, as a fraction of that for one that is run
 
@@ -56,7 +57,7 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
     """Return the period that the algorithm states, or else the one that its steps show.
 
     Args:
-        steps: those of each simulated worker.
+        steps: the steps of each simulated worker.
 
     Raises:
         Unknown: if there is neither.
@@ -65,9 +66,8 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
         return program.preflight.period
     count = min(len(worker.begins) for worker in steps)
     first = min(program.preflight.startup_steps, max(0, count - 1))
-    sent = [
-        worker.sent.steps[first + 1 : len(worker.begins) + 1] for worker in steps
-    ]  # entry 0 precedes the first step
+    # Entry 0 of a log precedes the first step.
+    sent = [worker.sent.steps[first + 1 : len(worker.begins) + 1] for worker in steps]
     groups = groups_in(step for rank_steps in sent for step in rank_steps)
     if symmetry is not None:
         groups = [_add_translations(group[0], symmetry) for group in groups]
@@ -85,10 +85,13 @@ def period_of(steps: Sequence["Steps"], program: Program, num_ranks: int, symmet
 def _find_common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> int | None:
     if is_synchronous:
         return find_period(list(zip(*sent, strict=False)))
-    periods = [
-        find_period([step.size_bytes for step in rank_steps]) for rank_steps in sent
-    ]  # peers may be drawn at random
-    return None if None in periods else int(np.lcm.reduce([period or 1 for period in periods]))
+    periods = []
+    for rank_steps in sent:
+        period = find_period([step.size_bytes for step in rank_steps])  # only sizes, since peers may be drawn at random
+        if period is None:
+            return None
+        periods.append(period or 1)
+    return int(np.lcm.reduce(periods))
 
 
 def _add_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
@@ -130,12 +133,11 @@ def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program
     step_samples = program.algorithm.count_batch_samples(program.problem) * batches
     steps = program.budget_samples // step_samples
     more_steps = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
-    steps_run = max(1, steps * metrics["predicted/simulated_ranks"] - metrics["sim/replayed_steps"])
+    simulated_ranks = metrics["predicted/simulated_ranks"]
+    steps_run = max(1, steps * simulated_ranks - metrics["sim/replayed_steps"])
     step_cost = REPLAYED_WORK if metrics["sim/replayed_steps"] else 1
-    if (
-        more_steps > MOST_STEPS
-        or steps_run + step_cost * (more_steps * metrics["predicted/simulated_ranks"] - steps_run) > MOST_WORK
-    ):
+    work = steps_run + step_cost * (more_steps * simulated_ranks - steps_run)  # in steps that are run, and not replayed
+    if more_steps > MOST_STEPS or work > MOST_WORK:
         return None
     budget = min(more_steps * step_samples, program.most_samples)
     return replace(program, budget_samples=budget, milestones=[budget])

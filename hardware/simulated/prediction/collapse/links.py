@@ -190,16 +190,16 @@ class CollapsedLinks:
     def _check_hosts(self, siblings: np.ndarray) -> None:
         """Refuse symmetric groups that lie differently on hosts, for which a library would choose different plans."""
         for name, places in (("hosts", self._hosts[siblings]), ("sites", self._sites[siblings])):
-            first = (
-                (places[:, :, None] == places[:, None, :]).argmax(2)
-                if places.shape[1] <= 64
-                else _find_first_on_host(places)
-            )
+            if places.shape[1] <= 64:
+                first = (places[:, :, None] == places[:, None, :]).argmax(2)  # equals `_find_first_on_host`
+            else:
+                first = _find_first_on_host(places)
             if (first != first[0]).any():
                 groups = f"symmetric groups, such as {siblings[0].tolist()[:4]} ..."
                 raise CannotCollapse(f"collapse: {groups}, are placed differently on {name}: {HINT}")
 
     def _prepare(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> _Prepared:
+        """Reduce a plan to one transfer for all symmetric ones if that is possible, else solve all its siblings."""
         classes = self._symmetry.classes[devices]
         simulated = devices[classes == devices]
         everyone = self._symmetry.translated(simulated[:, None], np.arange(self._symmetry.size)[None, :])
@@ -325,7 +325,8 @@ class _Gathered:
             self._left[owner] -= 1
         if not any(self._left):
             self._judge(self._number, self._taken_s)
-        if finished := sorted({owner for owner in owners if not self._left[owner]}):
+        finished = sorted({owner for owner in owners if not self._left[owner]})
+        if finished:
             self._ended(np.array(finished))
 
 
@@ -342,7 +343,7 @@ class _Quiet:
 
 def _put_side_by_side(plan: Plan, times: int) -> Plan:
     """Return the plan in which this many groups carry out the given one at the same time."""
-    shifts = np.repeat(np.arange(times) * plan.num_ranks, [1] * times)
+    shifts = np.arange(times) * plan.num_ranks  # the first rank of each group
 
     def repeat_step(step: Step) -> Step:
         sources = (shifts[:, None] + step.sources).ravel()

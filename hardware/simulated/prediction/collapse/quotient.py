@@ -59,7 +59,7 @@ class LinkKinds:
         rows = np.repeat(np.arange(len(together)), together.shape[1])
         links = together.ravel()
         first = self.first.copy()
-        while True:
+        while True:  # spread the lowest link of each row to the others, until nothing changes
             least = np.full(len(together), len(first))
             np.minimum.at(least, rows, first[links])
             joined = first.copy()
@@ -92,11 +92,8 @@ def quotient(plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires,
     if not all(transfers is not None and transfers.join(kinds) for transfers in rounds):
         return None
     ranks = np.unique(symmetry.classes[siblings])
-    tables = [
-        transfers.sends(np.searchsorted(ranks, symmetry.classes), kinds)
-        for transfers in rounds
-        if transfers is not None
-    ]
+    index = np.searchsorted(ranks, symmetry.classes)
+    tables = [transfers.sends(index, kinds) for transfers in rounds if transfers is not None]
     if any(table is None for table in tables):
         return None
     return _assemble_quotient(plan, ranks, [table for table in tables if table is not None])
@@ -127,12 +124,14 @@ class _Transfers:
         sources = siblings[:, step.sources].ravel()
         destinations = siblings[:, step.destinations].ravel()
         payload_bytes = np.tile(step.payload_bytes, len(siblings))
+        # Transfers are of one kind if they are equal once their source is moved to the first rank of its class.
         elements = symmetry.elements[sources]
         offsets = symmetry.moved_back(destinations, elements)
         kind = symmetry.classes[sources] * symmetry.num_ranks + offsets
         order = np.lexsort((elements, kind))
         if len(order) % symmetry.size:
             return None
+        # Each kind must have one transfer for every translation, all with the same payload, hops and latency.
         order = order.reshape(-1, symmetry.size)
         grid = kind[order]
         alike = (grid == grid[:, :1]).all() and (elements[order] == np.arange(symmetry.size)).all()
@@ -202,6 +201,7 @@ class _Table:
 
 
 def _assemble_quotient(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Quotient:
+    """Join the tables of a plan's rounds into the program of the ranks that represent all."""
     num_ranks = len(ranks)
     rounds = []
     expect = []

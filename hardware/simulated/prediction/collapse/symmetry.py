@@ -42,9 +42,8 @@ class Symmetry:
     def __init__(self, axes: Sequence[Axis], steps: Sequence[int] | None = None) -> None:
         self.axes = tuple(axes)
         self._shape = tuple(axis.size for axis in axes)
-        self._steps = np.array(
-            [step if axis.alike else axis.size for axis, step in zip(axes, steps or [1] * len(axes), strict=True)]
-        )
+        steps = steps or [1] * len(axes)
+        self._steps = np.array([step if axis.alike else axis.size for axis, step in zip(axes, steps, strict=True)])
         self._moves = tuple(int(count) for count in np.array(self._shape) // self._steps)  # along each axis
         self.num_ranks = prod(self._shape)
         self.size = prod(self._moves)
@@ -144,14 +143,15 @@ class Symmetry:
 
 
 def joined(axes: Sequence[Axis]) -> list[Axis]:
-    """Return a mesh in which symmetric axes that continue another are one with it, so that rings over both repeat.
+    """Merge each symmetric axis that continues another one into it, so that rings over both axes repeat.
 
     >>> [each.size for each in joined([Axis(2, alike=True), Axis(4, alike=True, continues=True), Axis(3)])]
     [8, 3]
     """
     merged = list[Axis]()
     for axis in axes:
-        if merged and axis.continues and axis.alike and merged[-1].alike:
+        follows_symmetric_axis = bool(merged) and merged[-1].alike
+        if follows_symmetric_axis and axis.continues and axis.alike:
             merged[-1] = replace(merged[-1], size=merged[-1].size * axis.size)
         else:
             merged.append(axis)
@@ -165,8 +165,8 @@ def keeping(symmetry: Symmetry, hosts: np.ndarray, *sites: np.ndarray) -> Symmet
     for position, axis in enumerate(symmetry.axes):
         strides = prod(later.size for later in symmetry.axes[position + 1 :])
         place = ranks // strides % axis.size
-        divisors = [step for step in range(1, axis.size + 1) if axis.size % step == 0] if axis.alike else [axis.size]
-        for step in divisors:
+        divisors = [step for step in range(1, axis.size + 1) if axis.size % step == 0]
+        for step in divisors if axis.alike else [axis.size]:  # take the smallest move that keeps hosts and sites whole
             moved = ranks + ((place + step) % axis.size - place) * strides
             if all(_is_one_to_one(labels, labels[moved]) for labels in (hosts, *sites)):
                 steps.append(step)

@@ -78,7 +78,7 @@ class Blocks:
                     block.forward = Block(self, block)
 
     def accumulate(self, parameter: Any, like: Like, matmul_s: float | None) -> None:
-        """Do with a complete gradient what autograd's AccumulateGrad does."""
+        """Store or add a parameter's complete gradient and call its hooks, as autograd's AccumulateGrad does."""
         player = self.player
         earlier = parameter.grad
         hooks = parameter._post_accumulate_grad_hooks
@@ -101,7 +101,7 @@ class Blocks:
 
 
 def _is_plain(parameter: Any) -> bool:
-    """Return whether a parameter is a leaf whose gradient no hook of others sees before it is accumulated."""
+    """Return whether a parameter is a leaf, and has no hook but ours that sees its gradient before accumulation."""
     hooks = parameter._backward_hooks
     return parameter.is_leaf and (not hooks or list(hooks.values()) == [end_before])
 
@@ -133,13 +133,11 @@ class Block:
         blocks = self.blocks
         forward = self.__wrapped__
         is_free = blocks.player.device.engine.current.uncharged
-        if blocks.called is None or is_free or not args or torch._C._current_graph_task_id() != -1:
+        is_in_backward = torch._C._current_graph_task_id() != -1
+        if blocks.called is None or is_free or not args or is_in_backward:
             return forward(*args, **kwargs)
-        parameters = [
-            parameter
-            for owner, name in self._slots
-            if (parameter := owner[name]) is not None and parameter.requires_grad
-        ]
+        in_slots = [owner[name] for owner, name in self._slots]
+        parameters = [parameter for parameter in in_slots if parameter is not None and parameter.requires_grad]
         end_before(args, list(kwargs.values()))
         may_replay = blocks.replays and blocks.may_replay and not watchers.must_see_operators()
         recorded = self._find_recording(args, kwargs, parameters) if may_replay else ""
@@ -157,6 +155,7 @@ class Block:
         return _Output.apply(_Replayed.apply(args[0], blocks.anchor, call), call)
 
     def _find_recording(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
+        """Return the recording of an equal call, which is made now if there is none, or why there can be none."""
         library = self.blocks.library
         position = self.blocks.player.position
         if type(args[0]) is not FakeTensor or not all(map(_is_plain, parameters)):
@@ -174,13 +173,8 @@ class Block:
             watchers.collected() is None,
             *[module.training for module in self._modules],
         )
-        key = (
-            self._number,
-            Like.of(args[0]),
-            other_arguments,
-            modes,
-            *[(parameter.shape, parameter.dtype) for parameter in parameters],
-        )
+        parameter_types = [(parameter.shape, parameter.dtype) for parameter in parameters]
+        key = self._number, Like.of(args[0]), other_arguments, modes, *parameter_types
         if key not in library.passes or (key in library.by_position and (key, self._positions) not in library.passes):
             with positions_read(self._module) as readers:
                 recorded = self._record_dry_run(args, kwargs, parameters)

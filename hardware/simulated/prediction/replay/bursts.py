@@ -29,7 +29,7 @@ class _Run(NamedTuple):
 
 
 class _Exchange(NamedTuple):
-    """The call of a collective, or if `alone` is None the wait for it."""
+    """The call of a collective. If `alone` is None, it is the wait for that collective instead."""
 
     issued_s: float
     collective: Collective
@@ -97,7 +97,7 @@ class Burst:
         computed = stream.computing.add
         account = device.account
         ends_s = dict[Collective, float]()
-        lane_s = 0.0
+        lane_s = 0.0  # the end of the last collective, before which the next one cannot begin
         other_streams = [other for other in device.kernels._streams if other is not stream]
         device.kernels._streams[stream] = None  # so that the kernels of other streams find these
         for step in self._steps:
@@ -116,7 +116,7 @@ class Burst:
                 continue
             issued_s, collective, alone = step
             now_s = max(stream.end_s, host_s + issued_s)
-            if alone is None:
+            if alone is None:  # the wait for a collective, and not its call
                 stream.behind_s = max(stream.behind_s, end_s := ends_s[collective])
                 stream._make_up()
                 stream._waited(max(stream.end_s, now_s), end_s)
@@ -135,7 +135,7 @@ class Burst:
 def compiled(
     entries: Sequence[Entry], launch_s: float, alone: Callable[[Collective], Alone | None] | None
 ) -> list[Burst | Entry]:
-    """Return the entries with bursts in place of those that bursts can hold.
+    """Return the entries, with each stretch of one stream's work that a burst can hold replaced by a burst.
 
     Args:
         alone: returns what a collective takes alone; None if collectives stay entries.
@@ -144,7 +144,10 @@ def compiled(
     compiled_entries: list[Burst | Entry] = []
     for (fits, _), group in groupby(entries, lambda entry: (isinstance(entry, kinds), entry.stream)):
         stretch = list(group)
-        compiled_entries += [Burst(stretch, launch_s, alone or (lambda _: None))] if fits else stretch
+        if fits:
+            compiled_entries.append(Burst(stretch, launch_s, alone or (lambda _: None)))
+        else:
+            compiled_entries += stretch
     return compiled_entries
 
 
@@ -164,10 +167,10 @@ def _are_alone(entries: Sequence[Entry], alone: Callable[[Collective], Alone | N
             if any(collective.group != entry.collective.group for collective in pending):
                 return False
             pending.add(entry.collective)
-        elif isinstance(entry, Wait) and entry.collective in pending:
+        elif isinstance(entry, Wait):
+            if entry.collective not in pending:
+                return False
             pending.remove(entry.collective)
-        elif isinstance(entry, Wait) or (
-            pending and (not isinstance(entry, Charge) or entry.stream not in busy_streams)
-        ):
+        elif pending and not (isinstance(entry, Charge) and entry.stream in busy_streams):
             return False
     return all(alone(collective) is not None for collective in collectives)

@@ -42,23 +42,22 @@ class TapedMemory(DeviceMemory):
         super().__init__()
         self.recording: Recording | None = None
         self.kinds: dict[str, int] = {}
-        self._sorted_in = -1  # the step in which they were found
-        self.steps = 0  # that have begun
+        self._sorted_in = -1  # the step in which `kinds` was last found
+        self.steps = 0  # the number of steps that have begun
         self._kept: dict[int, int] = {}  # the sizes of the storages at the beginning of this step
 
     def sort(self, modules: Iterable[nn.Module]) -> None:
         """Find `kinds` at the end of a step's backward passes, when gradients are complete and activations gone."""
-        weights = [weight for module in modules for weight in module._parameters.values() if weight is not None]
+        weights = []
+        for module in modules:
+            weights += [weight for weight in module._parameters.values() if weight is not None]
+        leaves = [weight for weight in weights if weight.is_leaf]
         weight_keys = _collect_storage_keys(weights)
-        gradient_keys = _collect_storage_keys(weight.grad for weight in weights if weight.is_leaf)
-        state_bytes = sum(
-            nbytes for key, nbytes in self._kept.items() if key not in weight_keys and key not in gradient_keys
-        )
+        gradient_keys = _collect_storage_keys(leaf.grad for leaf in leaves)
+        state_bytes = sum(self._kept[key] for key in self._kept.keys() - weight_keys - gradient_keys)
         weights_bytes = sum(self._sizes.get(key, 0) for key in weight_keys)
         gradients_bytes = sum(self._sizes.get(key, 0) for key in gradient_keys)
-        if any(
-            weight.is_leaf and weight.requires_grad and weight.grad is None for weight in weights
-        ):  # FSDP has taken them
+        if any(leaf.requires_grad and leaf.grad is None for leaf in leaves):  # FSDP has taken the gradients
             gradients_bytes = max(0, self.now_bytes - weights_bytes - state_bytes)
         if self._sorted_in < self.steps or weights_bytes >= self.kinds["weights"]:  # before FSDP frees a stage
             self.kinds = {"weights": weights_bytes, "gradients": gradients_bytes, "optimizer": state_bytes}
@@ -131,7 +130,7 @@ class TapedDevice(StreamDevice):
     """An accelerator with a recorder.
 
     Attributes:
-        writing: the recording to which its calls go; None if there is none, or while it carries out one of them.
+        writing: the recording that gets the device's calls; None if there is none, or while a recorded call is running.
     """
 
     memory: TapedMemory

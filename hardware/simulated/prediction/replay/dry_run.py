@@ -1,8 +1,8 @@
 """Records the forward and the backward pass of a block on an input of its own, off the clock.
 
-In a real pass others decide how long the block's input, its output and their gradients live, and where the gradients of
-its parameters go. So the backward pass is recorded as tapes with handovers between them, at which the player does that
-with real tensors.
+In a real pass, code outside the block decides how long its input, its output and their gradients live, and where the
+gradients of its parameters go. So the backward pass is recorded as several tapes. At each *handover* between two of
+them, the player releases such a tensor or accumulates a gradient.
 """
 
 import random
@@ -24,10 +24,10 @@ from hardware.simulated.prediction.replay.player import Player
 from hardware.simulated.prediction.replay.tape import NotRepeatable, Recording, Tape
 from hardware.simulated.prediction.replay.tensors import Like, storage_key
 
-Release = (
-    int | Literal["output", "gradient"]
-)  # the block no longer needs its n-th input, its output or that one's gradient
-Handover = Release | tuple[int, Like, float | None]  # or a parameter's number, its complete gradient, and `matmul_s`
+# A tensor that the block no longer needs: its n-th input, its output, or the output's gradient.
+Release = int | Literal["output", "gradient"]
+# What happens between two tapes: a release, or a gradient is complete (parameter's number, gradient, `matmul_s`).
+Handover = Release | tuple[int, Like, float | None]
 
 
 @dataclass(eq=False)
@@ -71,9 +71,8 @@ class DryRun:
             NotRepeatable: if they leave something behind, or do what a tape cannot hold.
         """
         first_input = likes[0]
-        anchor = first_input._replace(
-            dtype=torch.float32, shape=torch.Size(), stride=(), storage_bytes=4, offset=0
-        ).new()
+        scalar = first_input._replace(dtype=torch.float32, shape=torch.Size(), stride=(), storage_bytes=4, offset=0)
+        anchor = scalar.new()  # the leaf at which the dry run's graph begins
         anchor.requires_grad_(first_input.requires_grad)
         with (
             self._player.device.recording(is_dry_run=True) as self._recording,
@@ -95,6 +94,7 @@ class DryRun:
     def _record_forward(
         self, forward: Callable[..., Any], likes: Sequence[Like], anchor: torch.Tensor
     ) -> tuple[BlockPass, Any]:
+        """Record the forward pass. Also return the scalar at which the backward pass begins; None if there is none."""
         inputs = _Ends.apply(anchor, partial(self._watch, 0, likes[0]), self._note_input_gradient)
         version = inputs._version
         recording = self._recording
@@ -118,19 +118,17 @@ class DryRun:
             dense = torch.empty(output.shape, dtype=output.dtype, device="meta")
             recorded.gradient = recorded.output._replace(stride=dense.stride(), offset=0, storage_bytes=dense.nbytes)
             scalar = Like.of(anchor).new
-            end = _Ends.apply(
-                output, scalar, partial(_make_ignoring_gradient, partial(self._watch, "gradient", recorded.gradient))
-            )
+            make_gradient = partial(self._watch, "gradient", recorded.gradient)
+            end = _Ends.apply(output, scalar, partial(_make_ignoring_gradient, make_gradient))
         del inputs, output
         recorded.saves = {name for name, storage in self._watched.items() if storage() is not None}
         recording.tape = Tape()
         return recorded, end
 
     def _backward(self, end: torch.Tensor, anchors: list[torch.Tensor], parameters: Sequence[torch.Tensor]) -> None:
-        hooks = [
-            parameter.register_hook(partial(self._note_parameter_gradient, number))
-            for number, parameter in enumerate(parameters)
-        ]
+        hooks = []
+        for number, parameter in enumerate(parameters):
+            hooks.append(parameter.register_hook(partial(self._note_parameter_gradient, number)))
         try:
             with torch.autocast("cpu", enabled=False):
                 torch.autograd.grad(end, [*anchors, *parameters], Like.of(end).new(), allow_unused=True)
@@ -139,6 +137,7 @@ class DryRun:
                 hook.remove()
 
     def _watch(self, name: Release, layout: Like) -> torch.Tensor:
+        """Return a new tensor that the tape does not count. The tape is cut when the tensor is freed."""
         tensor = layout.new()
         self._player.device.memory.seen(tensor)  # so that an operator that returns it does not allocate it
         self._recording.hand_over(storage_key(tensor))
@@ -162,6 +161,7 @@ class DryRun:
             raise NotRepeatable("the block returns a tensor that it did not allocate, or one tensor twice")
 
     def _cut(self, handover: Handover | None) -> None:
+        """During the backward pass, end the present tape with a handover and begin the next one."""
         if self._found is not None:
             self._found.backward.append((self._recording.tape, handover))
             self._recording.tape = Tape()

@@ -52,7 +52,7 @@ def matmul_s(gradient: torch.Tensor) -> float | None:
 
 
 def comes_from_matmul(gradient: torch.Tensor, seconds: float | None) -> torch.Tensor:
-    """Tell the meter what `matmul_s` has returned for the recorded gradient in whose place this one stands."""
+    """Tell the meter that a matmul of `seconds` has computed this gradient, as it did the recorded one; return it."""
     matmuls = REPLACEMENTS.thread.meter._matmuls
     matmuls.clear()
     if seconds is not None:

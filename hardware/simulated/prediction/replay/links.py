@@ -117,7 +117,8 @@ class ReservedLinks(CollapsedLinks):
     def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
         alone = self.alone(plan, devices) if self.reserves else None
         begin_s = self._env.now
-        if alone and alone.is_inside and devices.tobytes() not in self._shared and self._has_carried(plan, devices):
+        has_own_links = devices.tobytes() not in self._shared
+        if alone and alone.is_inside and has_own_links and self._has_carried(plan, devices):
             self.reserve(_NO_RANK, Counter([alone]), begin_s, begin_s + alone.taken_s)
             self._env.timeout(alone.taken_s).callbacks.append(lambda _: ended(_FIRST))
             return

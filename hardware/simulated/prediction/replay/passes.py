@@ -38,8 +38,8 @@ class ReplayedPasses(Repeats):
         self.replays_blocks = False
         self.replayed = 0
         self.steps = ReplayedSteps(self.player, blocks.replays)
-        self._done = (0, 0.0)
-        self._tapes: dict[Hashable, Tape | str] = {}  # or why there is none
+        self._done = (0, 0.0)  # the finished steps, and the finished fraction of the present one
+        self._tapes: dict[Hashable, Tape | str] = {}  # by owner and size of a micro-batch: a tape, or why there is none
 
     @property
     def steps_done(self) -> float:
@@ -65,9 +65,8 @@ class ReplayedPasses(Repeats):
             elif is_usual and key not in self._tapes:
                 with self.recording() as recording, self.running():
                     yield micro_batch
-                self._tapes[key] = recording.spoiled or (
-                    "it keeps tensors" if recording.tape.net_bytes else recording.tape
-                )
+                tape_or_reason = "it keeps tensors" if recording.tape.net_bytes else recording.tape
+                self._tapes[key] = recording.spoiled or tape_or_reason
             else:
                 with self.running():
                     yield micro_batch
@@ -122,9 +121,8 @@ class _ReplayedStage(StagePasses):
         is_usual = self._passes.blocks.replays and micro_batch > 0
         end_before()
         if part == "forward":
-            is_whole = "forward" in self._parts and not any(
-                isinstance(recorded, str) for recorded in self._parts.values()
-            )
+            is_spoiled = any(isinstance(recorded, str) for recorded in self._parts.values())
+            is_whole = "forward" in self._parts and not is_spoiled
             self._replayed[micro_batch] = is_usual and is_whole
             passes.replayed += is_usual and is_whole
         else:
@@ -132,11 +130,9 @@ class _ReplayedStage(StagePasses):
         if self._replayed[micro_batch]:
             return self._play(part)
         with passes.running(not self._splits_backward):  # a split backward pass walks through the graph of the blocks
-            return (
-                self._record(part, compute)
-                if is_usual and part not in self._parts
-                else _compute_and_end_kernel(compute)
-            )
+            if is_usual and part not in self._parts:
+                return self._record(part, compute)
+            return _compute_and_end_kernel(compute)
 
     def _record(self, part: str, compute: Callable[[], Result]) -> Result:
         with self._passes.recording() as recording:
@@ -174,4 +170,6 @@ def _describe_tensors(result: Any, recording: Recording) -> Any:
             recording.spoil("the pass returns a tensor that it did not allocate")
             return None
         return Like.of(result)
-    return tuple(_describe_tensors(part, recording) for part in result) if isinstance(result, tuple) else None
+    if isinstance(result, tuple):
+        return tuple(_describe_tensors(part, recording) for part in result)
+    return None

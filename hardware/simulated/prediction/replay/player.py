@@ -54,22 +54,23 @@ class Player:
         return next((number for number, listed in enumerate(self._world.pg_map) if listed is group), None)
 
     def meet(self, meet: Callable[..., dist.Work], group: SimulatedGroup, *arguments: Any, **options: Any) -> dist.Work:
-        """Record a call of `SimulatedGroup._meet`, which is `meet`."""
+        """Record a collective, and call it through `meet`, which is the original `SimulatedGroup._meet`."""
         call, _, kind, payload_bytes, *root = arguments
         end_before(call.inputs, call.outputs)
         position = self.position(group)
         if options or position is None or not call.is_fake:
             self.device.spoil(f"it calls {call}")
             return meet(group, *arguments, **options)
-        tensors = {name: [Like.of(tensor).new() for tensor in getattr(call, name)] for name in ("matched", "inputs")}
-        taped_call = replace(call, **tensors, outputs=(), factor=None)
+        matched = [Like.of(tensor).new() for tensor in call.matched]
+        inputs = [Like.of(tensor).new() for tensor in call.inputs]
+        taped_call = replace(call, matched=matched, inputs=inputs, outputs=(), factor=None)
         collective = Collective(position, taped_call, kind, payload_bytes, root[0] if root else 0)
         return self.device.start(collective, call.outputs, partial(meet, group, *arguments))
 
     def post(
         self, post: Callable[..., dist.Work], messages: Messages, sends: bool, tensor: Any, *rest: Any
     ) -> dist.Work:
-        """Record a call of `Messages.post_on`, which is `post`."""
+        """Record a send or a receive, and call it through `post`, which is the original `Messages.post_on`."""
         call = partial(post, messages, sends, tensor, *rest)
         recording = self.device.writing
         groups: Any = self._world.pg_map
@@ -77,7 +78,8 @@ class Player:
         if is_copied_in_background(tensor):
             self.device.spoil("it copies in the background")
             return call()
-        if recording is None or not recording.is_step or position is None or not values.is_fake(tensor):
+        is_recording_step = recording is not None and recording.is_step
+        if not is_recording_step or position is None or not values.is_fake(tensor):
             return call()  # the device spoils the recording
         return self.device.start(Message(position, (sends, Like.of(tensor).new(), *rest)), [tensor], call)
 
@@ -171,4 +173,5 @@ class Player:
             plan = fabric._plans.get(fabric.protocol, *key[1:], devices)
             self._alone_by_call[key] = fabric.links.alone(plan, devices) if len(devices) > 1 else None
         alone = self._alone_by_call[key]
-        return alone if alone and (alone.is_inside or self._fabric.links.is_long_run) else None
+        may_reserve = alone is not None and (alone.is_inside or self._fabric.links.is_long_run)
+        return alone if may_reserve else None

@@ -29,7 +29,9 @@ from harness.environment.importing import rare_full_collections
 
 def can_replay(compute: Compute) -> bool:
     """Return whether a device is an accelerator on which a block costs the same wherever it is in a backward pass."""
-    return isinstance(compute, Roofline) and compute.streams and not (compute.backward_start_s or compute.warm_up_s)
+    if not isinstance(compute, Roofline):
+        return False
+    return compute.streams and not (compute.backward_start_s or compute.warm_up_s)
 
 
 class Replay:
@@ -37,7 +39,7 @@ class Replay:
 
     Args:
         applies: whether tensors are fake, and `can_replay` holds.
-        replays: false runs all work, and only follows the passes.
+        replays: whether work is replayed. If not, all work is run, and the passes are only followed.
         reserves: see `Player`.
         rotates: see `CollapsedLinks.rotate`.
 
@@ -62,21 +64,20 @@ class Replay:
         if not self.applies or isinstance(failure, KeyboardInterrupt):
             return None
         if self.gave_up:
-            return Replay(True, False, rotates=self._rotates)
+            return Replay(applies=True, replays=False, rotates=self._rotates)
         if not isinstance(links := self._machine.fabric.links, ReservedLinks):
             return None
         if links.cannot_rotate:
             return Replay(True, self._replays, self._reserves, rotates=False)
-        return None if links.were_alone() else Replay(True, True, False, self._rotates)
+        return None if links.were_alone() else Replay(applies=True, replays=True, reserves=False, rotates=self._rotates)
 
     def samples_done(self, program: Program) -> int:
         """Return the samples of the finished steps, and those of the present one in proportion to its passes."""
         done = self._machine.counters["samples"]
         if not self.ranks:
             return done
-        step_samples = (
-            program.algorithm.batch_size * program.preflight.batch_of(0, program.workers(self._machine.num_ranks))[1]
-        )
+        batches = program.preflight.batch_of(0, program.workers(self._machine.num_ranks))[1]
+        step_samples = program.algorithm.batch_size * batches
         steps = sum(passes.steps_done for passes in self.ranks) / len(self.ranks)
         return min(program.budget_samples, max(done, int(step_samples * steps)))
 

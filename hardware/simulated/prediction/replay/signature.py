@@ -68,9 +68,8 @@ class Signature:
             layout = Like.of(thing)  # parameters may lie anywhere in one flat vector
             return layout._replace(offset=0, storage_bytes=0) if isinstance(thing, nn.Parameter) else layout
         if isinstance(thing, nn.Module):
-            return self._describe_module(thing, set()), *[
-                self.of(list(getattr(thing, name).values())) for name in _HOOKS
-            ]
+            content = self._describe_module(thing, set())
+            return content, *[self.of(list(getattr(thing, name).values())) for name in _HOOKS]
         if isinstance(thing, dist.ProcessGroup):
             return dist.ProcessGroup, self._position(thing), thing.size()
         if isinstance(thing, partial):
@@ -78,7 +77,8 @@ class Signature:
         if isinstance(thing, MethodType):
             return self.of((thing.__func__, thing.__self__))
         if isinstance(thing, FunctionType):
-            cells = [cell.cell_contents for cell in thing.__closure__ or () if not repr(cell).endswith("empty>")]
+            closure = thing.__closure__ or ()
+            cells = [cell.cell_contents for cell in closure if not repr(cell).endswith("empty>")]
             return thing.__code__, self.of((cells, thing.__defaults__, thing.__kwdefaults__))
         if isinstance(thing, torch.Tensor) or type(thing).__module__.startswith("torch.distributed"):
             raise NotRepeatable(f"it refers to a {type(thing).__name__}")
@@ -93,8 +93,8 @@ class Signature:
             kind = kind.__bases__[-1]
             names = [name for name in names if not name.startswith("__composable")]
         children = list(module._modules.values())  # the names of a Sequential's children are their positions
-        values = [children if name == "_modules" else vars(module)[name] for name in names]
-        return kind, *names, self.of(values)
+        attributes = vars(module) | {"_modules": children}
+        return kind, *names, self.of([attributes[name] for name in names])
 
 
 class _Same:

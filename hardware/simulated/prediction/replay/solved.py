@@ -1,4 +1,4 @@
-"""Links that solve a program once if it is alone, whereas `Links` knows the end only of those that run in lockstep."""
+"""Links that remember how long any program takes alone. `Links` knows that only for programs that run in lockstep."""
 
 from functools import cached_property
 
@@ -45,7 +45,7 @@ class SolvedLinks(Links):
         return self._solved[made]
 
     def count(self, made: Program, times: int) -> None:
-        """Add to the traffic that a program has run alone."""
+        """Count further runs of a program on idle links, which `carried` adds to the traffic."""
         self._counts[made] = self._counts.get(made, 0) + times
 
     @override

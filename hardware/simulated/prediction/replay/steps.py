@@ -19,7 +19,7 @@ class ReplayedSteps:
     """The equal steps of one rank.
 
     Args:
-        replays: false runs all of them.
+        replays: whether steps are replayed. If not, all are run.
 
     Attributes:
         replayed: the number of steps that were replayed.

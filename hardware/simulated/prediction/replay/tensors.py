@@ -34,10 +34,8 @@ class Like(NamedTuple):
 
     def is_laid_out_as(self, tensor: torch.Tensor) -> bool:
         """Return whether a tensor of this shape has these strides, where a stride matters."""
-        return all(
-            size == 1 or stride == other
-            for size, stride, other in zip(self.shape, self.stride, tensor.stride(), strict=True)
-        )
+        dimensions = zip(self.shape, self.stride, tensor.stride(), strict=True)
+        return all(size == 1 or stride == other for size, stride, other in dimensions)
 
 
 def storage_key(tensor: torch.Tensor) -> int:

@@ -1,4 +1,4 @@
-"""Serves what watches a forward pass besides the simulator. Most watchers must see each operator, so blocks are run.
+"""Supports dispatch modes and hooks that watch a forward pass. Most must see each operator, so no block is replayed.
 
 One kind need not: a dispatch mode with a `weakref.WeakSet` named `storages`, in which it collects what operators
 allocate (algorithms/parts/step/footprint.py). It gets one storage for all that a replayed block keeps.
@@ -25,7 +25,7 @@ def collected() -> weakref.WeakSet | None:
 
 
 def collected_bytes() -> int:
-    """Return the size of these storages."""
+    """Return the bytes of the storages that the innermost mode has collected; 0 if it collects none."""
     return sum(storage.nbytes() for storage in collected() or ())
 
 
