@@ -320,7 +320,7 @@ class CacheLines:
         memory = self._memory
         num_cores = len(self.native.cached)
         first = len(self.native.state)
-        count = -(-num_bytes // memory.line_bytes)
+        count = -(-num_bytes // memory.line_bytes)  # rounds up
         fresh = np.zeros(count, LINE)
         fresh["owner"] = num_cores + memory.homes(count, node)
         self.native = self.native._replace(state=np.concatenate([self.native.state, fresh]))

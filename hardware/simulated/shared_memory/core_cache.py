@@ -29,7 +29,7 @@ def empty(num_caches: int, cache_bytes: int, line_bytes: int) -> np.ndarray:
 def sets_of(num_lines: int, num_sets: int, line_bytes: int, seed: int) -> np.ndarray:
     """Return the set of each of this many consecutive lines, int64, shape (num_lines,)."""
     in_page = min(PAGE_BYTES // line_bytes, num_sets)
-    pages = np.random.default_rng(seed).integers(0, num_sets // in_page, -(-num_lines // in_page))
+    pages = np.random.default_rng(seed).integers(0, num_sets // in_page, -(-num_lines // in_page))  # rounds up
     return (pages[:, None] * in_page + np.arange(in_page)).ravel()[:num_lines]
 
 
@@ -129,7 +129,7 @@ class CoreCache:
         """Return how many lines of a model each sample of a kernel finds evicted, int64, shape (samples,)."""
         place = model.data_ptr(), model.nbytes
         if place not in self._models:
-            count = -(-model.nbytes // self._line_bytes)
+            count = -(-model.nbytes // self._line_bytes)  # rounds up
             self._models[place] = (
                 self._num_lines,
                 sets_of(count, self._cached.shape[1], self._line_bytes, self._num_lines),

@@ -53,7 +53,7 @@ class Landing(DispatchMode):
         return self._run_operator(func, args, kwargs)
 
     def _postpone_cast(self, args: tuple, kwargs: dict) -> torch.Tensor:
-        """Return a cast without suspending the rank. If it reads a shared model or follows one that does, it is due."""
+        """Cast without suspending the rank. Time it later if it reads a shared model, or follows a postponed cast."""
         is_due = any(self._casts or self._models.shares_storage(tensor) for tensor in _find_plain_tensors(args[0]))
         if self._engine.current.uncharged or not is_due:
             return _CAST(*args, **kwargs)

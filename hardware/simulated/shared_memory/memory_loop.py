@@ -146,7 +146,7 @@ def _begin_write(worker, row, touched, lines, values, additions, weights, locks,
 
 
 @njit(nogil=True, cache=True)
-def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantum, loaded, locks, ledger, costs):
+def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantum, loaded, locks, ledger, costs):  # noqa: C901 - the compiled event loop
     """Process the workers' events at `now_s` and before `until_s`, until the first chunk ends.
 
     Args:

@@ -205,12 +205,10 @@ class SharedModels:
         saved = 1.0 - self._memory.sequential_rows
         if self._sequential[rank] or kernel.row_data is None or len(samples) == 0:
             return row_s, nonzero_s - saved * own_s * self._sequential[rank]
-        private_frac, shared_frac = self._rows.visit(rank, kernel, samples, model_bytes)
-        uncached_frac = 1.0 - private_frac - shared_frac
+        private, shared = self._rows.visit(rank, kernel, samples, model_bytes)  # the fractions of rows in each cache
+        uncached = 1.0 - private - shared
         saved_s = saved * min(own_s, self._kernel_cost.nonzero_s)
-        return uncached_frac * row_s, uncached_frac * nonzero_s - saved_s * (
-            private_frac + shared_frac * self._memory.shared_cache_saves
-        )
+        return uncached * row_s, uncached * nonzero_s - saved_s * (private + shared * self._memory.shared_cache_saves)
 
     def totals(self) -> dict[str, Any]:
         """Return the counts of the kernels' updates so far, in the form that checkpoints store."""
