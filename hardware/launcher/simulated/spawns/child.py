@@ -30,7 +30,7 @@ _FETCHES_FILES = SimpleNamespace(duplicate_for_child=lambda file: file, DupFd=re
 
 @dataclass(frozen=True)
 class Child:
-    """A process that was started, and has not begun.
+    """A process that the script has started, and whose code has not run yet.
 
     Args:
         load: returns the process in the rank, and prepares the rank as its start method does.
@@ -100,7 +100,8 @@ class Child:
 
 
 def _unpickle_process(data: bytes) -> BaseProcess:
-    sys.modules["__main__"], file = ModuleType("__main__"), io.BytesIO(data)
+    sys.modules["__main__"] = ModuleType("__main__")
+    file = io.BytesIO(data)
     current = spawn.process.current_process()
     current._inheriting = True  # Python then refuses a script that starts processes while it is imported
     try:
@@ -124,6 +125,7 @@ def send_any_tensor() -> None:
 
 
 def _reduce_any_tensor(tensor: torch.Tensor) -> Any:
+    """Return the function that rebuilds a tensor in another process, and its arguments, as `pickle` expects."""
     attributes = type(tensor), tensor.device, tensor.requires_grad
     if values.state(tensor) != values.TRUE:
         return _rebuild_without_values, (tensor.shape, tensor.dtype, *attributes)
@@ -148,8 +150,6 @@ def _rebuild_on_device(data: bytes, kind: type, device: torch.device, requires_g
 
 
 def _restore_kind(kind: type, tensor: torch.Tensor, requires_grad: bool) -> torch.Tensor:
-    return (
-        torch.nn.Parameter(tensor, requires_grad)
-        if kind is torch.nn.Parameter
-        else tensor.requires_grad_(requires_grad)
-    )
+    if kind is torch.nn.Parameter:
+        return torch.nn.Parameter(tensor, requires_grad)
+    return tensor.requires_grad_(requires_grad)

@@ -42,7 +42,7 @@ def laid_out(
     rule = f"must be at most {MAX_RANKS}, since each is a process of this machine"
     require(len(nodes) <= MAX_RANKS, "the number of spawned ranks", rule, len(nodes))
     network: Any = hardware.network
-    if counts[1:] and counts[0] < getattr(network, "devices_per_host", 0):
+    if len(counts) > 1 and counts[0] < getattr(network, "devices_per_host", 0):
         network = replace(network, devices_per_host=counts[0])
     hardware = replace(hardware, num_workers=len(nodes), network=network)
     notes = []
@@ -53,13 +53,11 @@ def laid_out(
             "devices: the ranks were timed on several hosts"
         )
     rank_environments = environments(nodes, options.agent, restarts)
+    requested = [child for request in requests for child in request.children]
     children = []
-    for environment, child in zip(
-        rank_environments, (child for request in requests for child in request.children), strict=True
-    ):
+    for environment, child in zip(rank_environments, requested, strict=True):
         local_size = environment["LOCAL_WORLD_SIZE"]
         children.append(replace(child, variables={"LOCAL_WORLD_SIZE": local_size, **child.variables}))
-        environment["LOCAL_WORLD_SIZE"] = str(
-            max(int(local_size), num_gpus)
-        )  # the rank counts its GPUs before it begins
+        # The rank counts its GPUs by this variable before it begins, and then gets the child's value.
+        environment["LOCAL_WORLD_SIZE"] = str(max(int(local_size), num_gpus))
     return Layout(hardware, rank_environments, children, notes)

@@ -30,7 +30,8 @@ from harness.environment.system import SIGRTMAX
 
 _GO = SIGRTMAX - 2  # lets the main thread begin a spawn while it waits for something else, such as a queue
 _START = BaseProcess.start
-_LOOKS, _LOOK_S = 20, 0.05  # a spawn begins at the latest when no process has been started for so many looks
+_LOOKS = 20  # a spawn begins at the latest when this many checks in a row have found no new process
+_LOOK_S = 0.05  # seconds between two checks
 NOT_A_RANK = (
     "init_process_group in a process that is not a rank: only they are simulated, so start it with "
     "torch.multiprocessing.spawn, from a script that has made no process group"
@@ -95,7 +96,7 @@ class Parent:
         self.role.watch()
 
     def before_sleep(self, seconds: float) -> None:
-        """Give the ranks for which the script may be waiting their turn: spawned ones get as many host seconds."""
+        """Let ranks run for which a sleeping script may be waiting. Spawned ranks get `seconds` of host time."""
         if self.role.is_alone:
             self.role.waiting.note_sleep()
         if self._running and not spawning.has_peers():
@@ -161,6 +162,8 @@ class Parent:
             start(process)
 
     def _add_process(self, spawn: Spawn, process: BaseProcess) -> None:
+        """Call `process.start()` with a `Popen` that only packs the process as a child of the spawn."""
+
         def popen(process: BaseProcess) -> Handle:
             del process._Popen
             method = process._start_method or multiprocessing.get_start_method()
@@ -217,13 +220,12 @@ class Parent:
     def _is_for_all_nodes(self, function: Callable[..., Any], arguments: Sequence[Any]) -> bool:
         """Return whether the command line sets the number of ranks, or the script asks for its node."""
         options = self._options
-        if options.num_workers is not None or any(
-            "hardware.num_workers=" in override for override in options.overrides
-        ):
+        if options.num_workers is not None or any("hardware.num_workers=" in setting for setting in options.overrides):
             return True
         return self.role.waiting.knows_node or spawning.may_read_node(function, arguments)
 
     def _submit(self, spawn: Spawn) -> int:
+        """Send a spawn to the server, and return the number of ranks that the parents of earlier nodes have."""
         self._count += 1
         parents = self._parents or [self._engine.current.rank]
         node = parents.index(self._engine.current.rank)
@@ -238,7 +240,8 @@ class Parent:
             return 0
         store = RankStore(self._engine, space=f"spawn {self._count}")  # lets the other parents have their turns
         store.set(str(node), str(len(spawn.children)))
-        return sum(map(int, store.multi_get(list(map(str, range(num_nodes))))[:node]))
+        sizes = store.multi_get(list(map(str, range(num_nodes))))
+        return sum(map(int, sizes[:node]))
 
     def _charge_spawn(self, spawn: Spawn, ending: Ending) -> None:
         self._spawned_s += ending.end_s

@@ -104,7 +104,7 @@ class Server:
         self._records = memory_file("spawns")
 
     def submit(self, request: Request, own: Connection, other: Connection) -> None:
-        """Begin a spawn, in the process of a parent, which keeps one end of a connection and gives up the other."""
+        """Begin a spawn. A parent calls this with both ends of a connection, and the launcher gets the end `other`."""
         with closing(other):
             if not any(child.is_forked for child in request.children):
                 socket.send_fds(self._asks, [b"."], [other.fileno(), 1, 2])
@@ -157,7 +157,7 @@ class Server:
     def _fork_launcher(self, parts: Sequence[tuple[Request, Connection, list[int]]]) -> None:
         requests, connections, outputs = zip(*parts, strict=True)
         if not fork():
-            for number, file in enumerate(outputs[0], 1):
+            for number, file in enumerate(outputs[0], 1):  # the first parent's stdout and stderr
                 os.dup2(file, number)
             self._launch(requests, connections)
         for _, connection, files in parts:

@@ -81,7 +81,7 @@ class Spawn:
             self.children = []
             self._ended(self, message)
         else:
-            self.pids = message
+            self.pids = message  # the launcher sends these before its `Ending`
 
 
 class Handle:

@@ -47,9 +47,8 @@ class Regions:
             self.edges.append(torch.autograd._get_sequence_nr())
             try:
                 results = function(*arguments, **options)
-                local_tensors = (
-                    getattr(leaf, "_local_tensor", leaf) for leaf in tree_leaves(results) if torch.is_tensor(leaf)
-                )
+                outputs = filter(torch.is_tensor, tree_leaves(results))
+                local_tensors = (getattr(output, "_local_tensor", output) for output in outputs)  # of DTensors
                 self._meter.end_kernel(*(tensor for tensor in local_tensors if type(tensor) is torch.Tensor))
                 return results
             finally:

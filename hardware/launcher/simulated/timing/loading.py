@@ -101,14 +101,16 @@ class Loading:
             return
         loop = torch_private._MultiProcessingDataLoaderIter
         kinds = torch_private._DatasetKind
-        _wrap_method(torch_private._BaseDataLoaderIter, "__init__", self._begin)
-        for name in ("__init__", "_reset", "_try_put_index", "_process_data"):
-            _wrap_method(loop, name, getattr(self, f"_on_{name.strip('_')}"))
+        _wrap_method(torch_private._BaseDataLoaderIter, "__init__", self._note_unknown_loader)
+        _wrap_method(loop, "__init__", self._start_workers)
+        _wrap_method(loop, "_reset", self._reset_workers)
+        _wrap_method(loop, "_try_put_index", self._record_request)
+        _wrap_method(loop, "_process_data", self._wait_for_batch)
         create = kinds.create_fetcher
         patch(kinds, "create_fetcher", staticmethod(lambda *arguments: self._time_fetcher(create(*arguments))))
 
     def note_untimed(self) -> None:
-        """Note work outside torch's operators if it would matter. One rank does, since the figures of ranks differ."""
+        """Note work outside torch's operators if it would matter. Only rank 0 does, since ranks' figures differ."""
         if not self._untimed_s or self._engine.current.rank or self._engine.current.measure is not None:
             return
         batch_s = sorted(self._untimed_s)[len(self._untimed_s) // 2]
@@ -119,9 +121,11 @@ class Loading:
             )
 
     def _time_fetcher(self, fetcher: Any) -> Any:
-        """Return a fetcher of batches that measures them."""
+        """Let a fetcher measure its batches, and return it. In a worker it then returns each batch as a `Timed`."""
         global worker_clock
-        fetch, batch_number, is_worker = fetcher.fetch, -1, os.getpid() != self._pid
+        fetch = fetcher.fetch
+        batch_number = -1
+        is_worker = os.getpid() != self._pid
         if is_worker and not self._is_starting:
             return fetcher
         if is_worker:
@@ -133,7 +137,8 @@ class Loading:
 
         def fetch_and_time(indices: Any) -> Any:
             nonlocal batch_number
-            batch_number, began_s = batch_number + 1, virtual_s()
+            batch_number += 1
+            began_s = virtual_s()
             with _Stopwatch() if batch_number in _SAMPLED else nullcontext() as stopwatch:
                 batch = fetch(indices)
             timed_batch = Timed(batch, virtual_s() - began_s, stopwatch and stopwatch.seconds())
@@ -148,29 +153,30 @@ class Loading:
             self._untimed_s.append(timed.untimed_s / num_workers)
         return timed.batch
 
-    def _begin(self, begin: Callable, loop: Any, loader: Any) -> None:
+    def _note_unknown_loader(self, begin: Callable, loop: Any, loader: Any) -> None:
         begin(loop, loader)
         if loader.num_workers and not self._is_starting:
             note(f"loading was not timed: the workers of {type(loader).__name__} cost no virtual time")
 
-    def _on_init(self, init: Callable, loop: Any, loader: Any) -> None:
+    def _start_workers(self, init: Callable, loop: Any, loader: Any) -> None:
         self._is_starting = in_main_thread()
         try:
             init(loop, loader)
         finally:
             self._is_starting = False
 
-    def _on_reset(self, reset: Callable, loop: Any, *arguments: Any, **options: Any) -> None:
+    def _reset_workers(self, reset: Callable, loop: Any, *arguments: Any, **options: Any) -> None:
         self._workers[loop] = defaultdict(_Worker)
         reset(loop, *arguments, **options)
 
-    def _on_try_put_index(self, put: Callable, loop: Any) -> None:
+    def _record_request(self, put: Callable, loop: Any) -> None:
         task = loop._send_idx
         put(loop)
         if loop._send_idx > task:
             self._workers[loop][loop._task_info[task][0]].asked_s.append(self._engine.now_s())
 
-    def _on_process_data(self, process: Callable, loop: Any, data: Any, worker_id: int) -> Any:
+    def _wait_for_batch(self, process: Callable, loop: Any, data: Any, worker_id: int) -> Any:
+        """Sleep until a batch is ready. Its worker began it when it had the request and had ended its last batch."""
         worker = self._workers[loop][worker_id]
         asked_s = worker.asked_s.popleft()
         if isinstance(data, Timed) and in_main_thread():

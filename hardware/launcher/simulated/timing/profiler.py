@@ -49,7 +49,7 @@ class Profiler:
 
     def install(self) -> None:
         """Take the place of torch's recorder, permanently."""
-        activities = {ProfilerActivity.CPU, *([ProfilerActivity.CUDA] if self._device.streams else [])}
+        activities = {ProfilerActivity.CPU, ProfilerActivity.CUDA} if self._device.streams else {ProfilerActivity.CPU}
         patch_private = partial(patch, may_be_missing=True)  # only scripts that profile need these names
         patch_private(torch.autograd, "_supported_activities", lambda: set(activities))
         patch_private(torchs, "_supported_activities", lambda: set(activities))
