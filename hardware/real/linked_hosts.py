@@ -88,7 +88,8 @@ class LinkedHosts(Hardware):
     def check(self, num_servers: int = 0) -> list[str]:
         check_stragglers(self.stragglers, self.workers_offered)
         sharing = self._describe_oversubscription(num_servers)
-        return ([sharing] if sharing else []) + ([UNPINNED] if self.pinning and not may_pin() else [])
+        unpinned = UNPINNED if self.pinning and not may_pin() else ""
+        return [notice for notice in (sharing, unpinned) if notice]
 
     @override
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
@@ -120,9 +121,11 @@ class LinkedHosts(Hardware):
     @property
     def _crew(self) -> Crew:
         workers = self.workers_offered
-        anywhere = tuple(sorted({cpu for core in self._topology.cores for cpu in core.cpus}))
+        cpus = [self._topology.list_cpus()] * workers
+        if self.pinning:
+            cpus = [seat.cpus for seat in self._topology.seats(workers)]
         return Crew(
-            cpus=[seat.cpus for seat in self._topology.seats(workers)] if self.pinning else [anywhere] * workers,
+            cpus=cpus,
             nodes=[0] * workers,
             beneath=[(0,)],
             virtual=False,
@@ -145,8 +148,8 @@ class LinkedHosts(Hardware):
 
     def _facts(self) -> dict[str, Any]:
         crew = self._crew
-        pinning = [list(cpus) for cpus in crew.cpus] if self.pinning and may_pin() else None
-        return {"addresses": crew.addresses, "pinning": pinning}
+        is_pinned = self.pinning and may_pin()
+        return {"addresses": crew.addresses, "pinning": list(map(list, crew.cpus)) if is_pinned else None}
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -102,14 +102,9 @@ def _connect(router: str, host: int, namespace: str, links: Links) -> None:
     gateway = f"{host_address[:-1]}1"
     _configure(router, "ip", [f"link add {port} type veth peer name eth0 netns {namespace}"])
     _configure(router, "ip", [f"address add {gateway}/24 dev {port}", f"link set {port} up"])
-    segmentation = (
-        f"gso_max_size {links.packet_bytes}"  # tc would cut longer packets into frames, which takes processor time
-    )
-    _configure(
-        namespace,
-        "ip",
-        ["link set lo up", f"address add {host_address}/24 dev eth0", f"link set eth0 {segmentation} up"],
-    )
+    unsplit = f"gso_max_size {links.packet_bytes}"  # tc would cut longer packets into frames, which takes CPU time
+    commands = ["link set lo up", f"address add {host_address}/24 dev eth0", f"link set eth0 {unsplit} up"]
+    _configure(namespace, "ip", commands)
     _configure(namespace, "ip", [f"route add default via {gateway}"])
     # CUBIC mistakes the jitter of a busy machine for a full queue, and then uses a fraction of the link for seconds
     _set_ipv4_option(namespace, "tcp_congestion_control", "reno")
@@ -137,13 +132,10 @@ def _delay_packets(router: str, latency_s: float) -> Iterator[None]:
         name = delay_line.NAME
         # packets that come from the delay line go to their host; all other packets go to the delay line
         rules = [f"rule add pref 1 iif {name} lookup main", "rule add pref 2 lookup 2"]
-        _configure(
-            router, "ip", [f"link set {name} txqueuelen 10000 up", f"route add default dev {name} table 2", *rules]
-        )
-        for interface in (
-            "all",
-            name,
-        ):  # otherwise the kernel drops packets that do not arrive from their sender's port
+        commands = [f"link set {name} txqueuelen 10000 up", f"route add default dev {name} table 2", *rules]
+        _configure(router, "ip", commands)
+        # otherwise the kernel drops packets that do not arrive from their sender's port
+        for interface in ("all", name):
             _set_ipv4_option(router, f"conf/{interface}/rp_filter", "0")
         yield
     finally:

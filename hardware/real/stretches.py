@@ -61,7 +61,7 @@ class Stretches:
         self._seconds = 0.0  # and its run time
         self._ahead_samples = 0.0  # how many samples all queues should have together
         self._has_work = False  # whether some worker is not done with its last chunk
-        self._spare_workers = max(0, num_workers - len({cpu for cpus in run.crew.cpus for cpu in cpus}))
+        self._spare_workers = max(0, num_workers - len(set().union(*run.crew.cpus)))  # beyond one for each CPU
 
     def train(self, place: "ThreadPlace", job: KernelJob) -> int:
         """Run one worker's job to its end, and return the number of indices that it has visited.
@@ -111,6 +111,7 @@ class Stretches:
             raise
 
     def _open_lane(self, rank: int, job: KernelJob) -> None:
+        """Reset a worker's lane for a new job. The lane is the record that Python shares with its compiled code."""
         self._lanes[rank] = 0
         lane = self._lanes[rank]
         lane["advance"] = compile_advance().address

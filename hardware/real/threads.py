@@ -124,7 +124,8 @@ class _Run:
             for thread in started:
                 thread.join(max(0.0, deadline_s - time.perf_counter()))
         self.flag.close()
-        if stuck := [thread.name for thread in started if thread.is_alive()]:
+        stuck = [thread.name for thread in started if thread.is_alive()]
+        if stuck:
             self._give_up(", ".join(stuck))
         else:
             self.stretches.close()

@@ -151,8 +151,11 @@ class Torchrun(Hardware):
             card.cores.check_policy(self.pin_policy)
         unpinned = UNPINNED if self.pinning and not may_pin() else ""
         has_switch = self.backend == "gloo" and (self.tf32 is not None or self.cudnn_benchmark)
-        unused = "hardware.tf32 and hardware.cudnn_benchmark have no effect on CPUs: set hardware.backend=nccl"
-        notices = [notice for notice in (self._describe_oversubscription(), unpinned, unused * has_switch) if notice]
+        notices = [notice for notice in (self._describe_oversubscription(), unpinned) if notice]
+        if has_switch:
+            notices.append(
+                "hardware.tf32 and hardware.cudnn_benchmark have no effect on CPUs: set hardware.backend=nccl"
+            )
         return notices + self._note_shared_memory()
 
     @override
@@ -251,7 +254,8 @@ class Torchrun(Hardware):
                 )
         if not cuda.has_nccl():
             raise UserError(f"hardware.backend=nccl: this torch was built without NCCL: {ON_CPUS}")
-        shared = [ranks for ranks in together(str(card.device_id) for card in self._cards_on_gpus) if len(ranks) > 1]
+        ranks_by_device = together(str(card.device_id) for card in self._cards_on_gpus)
+        shared = [ranks for ranks in ranks_by_device if len(ranks) > 1]
         if shared:
             ranks = " and ".join(map(str, shared[0][:2]))
             raise UserError(
@@ -269,10 +273,12 @@ class Torchrun(Hardware):
         return []
 
     def _describe_oversubscription(self) -> str:
+        """Return a notice about the first host whose ranks need more cores than it has, or "" if there is none."""
         if self.backend == "nccl":
             return ""
         for ranks in together(card.machine for card in self._cards):
-            cores = {core.siblings or core.cpus for rank in ranks for core in self._cards[rank].cores.cores}
+            reported = [core for rank in ranks for core in self._cards[rank].cores.cores]
+            cores = {core.siblings or core.cpus for core in reported}  # each physical core counts once
             if len(ranks) * self.intra_op_threads > len(cores):
                 host = self._cards[ranks[0]].host
                 shared = "1 core" if len(cores) == 1 else f"{len(cores)} cores"
@@ -283,7 +289,8 @@ class Torchrun(Hardware):
         cards = self._cards
         crew = self._crew
         world = self._world
-        hosts = [{"name": cards[ranks[0]].host, "ranks": ranks} for ranks in together(card.machine for card in cards)]
+        ranks_by_host = together(card.machine for card in cards)
+        hosts = [{"name": cards[ranks[0]].host, "ranks": ranks} for ranks in ranks_by_host]
         facts: dict[str, Any] = {
             "launcher": world.launcher,
             "backend": self.backend,

@@ -36,7 +36,8 @@ class AsideGroup:
         world = dist.group.WORLD
         options.reduceOp = operation
         assert isinstance(world, MeteredGroup)
-        library = world.nccl if tensor.is_cuda and may_use_nccl and world.nccl else self._gloo
+        nccl = world.nccl if tensor.is_cuda and may_use_nccl else None
+        library = nccl or self._gloo
         staged = tensor.cpu() if library is self._gloo else tensor
         library.backend.allreduce([staged], options).wait()
         if staged is not tensor:

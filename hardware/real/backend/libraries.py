@@ -64,9 +64,8 @@ class Gloo(Library):
         gloo_options._timeout = timeout
         gloo_options._devices = [dist.ProcessGroupGloo.create_device(hostname=address)]
         store = dist.PrefixStore("gloo", options.store)
-        super().__init__(
-            dist.ProcessGroupGloo(store, options.group_rank, options.group_size, gloo_options), "gloo", options
-        )
+        backend = dist.ProcessGroupGloo(store, options.group_rank, options.group_size, gloo_options)
+        super().__init__(backend, "gloo", options)
         self._is_pair_on_network = options.group_size == 2 and address != LOOPBACK
 
     @override

@@ -27,7 +27,7 @@ class PauseFlag:
 
     def __init__(self, segment: Segment | None = None) -> None:
         self._segment = segment or Segment(24)
-        self._values = memoryview(self._segment.map()).cast("d")
+        self._values = memoryview(self._segment.map()).cast("d")  # `is_raised`, `stopped_s` and `probes_from`
 
     def __reduce__(self) -> tuple:
         return type(self), (self._segment,)

@@ -48,7 +48,7 @@ class _RobustMutex:
     def initialize(self) -> bool:
         """Create the mutex, and return whether the system has this kind. Some emulators lack it."""
         attributes = ctypes.byref(ctypes.c_int64())
-        return not (
+        return not (  # each call returns 0 if it succeeds
             _libc.pthread_mutexattr_init(attributes)
             or _libc.pthread_mutexattr_setpshared(attributes, _PROCESS_SHARED)
             or _libc.pthread_mutexattr_setrobust(attributes, _ROBUST)

@@ -14,7 +14,7 @@ import platform
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from math import prod
+from math import ceil, prod
 
 import numpy as np
 import torch
@@ -37,7 +37,7 @@ def allocate(shape: Sequence[int], dtype: torch.dtype, policy: str, nodes: Seque
     # a tensor has too few huge pages to interleave them evenly
     is_huge = size_bytes >= HUGE_BYTES // 32 and policy != "interleave"
     if is_huge:
-        size_bytes = -(-size_bytes // HUGE_BYTES) * HUGE_BYTES
+        size_bytes = ceil(size_bytes / HUGE_BYTES) * HUGE_BYTES
     pages = mmap.mmap(-1, size_bytes, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
     if is_huge and hasattr(mmap, "MADV_HUGEPAGE"):
         with suppress(OSError):  # this system has no huge pages
@@ -70,12 +70,14 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
     number = MBIND.get(_name_architecture())
     if number is None:
         return f"unproved: mbind is not known on {_name_architecture()}"
-    allowed_nodes = nodes if policy == "interleave" else [int(node) for node in policy.removeprefix("bind:").split(",")]
+    mode = MPOL_INTERLEAVE
+    if policy != "interleave":
+        mode = MPOL_BIND
+        nodes = [int(node) for node in policy.removeprefix("bind:").split(",")]
     mask = np.zeros(MASK_BITS // 64, dtype=np.uint64)
-    for node in allowed_nodes:
+    for node in nodes:
         mask[node // 64] |= np.uint64(1 << node % 64)
-    mode = MPOL_INTERLEAVE if policy == "interleave" else MPOL_BIND
-    length = -(-tensor.nbytes // mmap.PAGESIZE) * mmap.PAGESIZE
+    length = ceil(tensor.nbytes / mmap.PAGESIZE) * mmap.PAGESIZE
     # The kernel reads one bit less of the node mask than the given length (mbind(2), BUGS).
     arguments = (tensor.data_ptr(), length, mode, mask.ctypes.data, MASK_BITS + 1, 0)
     return _call(number, *arguments) or policy

@@ -52,7 +52,8 @@ class _Packer(pickle.Pickler):
         self.offset = offset
 
     def persistent_id(self, value: Any) -> Any:
-        if not isinstance(value, torch.Tensor) or value.layout != torch.strided or value.is_nested or not value.numel():
+        is_dense = isinstance(value, torch.Tensor) and value.layout == torch.strided and not value.is_nested
+        if not is_dense or not value.numel():
             return None
         tensor = value.detach().as_subclass(torch.Tensor).resolve_conj().resolve_neg()
         if _measure_span(tensor) > 4 * tensor.numel():  # a sparse view, such as a few columns of a large table

@@ -69,7 +69,7 @@ def round_up(count: int, multiple: int) -> int:
     >>> round_up(65, 64)
     128
     """
-    return -(-count // multiple) * multiple
+    return (count + multiple - 1) // multiple * multiple
 
 
 def _receive(handle: Any) -> Segment:

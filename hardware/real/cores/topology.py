@@ -4,6 +4,7 @@ Only the CPUs that this process may use count (`os.sched_getaffinity`). In a con
 than the machine has. Without that folder, as on macOS, every CPU counts as a core of one node.
 """
 
+import math
 from collections import Counter
 from collections.abc import Iterator, Set
 from dataclasses import dataclass, field, replace
@@ -82,6 +83,10 @@ class Topology:
         """The number of distinct physical cores, which several virtual sockets may share."""
         return len({core.cpus for core in self.cores})
 
+    def list_cpus(self) -> tuple[int, ...]:
+        """Return the hardware threads of all cores, ascending."""
+        return tuple(sorted({cpu for core in self.cores for cpu in core.cpus}))
+
     def count_real_sockets(self) -> int:
         """Return the number of processors. One processor with several NUMA nodes counts as two, as in `numa2`."""
         packages = {core.node if core.package is None else core.package for core in self.cores}
@@ -96,7 +101,7 @@ class Topology:
         """Return the layout of the workers that are spread over the real sockets, one on each usable core."""
         cores = min(self.num_cores, most_cores)
         sockets = min(self.count_real_sockets(), cores)
-        return Layout(sockets, -(-cores // sockets), cores)
+        return Layout(sockets, math.ceil(cores / sockets), cores)
 
     def choose_cores(self, num_places: int = FEWEST_PLACES, policy: str = "spread") -> "Topology":
         """Return the fast cores, and as many slow ones as it takes to have `num_places`. None of them is spare."""
@@ -126,7 +131,7 @@ class Topology:
 
     def num_places(self, policy: str) -> int:
         """Return the number of cores, or of hardware threads for the policy "siblings": each seats one worker."""
-        return len({cpu for core in self.cores for cpu in core.cpus}) if policy == "siblings" else self.num_cores
+        return len(self.list_cpus()) if policy == "siblings" else self.num_cores
 
     def check_policy(self, policy: str) -> None:
         """Refuse "siblings" if no core has two hardware threads.
@@ -187,7 +192,8 @@ def read_topology(root: Path = SYSFS, allowed: Set[int] | None = None) -> Topolo
     allowed = allowed_cpus() if allowed is None else allowed
     node_by_cpu = {cpu: node for node, cpus in _read_nodes(root) for cpu in cpus}
     siblings = {_read_siblings(root, cpu) for cpu in allowed}
-    socket_by_node = {node: socket for socket, node in enumerate(sorted({node_by_cpu.get(cpu, 0) for cpu in allowed}))}
+    used_nodes = sorted({node_by_cpu.get(cpu, 0) for cpu in allowed})
+    socket_by_node = {node: socket for socket, node in enumerate(used_nodes)}
     # One package for each node: a virtual machine may show every core of a node as a package of its own.
     package_by_node = {node_by_cpu.get(cpu, 0): _read_package(root, cpu) for cpu in sorted(allowed)}
     cores = []

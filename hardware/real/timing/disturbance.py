@@ -90,7 +90,8 @@ def _read_cpu_s(pid: int) -> float:
 def disturbance(usages: Sequence[CoreUsage | None]) -> dict[str, float]:
     """Return `perf/disturbed_frac`, the largest fraction of time that a worker lost to other programs, if known."""
     measured = [usage for usage in usages if usage is not None]
-    return {"perf/disturbed_frac": max(_compute_lost_frac(usage, measured) for usage in measured)} if measured else {}
+    lost_fracs = [_compute_lost_frac(usage, measured) for usage in measured]
+    return {"perf/disturbed_frac": max(lost_fracs)} if lost_fracs else {}
 
 
 def _compute_lost_frac(usage: CoreUsage, usages: Sequence[CoreUsage]) -> float:
@@ -102,5 +103,5 @@ def _compute_lost_frac(usage: CoreUsage, usages: Sequence[CoreUsage]) -> float:
 def _read_unused_s(cpus: Collection[int]) -> float:
     """Return the time in which CPUs ran no program. Linux measures idle time, but only samples busy time."""
     rows = dict(line.split(maxsplit=1) for line in (PROC / "stat").read_text().splitlines() if line.startswith("cpu"))
-    # the columns from `idle` to `steal`
-    return TICK_S * sum(int(ticks) for cpu in cpus for ticks in rows[f"cpu{cpu}"].split()[3:8])
+    unused_ticks = (sum(map(int, rows[f"cpu{cpu}"].split()[3:8])) for cpu in cpus)  # the columns `idle` to `steal`
+    return TICK_S * sum(unused_ticks)

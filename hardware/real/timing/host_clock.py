@@ -165,10 +165,10 @@ class RunClock:
         self, start_s: float, pauses: Sequence[Sequence[tuple[float, float]]], shares: Sequence[float]
     ) -> None:
         self._start_s = start_s
-        times = np.array([time_s for rank_pauses in pauses for pause in rank_pauses for time_s in pause])
-        change = np.repeat(shares, [2 * len(rank_pauses) for rank_pauses in pauses]) * np.tile(
-            [1.0, -1.0], len(times) // 2
-        )
+        spans_s = [pause for rank_pauses in pauses for pause in rank_pauses]
+        times = np.array(spans_s).reshape(-1)
+        signs = np.tile([1.0, -1.0], len(spans_s))  # a pause adds its rank's share at its begin, and removes it again
+        change = np.repeat(shares, [2 * len(rank_pauses) for rank_pauses in pauses]) * signs
         order = np.argsort(times, kind="stable")
         self._changes_s = times[order]
         stopped_frac = np.clip(np.cumsum(change[order]), 0.0, 1.0)

@@ -107,7 +107,7 @@ class StreamStopwatch(Stopwatch):
         self._seconds = array("d")  # their times on the device's clock
         self._num_known = 0
         self._most_notes = NEW_READINGS
-        self._holders: list[Callable[[], Iterable[array]]] = []
+        self._holders: list[Callable[[], Iterable[array]]] = []  # each returns readings that are still needed
         self._pending: deque[Event] = deque()  # the events of later readings, whose times are not known yet
         self._noting = Lock()
         self._base, self._base_s = self._record_on_idle_device()
@@ -157,9 +157,8 @@ class StreamStopwatch(Stopwatch):
 
     def _forget_unused(self) -> None:
         """Keep the latest readings, those that are still needed, and the comparisons before and after each."""
-        in_use = [
-            readings[:] for holder in self._holders for readings in holder()
-        ]  # copies, since other threads append
+        # These are copies, since other threads append.
+        in_use = [readings[:] for holder in self._holders for readings in holder()]
         stays = np.isin(self._notes, np.concatenate([self._notes[-MAX_PENDING:], *in_use]))
         self._notes = array("d", np.array(self._notes)[stays].tobytes())
         self._seconds = array("d", np.array(self._seconds)[stays].tobytes())

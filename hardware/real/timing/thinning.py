@@ -93,9 +93,8 @@ def describe_thinning(thinners: Iterable[Thinner], numbers: Mapping[str, np.ndar
     active = [thinner for thinner in thinners if thinner.complete_until_s < inf]
     if not active:
         return None
-    return Thinned(
-        max(thinner.period_s for thinner in active), min(thinner.complete_until_s for thinner in active), numbers
-    )
+    longest_period_s = max(thinner.period_s for thinner in active)
+    return Thinned(longest_period_s, min(thinner.complete_until_s for thinner in active), numbers)
 
 
 def list_windows(period_s: float, begin_s: float, end_s: float) -> np.ndarray:

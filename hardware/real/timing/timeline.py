@@ -74,9 +74,9 @@ def _build_timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged
 def _find_unblocked(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
     """Return the intervals in which nothing blocked the worker, shape (intervals, 2)."""
     blocked = merged(np.concatenate([pauses, recorded.waits, recorded.in_operations]))
-    return np.column_stack(
-        [np.concatenate([[0.0], blocked[:, 1]]), np.concatenate([blocked[:, 0], [recorded.finish_s]])]
-    )
+    begins_s = np.concatenate([[0.0], blocked[:, 1]])
+    ends_s = np.concatenate([blocked[:, 0], [recorded.finish_s]])
+    return np.column_stack([begins_s, ends_s])
 
 
 def _find_known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarray) -> float:
@@ -97,9 +97,10 @@ def _match_exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
     parts = [list(_list_parts(rank, recorded)) for rank, recorded in enumerate(ranks)]
     numbers: dict[Hashable, int] = {}
     last_s: dict[Hashable, float] = {}
-    for key, _, came_s, _ in (part for rank_parts in parts for part in rank_parts):
-        numbers.setdefault(key, len(numbers))
-        last_s[key] = max(came_s, last_s.get(key, -inf))
+    for rank_parts in parts:
+        for key, _, came_s, _ in rank_parts:
+            numbers.setdefault(key, len(numbers))
+            last_s[key] = max(came_s, last_s.get(key, -inf))
 
     def describe_part(key: Hashable, call: Call, came_s: float, end_s: float) -> Exchanged:
         return _describe_exchange(call, numbers[key], came_s, last_s[key], end_s)

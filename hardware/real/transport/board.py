@@ -79,7 +79,7 @@ class Board:
     def arrive(self, label: bytes) -> bool:
         """Count the next round, for which this rank has filled its slot, and return whether all ranks have done so."""
         self._own_labels[self.next_side][:] = self._label = label
-        self.next_side ^= 1
+        self.next_side = 1 - self.next_side
         self._round += 1
         self._counts[self.rank] = self._round
         fence()

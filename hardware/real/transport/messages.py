@@ -160,7 +160,7 @@ class Messages:
 
     def _accept_chunk(self, source: int, number: int, slot: int, size_bytes: int, channel: Channel) -> None:
         arrival = self._arrivals.get((source, number))
-        if arrival is not None:
+        if arrival is not None:  # this is a further chunk; only a message's first chunk looks for a receive
             arrival.slots.append(slot)
             if arrival.receive is not None:
                 self._read_chunks(arrival, arrival.receive)

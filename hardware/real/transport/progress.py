@@ -197,6 +197,7 @@ class Progress:
             self._advance()
 
     def _wait_for_news(self, operation: Operation, until_s: float) -> None:
+        """Wait in up to three stages: spin with the lock, spin without it, and sleep until another rank rings."""
         if self.spin_briefly(lambda: self._words[NEWS]):
             return
         self.bells.insist()
@@ -228,7 +229,12 @@ class Progress:
         words = self._words
         while True:
             if not words[NEWS]:
-                need = NEVER if self._num_waiters else AT_ONCE if self._queues else self.messages.find_need()
+                if self._num_waiters:  # a waiting thread acts on the news itself
+                    need = NEVER
+                elif self._queues:
+                    need = AT_ONCE
+                else:
+                    need = self.messages.find_need()
                 if words[NEED] != need:
                     words[NEED] = need
                     fence()

@@ -135,10 +135,10 @@ def explained() -> Iterator[None]:
 def _preloaded(modules: Sequence[str]) -> list[str]:
     """Return the modules to preload: the safe ones, and the safe direct imports of the rest and of the main script."""
     unsafe = [name for name in ("__main__", *modules) if not _is_safe(name) and name in sys.modules]
-    values = [value for name in unsafe for value in vars(sys.modules[name]).values()]
-    origins = {
-        value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None) for value in values
-    }
+    global_values = [value for name in unsafe for value in vars(sys.modules[name]).values()]
+    origins = set[object]()  # the names of the modules from which these values come
+    for value in global_values:
+        origins.add(value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None))
     imported = sorted(name for name in origins if isinstance(name, str) and name in sys.modules)
     return [name for name in dict.fromkeys([*imported, *modules]) if _is_safe(name)]
 

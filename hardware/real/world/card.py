@@ -59,8 +59,9 @@ def own_card(world: World) -> Card:
     require_linux("hardware=torchrun")
     boot = BOOT_ID.read_text().strip()
     devices = cuda.devices()
-    # if the launcher shows each rank only one device, it is number 0 for every rank
-    device = world.local_rank if world.local_rank < len(devices) else 0 if len(devices) == 1 else None
+    device: int | None = world.local_rank
+    if world.local_rank >= len(devices):  # if the launcher shows each rank only one device, it is number 0 for all
+        device = 0 if len(devices) == 1 else None
     interface_address = _address_of(os.environ.get("GLOO_SOCKET_IFNAME"))
     return Card(
         host=platform.node(),
@@ -128,7 +129,7 @@ def seats(cards: Sequence[Card], threads: int, policy: str) -> list[tuple[int, .
 
 def every_cpu(card: Card) -> tuple[int, ...]:
     """Return all hardware threads on which a rank may run."""
-    return tuple(sorted({cpu for core in card.cores.cores for cpu in core.cpus}))
+    return card.cores.list_cpus()
 
 
 def together(keys: Iterable[str]) -> list[list[int]]:

@@ -18,7 +18,7 @@ from hardware.real.world.job import Job
 from hardware.real.world.member import BEAT_S, StoreLine, work
 from hardware.real.world.snapshots import SnapshotSender, following_flag
 from hardware.real.world.world import World, explain_end
-from hardware.real.world.world_store import store_of
+from hardware.real.world.world_store import WorldStore, store_of
 from harness.core.program.program import Program
 from harness.errors import TwinclockError
 
@@ -41,14 +41,13 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
     try:
         store = store_of(world)
         signal.signal(signal.SIGTERM, terminate)
-        try:
-            store.put(f"card {world.rank}", own_card(world))
-        except TwinclockError as error:
-            store.put(f"card {world.rank}", error)
+        _send_card(store, world)
         is_working = False
         saves = False
         next_beat_s = 0.0
-        while not store.has("end") and not (deadlines_s and time.monotonic() > deadlines_s[0] and not saves):
+        while not store.has("end"):
+            if deadlines_s and time.monotonic() > deadlines_s[0] and not saves:
+                break
             if not is_working and store.has("job"):
                 _start_work(job := store.get("job"), world, own)
                 is_working = True
@@ -71,6 +70,13 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
     except TwinclockError as error:
         return _report_failure(str(error))
     return status
+
+
+def _send_card(store: WorldStore, world: World) -> None:
+    try:
+        store.put(f"card {world.rank}", own_card(world))
+    except TwinclockError as error:  # rank 0 reports it
+        store.put(f"card {world.rank}", error)
 
 
 def _report_failure(sentence: str) -> int:

@@ -61,16 +61,17 @@ class Job:
     @classmethod
     def of(cls, crew: Crew, program: Program, clocks: list[str]) -> "Job":
         """Return the job for a program whose data rank 0 has loaded."""
+        names = [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)]
         return cls(
-            crew,
-            [program.name_of(rank, crew.num_workers) for rank in range(crew.num_workers)],
-            _settings({name: getattr(program, name) for name in COMPONENTS}),
-            program.problem.num_samples,
-            encode({name: getattr(program, name) for name in SENT}),
-            list(_dry_runs(program.problem)),
-            [os.path.abspath(folder) for folder in sys.path],
-            clocks,
-            program.attempt.folder is not None,
+            crew=crew,
+            names=names,
+            settings=_settings({name: getattr(program, name) for name in COMPONENTS}),
+            num_samples=program.problem.num_samples,
+            rest=encode({name: getattr(program, name) for name in SENT}),
+            dry_runs=list(_dry_runs(program.problem)),
+            path=list(map(os.path.abspath, sys.path)),
+            clocks=clocks,
+            saves=program.attempt.folder is not None,
         )
 
     @property
@@ -128,21 +129,23 @@ def _flatten_value(value: Any, key: str) -> dict[str, str]:
         return target | _flatten_value({field.name: getattr(value, field.name) for field in fields(value)}, key)
     if isinstance(value, Mapping | list | tuple):
         parts = value if isinstance(value, Mapping) else dict(enumerate(value))
-        return {
-            path: text for name, part in parts.items() for path, text in _flatten_value(part, f"{key}.{name}").items()
-        }
+        flat: dict[str, str] = {}
+        for name, part in parts.items():
+            flat |= _flatten_value(part, f"{key}.{name}")
+        return flat
     if isinstance(value, str | Path):
         return {key: HIDDEN + hashlib.sha256(os.fsencode(value)).hexdigest()[:16]}
     return {key: repr(value) if isinstance(value, int | float | Enum | None) else type(value).__qualname__}
 
 
 def _settings(components: Mapping[str, Any]) -> dict[str, str]:
-    settings = {key: text for name in COMPONENTS for key, text in _flatten_value(components[name], name).items()}
+    settings: dict[str, str] = {}
+    for name in COMPONENTS:
+        settings |= _flatten_value(components[name], name)
     file = components["problem"]._weights_file
     here = Path.cwd()
-    return settings | _flatten_value(
-        file.relative_to(here) if file and file.is_relative_to(here) else file, "weights.load"
-    )
+    weights_file = file.relative_to(here) if file and file.is_relative_to(here) else file
+    return settings | _flatten_value(weights_file, "weights.load")
 
 
 def _dry_runs(problem: Problem) -> Iterator[bytes]:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 
 import torch
 import torch.distributed as dist
@@ -48,13 +49,17 @@ def cards_of(world: World, timeout_s: float) -> list[Card]:
     deadline_s = time.monotonic() + timeout_s
     store.put("card 0", own_card(world))
     missing = list(range(world.size))
-    while (missing := [rank for rank in missing if not store.has(f"card {rank}")]) and time.monotonic() < deadline_s:
+    while True:
+        missing = [rank for rank in missing if not store.has(f"card {rank}")]
+        if not missing or time.monotonic() >= deadline_s:
+            break
         time.sleep(0.02)
     if missing:
+        is_loopback_only = world.hosts_store and world.is_one_host and world.launcher == TORCHRUN
         raise UserError(
             f"{world.size - len(missing)} of the {world.size} ranks that {world.launcher} promised have come within "
             f"hardware.timeout_s={timeout_s:g} (the first that has not: {missing[0]}): see what it printed on its host"
-            + (LOOPBACK_ONLY if world.hosts_store and world.is_one_host and world.launcher == TORCHRUN else "")
+            + (LOOPBACK_ONLY if is_loopback_only else "")
         )
     cards = [store.get(f"card {rank}") for rank in range(world.size)]
     for rank, card in enumerate(cards):
@@ -156,19 +161,20 @@ class _Leader:
             time.sleep(0.02)
 
     def _build_execution(self) -> Execution:
+        """Return the result of the run. After a failure it has the earliest error, and the last measures of ranks."""
         messages = [self._line.sent, *(self._messages(rank) for rank in range(1, self._num_ranks))]
-        observations = [
-            snapshot for rank in zip(self._observations, messages, strict=True) for snapshot in _correct_times(*rank)
-        ]
+        observations: list[Observation] = []
+        for snapshots, sent in zip(self._observations, messages, strict=True):
+            observations += _correct_times(snapshots, sent)
         observations.sort(key=lambda observation: observation.samples)
-        failures = [*self._failures, *(message for sent in messages for message in sent if isinstance(message, Failed))]
+        failures = self._failures + _select_messages(Failed, *messages)
         execution = Execution(observations=observations)
         if failures:
             execution.failure = self._name_lost_rank(min(failures, key=lambda failed: failed.host_s).error)
-            measured = [[message.measures for message in sent if isinstance(message, Measured)] for sent in messages]
-            execution.add_measures(so_far([history[-1] for history in measured if history]))
+            measured = [_select_messages(Measured, sent) for sent in messages]
+            execution.add_measures(so_far([history[-1].measures for history in measured if history]))
             return execution
-        finished = [message for sent in messages for message in sent if isinstance(message, Finished)]
+        finished = _select_messages(Finished, *messages)
         assert len(finished) == self._num_ranks
         start_s = float(self._store.get("start"))
         shares = shares_of(self._program, self._num_ranks)
@@ -213,9 +219,13 @@ def dismiss(world: World, status: int) -> None:
             time.sleep(0.02)
 
 
+def _select_messages(kind: type, *logs: Sequence[Message]) -> list:
+    return [message for message in chain(*logs) if isinstance(message, kind)]
+
+
 def _correct_times(snapshots: list[Observation], messages: Sequence[Message]) -> list[Observation]:
     """Return the snapshots of one rank, with corrected host times once the rank has finished."""
-    observed_s = [time_s for message in messages if isinstance(message, Finished) for time_s in message.observed_s]
+    observed_s = [time_s for finished in _select_messages(Finished, messages) for time_s in finished.observed_s]
     if len(observed_s) != len(snapshots):  # the rank has not finished, or the run has failed since
         return snapshots
     return [replace(snapshot, host_s=host_s) for snapshot, host_s in zip(snapshots, observed_s, strict=True)]

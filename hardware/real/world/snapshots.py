@@ -97,7 +97,7 @@ class SnapshotReceiver:
         unpackers: defaultdict[int, Unpacker] = defaultdict(Unpacker)
         try:
             for key in map("snapshot {}".format, count()):
-                if (message := self._store.take(key)) is None:
+                if (message := self._store.take(key)) is None:  # `close` has sent this
                     return
                 if isinstance(message, Note):
                     self._keep_note(message)

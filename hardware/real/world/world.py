@@ -105,10 +105,10 @@ def joined_world(environment: Mapping[str, str], arguments: Sequence[str]) -> Wo
         arguments: the command line.
     """
     world = find_world(environment)
-    asks_for_torchrun = any(
-        name == "hardware" and "torchrun" in value for name, _, value in (a.partition("=") for a in arguments)
-    )
-    return world if world is not None and (world.launcher == TORCHRUN or asks_for_torchrun) else None
+    if world is None or world.launcher == TORCHRUN:
+        return world
+    choices = [argument.removeprefix("hardware=") for argument in arguments if argument.startswith("hardware=")]
+    return world if any("torchrun" in choice for choice in choices) else None
 
 
 def explain_end(environment: Mapping[str, str], reason: str) -> None:
@@ -145,16 +145,17 @@ def _read_srun_world(environment: Mapping[str, str]) -> World:
     rank = int(environment["SLURM_PROCID"])
     job = int(environment.get("SLURM_JOB_ID", 0))
     nodes = read_variable("NODELIST", "localhost")
-    number = 100 * job + int(environment.get("SLURM_STEP_ID", 0))
+    step_number = 100 * job + int(environment.get("SLURM_STEP_ID", 0))
+    has_one_node = not re.search(r",|\[\w+-", nodes)  # Slurm writes several nodes as "one,two" or "gpu[1-2]"
     return World(
         launcher=SRUN,
         rank=rank,
         size=int(environment.get("SLURM_STEP_NUM_TASKS") or environment.get("SLURM_NTASKS") or 1),
         local_rank=int(environment.get("SLURM_LOCALID", 0)),
         address=environment.get("MASTER_ADDR") or first_host(nodes),
-        port=int(environment.get("MASTER_PORT") or FIRST_PORT + number % PORTS),
+        port=int(environment.get("MASTER_PORT") or FIRST_PORT + step_number % PORTS),
         hosts_store=rank == 0,
-        is_one_host=not re.search(r",|\[\w+-", nodes) and (nodes != "localhost" or _is_local(environment)),
+        is_one_host=has_one_node and (nodes != "localhost" or _is_local(environment)),
     )
 
 

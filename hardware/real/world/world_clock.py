@@ -109,13 +109,14 @@ class WorldClock:
         if self._asker is None:
             return ledger
         details = ledger.details
+        if details is not None:
+            details = replace(details, steps=self.of_rank_0(details.steps))
+        pauses_s = self.of_rank_0(np.array(ledger.pauses).reshape(-1, 2))
         return replace(
             ledger,
-            details=None if details is None else replace(details, steps=self.of_rank_0(details.steps)),
+            details=details,
             finish_s=float(self.of_rank_0(np.array(ledger.finish_s))),
-            pauses=[
-                (float(begin), float(end)) for begin, end in self.of_rank_0(np.array(ledger.pauses).reshape(-1, 2))
-            ],
+            pauses=[(float(begin_s), float(end_s)) for begin_s, end_s in pauses_s],
             collectives={name: self.of_rank_0(table) for name, table in ledger.collectives.items()},
             messages=self.of_rank_0(ledger.messages),
             waits=self.of_rank_0(ledger.waits),
@@ -124,13 +125,12 @@ class WorldClock:
     def facts(self) -> dict[str, Any]:
         """Return, on rank 0, the readings of every other clock before and after the run, for the manifest."""
         names = ("at_s", "offset_s", "wrong_by_at_most_s")
-        return {
-            "clocks": [
-                {"rank": asker, **dict(zip(names, self._store.get(f"clock {asker} {number}"), strict=True))}
-                for asker in self._askers
-                for number in range(len(self.readings))
-            ]
-        }
+        clocks = []
+        for asker in self._askers:
+            for number in range(len(self.readings)):
+                reading = self._store.get(f"clock {asker} {number}")
+                clocks.append({"rank": asker, **dict(zip(names, reading, strict=True))})
+        return {"clocks": clocks}
 
     def _read_midway(self) -> tuple[float, float, float]:
         """Extrapolate the drift so far. An answer of rank 0, which is busy, corrects that only beyond its own error."""
@@ -149,6 +149,7 @@ class WorldClock:
         return now_s, offset_s, error_s
 
     def _ask(self, key: str, num_questions: int = QUESTIONS) -> tuple[float, float, float]:
+        """Ask rank 0 for the time repeatedly. Return the time, offset and largest error of the quickest answer."""
         answers = []
         for question in range(num_questions):
             asked_s = time.perf_counter()

@@ -148,9 +148,9 @@ def store_of(world: World) -> WorldStore:
     try:
         if not world.hosts_store:
             _wait_for_store(address, world.port)
-        listener = (
-            socket.create_server((address, world.port), backlog=4096) if is_private and world.hosts_store else None
-        )
+        listener = None
+        if is_private and world.hosts_store:
+            listener = socket.create_server((address, world.port), backlog=4096)
         store = dist.TCPStore(
             address,
             world.port,
@@ -164,9 +164,8 @@ def store_of(world: World) -> WorldStore:
         if world.is_in_agent and not world.is_one_host:
             start = f"start {agreed_start(dist.PrefixStore('twinclock', store), world.rank, world.size, JOIN_S)}"
     except (dist.DistError, OSError) as error:
-        reason = (
-            os.strerror(number) if (number := getattr(error, "errno", None)) else (str(error).splitlines() or [""])[0]
-        )
+        error_number = getattr(error, "errno", None)
+        reason = os.strerror(error_number) if error_number else (str(error).splitlines() or [""])[0]
         where = f"{address}:{world.port} (MASTER_ADDR, MASTER_PORT)"
         raise WorkerFailed(f"rank {world.rank} cannot join the rendezvous at {where}: {reason}") from error
     return WorldStore(dist.PrefixStore(f"twinclock {start}", store))
@@ -193,8 +192,10 @@ class StoreCounters:
 
     def add(self, counter: str, amount: int) -> int:
         """Add to a counter; return its previous value."""
-        if counter in ("samples", "updates"):
-            return self.count(*((amount, 0) if counter == "samples" else (0, amount)))[int(counter == "updates")]
+        if counter == "samples":
+            return self.count(samples=amount, updates=0)[0]
+        if counter == "updates":
+            return self.count(samples=0, updates=amount)[1]
         return self._store.add(f"counter {counter}", amount) - amount
 
     def count(self, samples: int, updates: int, alone: bool = False) -> tuple[int, int]:
