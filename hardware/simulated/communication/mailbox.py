@@ -96,10 +96,8 @@ class Mailbox:
     def _match(self, post: Post) -> None:
         route = post.part.route
         own_queue, opposite_queue = self._get_queues(post)
-        if self._fabric.engine.deaths:
-            opposite_queue[:] = filter(
-                self._is_alive, opposite_queue
-            )  # what a dead rank has posted can never be carried
+        if self._fabric.engine.deaths:  # what a dead rank has posted can never be carried
+            opposite_queue[:] = filter(self._is_alive, opposite_queue)
         opposite = next((other for other in opposite_queue if post.matches(other) and other.part.route == route), None)
         if opposite is None:
             own_queue.append(post)
@@ -126,9 +124,11 @@ class Mailbox:
         key = source, target, sender.part.size_bytes, receiver.peer is None, route == "host"
         receiver.peer = sender.rank
         exchange = Exchange((source, target), self._carry(*key))
-        exchange.has_values, exchange.is_made_up = has_values, getattr(sender.tensor, MADE_UP, False)
+        exchange.has_values = has_values
+        exchange.is_made_up = getattr(sender.tensor, MADE_UP, False)
         for index, part in enumerate((sender.part, receiver.part)):
-            exchange.parts[index], part.exchange = part, exchange
+            exchange.parts[index] = part
+            part.exchange = exchange
             if part.arrived_s < float("inf"):
                 exchange.arrived(part.arrived_s)
         now_s = self._fabric.engine.env.now

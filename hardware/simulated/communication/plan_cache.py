@@ -43,8 +43,8 @@ class PlanCache:
                 self._plans_bytes = 0
             hosts = self._hosts[devices]
             sites = self._sites[devices]
-            if isinstance(parts, tuple):
-                parts = payload_bytes * np.eye(len(parts))[[*parts]]
+            if isinstance(parts, tuple):  # turn `Targets` into the bytes that each rank sends to each other one
+                parts = payload_bytes * np.eye(len(parts))[list(parts)]
             if parts is None and np.ptp(sites):
                 plan = protocol.plan_across(kind, hosts, sites, payload_bytes, root, self._window_bytes)
             else:

@@ -104,7 +104,8 @@ class GpuMeter(Meter):
     @contextmanager
     def fusing(self) -> Iterator[None]:
         """Fuse the operators of a block, whatever `Roofline.fused` says."""
-        before, self.is_fusing, self.is_compiled = (self.is_fusing, self.is_compiled), True, True
+        before = self.is_fusing, self.is_compiled
+        self.is_fusing = self.is_compiled = True
         try:
             yield
             self.end_kernel()
@@ -114,7 +115,8 @@ class GpuMeter(Meter):
     @contextmanager
     def hidden(self) -> Iterator[None]:
         """Run a block whose operators cost nothing."""
-        before, self._is_hidden = self._is_hidden, True
+        before = self._is_hidden
+        self._is_hidden = True
         try:
             yield
         finally:
@@ -132,7 +134,7 @@ class GpuMeter(Meter):
             return output
         input_nodes = {tensor.grad_fn for tensor in inputs if tensor is not None}
         nodes = list[Any]([output.grad_fn])
-        for node in nodes:
+        for node in nodes:  # the list grows to all autograd nodes of `run`; the first one gets the whole price
             node.metadata[_PRICE] = 0.0
             self._has_prices = True
             parents = {parent for parent, _ in node.next_functions if parent is not None and parent.next_functions}
@@ -152,10 +154,9 @@ class GpuMeter(Meter):
     def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict, is_chosen: bool) -> Any:
         operands = tensors((*args, *kwargs.values())).values()
         name = func.overloadpacket.__name__
-        is_scalar = operands and not any(
-            tensor.dim() for tensor in operands
-        )  # such as an optimizer's count of its steps
-        if name in _NO_KERNEL or (is_scalar and (name == "_local_scalar_dense" or func is _ADD or "foreach" in name)):
+        is_scalar = operands and not any(tensor.dim() for tensor in operands)  # such as an optimizer's step counter
+        is_scalar_work = is_scalar and (name == "_local_scalar_dense" or func is _ADD or "foreach" in name)
+        if name in _NO_KERNEL or is_scalar_work:
             return super().__torch_dispatch__(func, types, args, kwargs)
         if not (is_chosen and is_fusible(func) and _is_on_device(operands, kwargs)):
             self._fusion.end(operands)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _EFFICIENCY = {"output": 0.83, "input gradient": 0.83, "weight gradient": 0.59}  # of the rate of large matmuls
 _PASS_S = 1.3e-5  # for the small kernels that prepare a pass
 _IDLE_WAVES = 0.2  # at the end of a pass; a weight gradient has none, as it splits its sum among all multiprocessors
-_STRIDED_SLOWDOWN = 1.7  # of an input gradient
+_STRIDED_SLOWDOWN = 1.7  # the factor by which a stride slows an input gradient
 _WINOGRAD_SPEEDUP = 2.5  # of 3 x 3 filters without tensor cores (Lavin and Gray, CVPR 2016)
 _WINOGRAD_CHANNELS = {"output": 32, "input gradient": 32, "weight gradient": 128}  # the fewest with which it pays
 _TRANSPOSING_PASSES = 3.7  # over all operands, to bring them into channels last for tensor cores, and back
@@ -30,7 +30,7 @@ _TRANSPOSING_PASSES = 3.7  # over all operands, to bring them into channels last
 # cuDNN's BatchNorm, forward and backward, on V100 and A100 (xwang233/code-snippet).
 _NORM_PASSES = 3, 5  # over a tensor of the input's size: the sums need a pass of their own
 _NORM_ELEMENT_S = 6.0e-10, 1.55e-9  # with channels first, one thread block goes through all elements of a channel
-_NORM_BLOCKS = 2  # that run at this rate on a multiprocessor; assumed
+_NORM_BLOCKS = 2  # the thread blocks that are assumed to run at this rate on one multiprocessor
 
 # Kernels in which a thread goes through one window, in units of an element of a strided kernel.
 _WINDOW_COST = 3.0  # pooling and depthwise convolutions on an H100 (ScalingIntelligence/KernelBench, results/timing)
@@ -79,19 +79,22 @@ def _price_convolution(rates: Rates, name: str, inputs: tuple, output: Any) -> f
     """Return the seconds of all passes of a call, and of the separate kernel for the bias or its gradient."""
     seconds = sum(_price_pass(rates, convolution) for convolution in list_passes(name, inputs, output))
     if name == "convolution_backward":
-        return seconds + inputs[-1][2] * inputs[0].nbytes / rates.bytes_per_s
+        wants_bias_gradient = inputs[-1][2]  # the last argument says which gradients are computed
+        return seconds + (inputs[0].nbytes / rates.bytes_per_s if wants_bias_gradient else 0.0)
     if inputs[2] is None or rates.is_compiled:
         return seconds
     return seconds + max(2 * output.nbytes / rates.bytes_per_s, output.numel() / rates.strided_elements_per_s)
 
 
 def _price_pass(rates: Rates, convolution: Convolution) -> float:
+    """Return the seconds of one pass of a convolution. Tensor cores need its operands with channels last."""
     move_s = convolution.moved_bytes / rates.bytes_per_s
     if convolution.in_channels == 1 and convolution.groups > 1:
         return max(move_s, _price_depthwise(rates, convolution))
     seconds = _PASS_S + hypot(move_s, _count_flops(rates, convolution) / rates.flops_per_s)
     is_matmul = convolution.taps == 1 and not convolution.is_strided
-    if rates.uses_tensor_cores and not (convolution.is_channels_last or rates.is_compiled or is_matmul):
+    has_fast_layout = convolution.is_channels_last or rates.is_compiled or is_matmul
+    if rates.uses_tensor_cores and not has_fast_layout:
         seconds += _TRANSPOSING_PASSES * move_s
     return seconds
 
@@ -135,7 +138,7 @@ def _price_depthwise(rates: Rates, convolution: Convolution) -> float:
 
 def _price_batch_norm(rates: Rates, name: str, inputs: tuple, output: Any) -> float:
     is_backward = name.endswith("_backward")
-    images = inputs[is_backward]
+    images = inputs[1 if is_backward else 0]  # the backward operator takes the output's gradient first
     pass_s = images.nbytes / rates.bytes_per_s
     is_training = inputs[7 if is_backward else 5]
     if not is_training:
@@ -151,8 +154,9 @@ def _price_pooling(rates: Rates, name: str, inputs: tuple, output: Any) -> float
     """Return the seconds of a kernel with one thread for each element of its result."""
     is_backward = name.endswith("_backward")
     result = output[0] if isinstance(output, tuple) else output
-    window = inputs[1 + is_backward]
-    taps = prod(window) if len(window) > 1 else window[0] ** (3 if "3d" in name else 2)
+    window = inputs[2 if is_backward else 1]
+    num_dims = 3 if "3d" in name else 2
+    taps = prod(window) if len(window) > 1 else window[0] ** num_dims
     windows = (inputs[0] if is_backward else result).numel()
     cost = _WINDOW_COST * result.numel() + _TAP_COSTS[is_backward] * taps * windows
     return max(nbytes(tensors((inputs[0], output))) / rates.bytes_per_s, cost / rates.strided_elements_per_s)

@@ -42,13 +42,8 @@ def of_pipelines(applies: Callable[[], bool]) -> Iterator[None]:
         for path, methods in _METHODS.items() if _PIPELINING in sys.modules else ():
             module, _, name = path.partition(".")
             owner: Any = getattr(sys.modules[f"{_PIPELINING}.{module}"], name)
-            stack.enter_context(
-                replaced(
-                    owner,
-                    {method: _add_label(f"{name}.{method}", getattr(owner, method)) for method in methods},
-                    applies,
-                )
-            )
+            labelled = {method: _add_label(f"{name}.{method}", getattr(owner, method)) for method in methods}
+            stack.enter_context(replaced(owner, labelled, applies))
         yield
 
 

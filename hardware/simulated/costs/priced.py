@@ -27,7 +27,7 @@ _TAGS = {torch.Tag.pointwise, torch.Tag.reduction, torch.Tag.inplace_view}
 def has_price(operator: Any) -> bool:
     """Return whether the time of an operator follows from a formula for it, or from its bytes.
 
-    >>> [has_price(each.default) for each in (torch.ops.aten.mm, torch.ops.aten._softmax, torch.ops.aten.sort)]
+    >>> [has_price(op.default) for op in (torch.ops.aten.mm, torch.ops.aten._softmax, torch.ops.aten.sort)]
     [True, True, False]
     """
     name = operator.overloadpacket.__name__
@@ -36,5 +36,5 @@ def has_price(operator: Any) -> bool:
     if operator.namespace != "aten" or "ctc" in name:
         return is_pass(operator)
     related = getattr(torch.ops.aten, name.removesuffix("_"), operator.overloadpacket)  # not all overloads have tags
-    tags = {tag for overload in related.overloads() for tag in getattr(related, overload).tags} | set(operator.tags)
+    tags = set(operator.tags).union(*(getattr(related, overload).tags for overload in related.overloads()))
     return name in _LISTED or bool(tags & _TAGS) or _ONE_PASS.fullmatch(name) is not None

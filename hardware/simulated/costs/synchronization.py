@@ -33,30 +33,28 @@ def _find_rule(operator: Any) -> Rule | None:
         return lambda inputs, options: True
     if operator is torch.ops.aten.repeat_interleave.Tensor:
         return lambda inputs, options: options.get("output_size") is None
-    if name == "histc":  # without a range it looks for the smallest and the largest value
-        return lambda inputs, options: len({*inputs[2:4], *(0,) * (len(inputs) < 4)}) == 1
-    return {
-        "index": _does_index_wait,
-        "index_put": _does_put_wait,
-        "index_put_": _does_put_wait,
-        "_index_put_impl_": _does_put_wait,
-    }.get(name)
+    if name in ("index_put", "index_put_", "_index_put_impl_"):
+        return _does_put_wait
+    return {"histc": _does_histc_wait, "index": _does_index_wait}.get(name)
+
+
+def _does_histc_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
+    """Return whether a histogram has no range, so that it looks for the smallest and the largest value."""
+    low, high, *_ = *inputs[2:4], 0, 0  # both are 0 by default
+    return low == high
 
 
 def _does_index_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether an index is a mask, which is turned into positions, or has to be copied from the host."""
     device = inputs[0].device
-    return any(
-        index is not None and (index.dtype in (torch.bool, torch.uint8) or index.device != device)
-        for index in inputs[1]
-    )
+    indices = (index for index in inputs[1] if index is not None)
+    return any(index.dtype in (torch.bool, torch.uint8) or index.device != device for index in indices)
 
 
 def _does_put_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether writing by index waits; one number under one mask is written by `masked_fill_`, which does not."""
     _, indices, values, *accumulates = inputs
     used_indices = [index for index in indices if index is not None]
-    fills = (
-        len(used_indices) == 1 and used_indices[0].device == inputs[0].device and values.numel() == 1 and values.is_cpu
-    )
+    has_one_index = len(used_indices) == 1 and used_indices[0].device == inputs[0].device
+    fills = has_one_index and values.numel() == 1 and values.is_cpu
     return not (fills and not any(accumulates[:1])) and _does_index_wait(inputs, options)

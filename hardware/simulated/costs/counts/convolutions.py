@@ -53,7 +53,7 @@ class Convolution(NamedTuple):
 def list_passes(name: str, inputs: tuple, output: Any) -> list[Convolution]:
     """Return the passes of a call of torch's `convolution` or `convolution_backward`."""
     is_backward = name == "convolution_backward"
-    x, weight, _, stride, _, _, is_transposed, _, groups = inputs[is_backward : is_backward + 9]
+    x, weight, _, stride, _, _, is_transposed, _, groups = inputs[1:10] if is_backward else inputs[:9]
     y = inputs[0] if is_backward else output
     is_last = is_channels_last(x) or is_channels_last(weight)
     results: list[Result] = ["output", "input gradient", "weight gradient"]

@@ -125,7 +125,8 @@ def _count_convolution(call: Arguments) -> float:
     for conv in list_passes(operator.overloadpacket.__name__, inputs, call["result"]):
         if not conv.is_channels_last:
             cycles += conv.flops / call["flops_per_cycle"] + 2 * conv.moved_bytes / conv.itemsize
-        if conv.groups > 1 and conv.in_channels == 1 and conv.result == "weight gradient" and max(conv.window) > 3:
+        is_depthwise = conv.groups > 1 and conv.in_channels == 1
+        if is_depthwise and conv.result == "weight gradient" and max(conv.window) > 3:
             cycles += _TAP * conv.flops / 2
     return cycles
 
@@ -210,9 +211,6 @@ for _kind, _taps in _NEIGHBOURS.items():
     _COUNTS |= _map_names(partial(_count_interpolation, _taps), f"upsample_{_kind} upsample_{_kind}_backward")
 for _n in (2, 3):
     _COUNTS[f"max_pool{_n}d_with_indices"] = partial(_count_pooling, _BRANCH, _n)
-    _COUNTS |= _map_names(
-        partial(_count_pooling, _TAP, _n), f"adaptive_max_pool{_n}d avg_pool{_n}d avg_pool{_n}d_backward"
-    )
-    _COUNTS |= _map_names(
-        partial(_count_pooling, _TAP, _n), f"_adaptive_avg_pool{_n}d _adaptive_avg_pool{_n}d_backward"
-    )
+    _count_taps = partial(_count_pooling, _TAP, _n)
+    _COUNTS |= _map_names(_count_taps, f"adaptive_max_pool{_n}d avg_pool{_n}d avg_pool{_n}d_backward")
+    _COUNTS |= _map_names(_count_taps, f"_adaptive_avg_pool{_n}d _adaptive_avg_pool{_n}d_backward")

@@ -100,7 +100,8 @@ def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> At
     keys = key.shape[position_dim] / num_packed
     heads = num_packed * prod(query.shape[:-1]) // max(1, query.shape[position_dim])
     visible = keys / 2 if arguments.get("is_causal") or arguments.get("custom_mask_type") else keys
-    if (window := arguments.get("window_size_left") or arguments.get("window_size") or 0) > 0:
+    window = arguments.get("window_size_left") or arguments.get("window_size") or 0
+    if window > 0:
         visible = min(visible, window + max(0, arguments.get("window_size_right") or 0))
     return Attention(heads, queries, keys, visible, query.shape[-1], value.shape[-1], name.endswith("backward"))
 

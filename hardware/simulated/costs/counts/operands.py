@@ -41,10 +41,13 @@ def distinct_bytes(tensor: torch.Tensor) -> int:
 
 def shapes(arguments: Iterable) -> tuple:
     """Return the arguments with shapes in place of tensors and tuples in place of lists."""
-    return tuple(
-        leaf.shape if isinstance(leaf, torch.Tensor) else shapes(leaf) if isinstance(leaf, list | tuple) else leaf
-        for leaf in arguments
-    )
+    described: list[Any] = []
+    for leaf in arguments:
+        if isinstance(leaf, torch.Tensor):
+            described.append(leaf.shape)
+        else:
+            described.append(shapes(leaf) if isinstance(leaf, list | tuple) else leaf)
+    return tuple(described)
 
 
 def tensors(tree: Iterable) -> dict[int, torch.Tensor]:

@@ -50,16 +50,14 @@ def _is_dense(value: Any) -> bool:
 def _count_elementwise_rows(output: Layout, *inputs: Layout) -> int:
     """Return the rows of an elementwise operator, which goes through its output in the order of memory."""
     shape, strides = output
-    dimensions = sorted((dim for dim in range(-len(shape), 0) if shape[dim] > 1), key=lambda dim: strides[dim])
-    length = 1
-    for dimension in dimensions:
-        if any(
-            _get_stride(layout, dimension) != length * _get_stride(layout, dimensions[0])
-            for layout in (output, *inputs)
-        ):
+    dims = [dim for dim in range(-len(shape), 0) if shape[dim] > 1]
+    dims.sort(key=lambda dim: strides[dim])
+    row_length = 1
+    for dim in dims:
+        if any(_get_stride(layout, dim) != row_length * _get_stride(layout, dims[0]) for layout in (output, *inputs)):
             break
-        length *= shape[dimension]
-    return prod(shape) // length
+        row_length *= shape[dim]
+    return prod(shape) // row_length
 
 
 def _get_stride(layout: Layout, dimension: int) -> int:

@@ -119,7 +119,8 @@ def _attention(
     enable_gqa: bool = False,
 ) -> Tensor | None:
     is_usual = query.dim() == key.dim() == value.dim() == 4 and (enable_gqa or query.size(1) == key.size(1))
-    if not is_usual or (mask is not None and (mask.requires_grad or is_causal)):
+    has_unusual_mask = mask is not None and (mask.requires_grad or is_causal)
+    if not is_usual or has_unusual_mask:
         return None
     if not meter.fuses_attention:
         return _compute_unfused_attention(query, key, value, mask, p, is_causal, scale)

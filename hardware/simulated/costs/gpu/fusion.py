@@ -104,10 +104,10 @@ class Fusion:
             if torch.Tag.reduction in operator.tags and all(tensor.numel() == 1 for tensor in written):
                 self.end(written)  # a kernel cannot use a sum over all of its own threads
             return
-        for index, first in enumerate(inputs[0]):
+        for index, first in enumerate(inputs[0]):  # a foreach operator counts as one call for each tensor of its lists
             arguments = [argument[index] if isinstance(argument, list | tuple) else argument for argument in inputs]
             written = tensors([first if name.endswith("_") else output[index]]).values()
-            self._add(tensors(arguments[name in OVERWRITE :]), written, tensors(arguments))
+            self._add(tensors(arguments[1:] if name in OVERWRITE else arguments), written, tensors(arguments))
 
     def end(self, needed: Iterable[torch.Tensor] = ()) -> None:
         """Charge the open kernel, which also writes those of the needed tensors that are not in memory."""
@@ -118,19 +118,17 @@ class Fusion:
         self._end(self._find_unwritten(needed) | self._postponed, postpones=False)
 
     def _find_unwritten(self, needed: Iterable[torch.Tensor]) -> set[int]:
-        return (
-            {tensor.untyped_storage()._cdata for tensor in needed} & self._unwritten.keys()
-            if self._unwritten
-            else set()
-        )
+        if not self._unwritten:
+            return set()
+        return {tensor.untyped_storage()._cdata for tensor in needed} & self._unwritten.keys()
 
     def _end(self, keys: set[int], postpones: bool) -> None:
+        """Charge the open kernel. It writes the results with these keys, and those that are costly to recompute."""
         if not (keys or self._open or self._updates):
             return
-        results = self._open
         updates = self._updates
-        is_open = set(self._open)
-        results = [*(self._unwritten[key] for key in keys if self._unwritten[key] not in is_open), *results]
+        open_results = set(self._open)
+        results = [self._unwritten[key] for key in keys if self._unwritten[key] not in open_results] + self._open
         moved = dict(self._updated)
         written = dict[Result, dict[Place, Source]]()
         self._open = []
@@ -144,9 +142,8 @@ class Fusion:
             result.operands = []
             result.sources = recomputed_from
             storage = result.storage() if self._unwritten.get(result.key) is result else None
-            is_cheap = (result.is_activation or postpones) and _count_source_bytes(
-                recomputed_from
-            ) <= _SLACK * result.nbytes
+            may_recompute = result.is_activation or postpones
+            is_cheap = may_recompute and _count_source_bytes(recomputed_from) <= _SLACK * result.nbytes
             if storage is not None and (result.key in keys or not is_cheap):
                 place = result.key, 0, result.nbytes
                 read |= recomputed_from
@@ -158,8 +155,8 @@ class Fusion:
                 self._postponed.add(result.key)
         for update in updates:
             read |= update.sources
-        for own_source in written.values():
-            read.pop(next(iter(own_source)), None)  # it is still in registers
+        for (place,) in written.values():
+            read.pop(place, None)  # the kernel does not read a result that it has written, which is still in registers
         if moved:
             self._run(_count_source_bytes(read) + sum(moved.values()))
 

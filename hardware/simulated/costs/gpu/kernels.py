@@ -19,10 +19,10 @@ from harness.rules import Component, NonNegative, Positive, optional
 
 TILE = 128  # rows and columns of a matmul's tile; queries of a tile of attention
 UNFUSED = "unfused"
-_IDLE_WAVES = 0.25  # of a matmul, at its end; less than half a wave, as libraries choose tiles that fit
+_IDLE_WAVES = 0.25  # the waves that a matmul loses at its end; less than half a wave, as libraries choose fitting tiles
 _IDLE_TILES = 0.7  # at the end of attention whose tiles differ in length, in units of the longest tile
 _HEAD_SIZE, _HEAD_STEP = 128, 32  # the head size to which rates refer; heads are padded to a multiple of the step
-_VECTOR_BYTES = 16  # of the loads and stores of fast matmuls
+_VECTOR_BYTES = 16  # the width of the loads and stores of fast matmuls
 _NORM_PASSES = {"native_layer_norm": 1, "_fused_rms_norm": 1}
 _NORM_PASSES |= {f"{name}_backward": 2 for name in _NORM_PASSES}  # for the gradients of inputs and of weights
 # GroupNorm's forward pass was measured on an H100 (ScalingIntelligence/KernelBench on GitHub, results/timing).
@@ -58,10 +58,8 @@ class Kernels(Component):
     def __post_init__(self) -> None:
         super().__post_init__()
         constants = self.attention_backward, self.attention_tile_keys, self.attention_softmax_size
-        known_kernels = [
-            *(name for name in self.attention_forward if all(name in table for table in constants)),
-            UNFUSED,
-        ]
+        complete = set(self.attention_forward).intersection(*constants)
+        known_kernels = [name for name in self.attention_forward if name in complete] + [UNFUSED]
         rule = f"must be a kernel that is known for this GPU: {', '.join(known_kernels)}"
         require(self.attention in known_kernels, "hardware.compute.kernels.attention", rule, self.attention)
 
@@ -102,11 +100,12 @@ class Kernels(Component):
         """Return the least seconds of an eager kernel that handles one element at a time; 0 for other kernels."""
         passes = _NORM_PASSES.get(name, 0)
         if is_elementwise:
-            layouts = {
-                (tensor.dtype, tensor.shape, _get_irregular_strides(tensor)) for tensor in operands if tensor.dim()
-            }
-            passes = len(layouts) > 1
-        return passes * max(tensor.numel() for tensor in operands) / self.strided_elements_per_s if passes else 0.0
+            arrays = (tensor for tensor in operands if tensor.dim())
+            layouts = {(tensor.dtype, tensor.shape, _get_irregular_strides(tensor)) for tensor in arrays}
+            passes = 1 if len(layouts) > 1 else 0
+        if not passes:
+            return 0.0
+        return passes * max(tensor.numel() for tensor in operands) / self.strided_elements_per_s
 
 
 def _count_tiles(length: float) -> float:

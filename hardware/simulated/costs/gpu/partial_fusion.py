@@ -39,7 +39,7 @@ class NamedKernels:
         self._nodes = list[int]()  # autograd's numbers, which increase
 
     def include(self, inputs: tuple) -> bool:
-        """Return whether the operator that runs now is one of them. Call it for views too, which have nodes."""
+        """Return whether the running operator is part of such a kernel. Call it for views too, which have nodes."""
         is_recorded = torch.is_grad_enabled()
         if not is_recorded and (node := torch._C._current_autograd_node()) is not None:
             number = node._sequence_nr()
@@ -61,7 +61,7 @@ def _is_called_by_name(frame: FrameType | None) -> bool:
             break
         if _has_kernel_name(frame.f_code):
             return True
-        if frame.f_code.co_name in ("forward", "backward"):
+        if frame.f_code.co_name in ("forward", "backward"):  # another module lies in between
             break
         frame = frame.f_back
     return False
