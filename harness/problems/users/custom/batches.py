@@ -99,6 +99,7 @@ class Batches:
 
     @cached_property
     def _generators(self) -> list[Any]:
+        """The random generators that the dataset and `collate_fn` own, and draw from while batches are read."""
         size = len(self.dataset)
         if isinstance(self.dataset, Stream):  # a stream's generators decide its order, which is the same on all ranks
             owners = [self.collate_fn]
@@ -134,11 +135,11 @@ class Batches:
             raise
         except Exception:
             failed = indices if read_many else [indices[len(samples)]]
-            for index in failed if len(failed) > 1 else ():
-                self.read_samples([index])
-            with reported(
-                f"{_describe_samples(failed)} of {self.field} cannot be read", "correct the dataset or its files"
-            ):
+            if len(failed) > 1:  # read the samples one by one, so that the error names the bad one
+                for index in failed:
+                    self.read_samples([index])
+            fix = "correct the dataset or its files"
+            with reported(f"{_describe_samples(failed)} of {self.field} cannot be read", fix):
                 raise
 
     def _blame_samples(self, indices: list[int]) -> UserError | None:
@@ -183,20 +184,26 @@ class Batches:
             parts = dict(enumerate(sample if isinstance(sample, tuple | list) else [sample]))
         if self.user is not None:
             self.user.remove_from_(parts)
+        # Unless a setting names the target, it is a mapping's only usual key, or a sequence's last part.
         candidates = [key for key in _TARGETS if key in parts] if isinstance(sample, Mapping) else list(parts)[-1:]
         target = candidates[0] if self.target is None and len(candidates) == 1 else self.target
         inputs = self.inputs or [key for key, part in parts.items() if key != target and not _is_text(part)]
-        if self.has_own_loss and parts.keys() >= set(inputs) and (target in parts or self.target is None):
-            taken = [key for key in parts if key in (*inputs, target)] if not self.inputs else [*inputs, target]
+        has_inputs = parts.keys() >= set(inputs)
+        lacks_named_target = self.target is not None and target not in parts
+        if self.has_own_loss and has_inputs and not lacks_named_target:  # the model takes the target too
+            taken = [*inputs, target]
+            if not self.inputs:  # keep the order of the sample
+                taken = [key for key in parts if key in taken]
             return {key: parts[key] for key in taken if key in parts}, parts.get(target, ())
-        if target not in parts or not inputs or not parts.keys() >= set(inputs):
+        if target not in parts or not inputs or not has_inputs:
             field, value = ("problem.inputs", inputs) if target in parts else ("problem.target", target)
             require(False, field, f"must name a part of a sample ({', '.join(map(str, parts))})", value)
         return {key: parts[key] for key in inputs}, parts[target]
 
     def _split_object(self, batch: Any) -> tuple[dict, Any]:
         """Return the inputs and the target of an object, whose parts are its attributes."""
-        names = [*self.inputs, *(_TARGETS if self.target is None else [self.target])]
+        target_names = _TARGETS if self.target is None else [self.target]
+        names = [*self.inputs, *target_names]
         parts: dict = {name: getattr(batch, str(name)) for name in names if getattr(batch, str(name), None) is not None}
         if self.user is not None:
             self.user.remove_from_(parts)
@@ -227,7 +234,7 @@ class Batches:
 def _describe_samples(indices: list[int]) -> str:
     """Describe the samples with these indices in words, for an error message.
 
-    >>> _describe_samples([37]), _named([3, 37]), _named([*range(20)])
+    >>> _describe_samples([37]), _describe_samples([3, 37]), _describe_samples([*range(20)])
     ('sample 37', 'samples 3 and 37', 'samples 0, 1, 2, 3, 4, 5, 6, 7 and 12 more')
     """
     indices = [index % SHARE_INDICES for index in indices]

@@ -79,14 +79,13 @@ class Caster:
         def works(uncast: Collection[Kind]) -> bool:
             for buffer in buffers:
                 dtype = buffer.original.dtype if buffer.kind in uncast else getattr(torch, self._dtype)
-                buffer.module._buffers[buffer.name] = buffer.original.to(
-                    next(model.parameters()).device, dtype, copy=True
-                )
+                device = next(model.parameters()).device
+                buffer.module._buffers[buffer.name] = buffer.original.to(device, dtype, copy=True)
             return _can_train(model, loss)
 
         kinds = dict.fromkeys(buffer.kind for buffer in buffers)
         uncast = set[Kind]()
-        if works(kinds):
+        if works(kinds):  # try all buffers at once, and else one kind after another
             uncast.update(kinds)
         for kind in kinds:
             if kind not in uncast and works({*uncast, kind}):
@@ -98,13 +97,13 @@ class Caster:
         """Return the buffers that a cast would round; if the parameters need no cast, all that a cast would change."""
         dtype = getattr(torch, self._dtype)
         is_cast = all(parameter.dtype == dtype for parameter in model.parameters() if parameter.is_floating_point())
-        return [
-            _Buffer(module, name, buffer)
-            for module in model.modules()
-            for name, buffer in module.named_buffers(recurse=False, remove_duplicate=False)
-            if buffer.is_floating_point() and buffer.dtype != dtype and not nn.parameter.is_lazy(buffer)
-            if is_cast or buffer.itemsize >= dtype.itemsize
-        ]
+        keepable = []
+        for module in model.modules():
+            for name, buffer in module.named_buffers(recurse=False, remove_duplicate=False):
+                would_change = buffer.is_floating_point() and buffer.dtype != dtype and not nn.parameter.is_lazy(buffer)
+                if would_change and (is_cast or buffer.itemsize >= dtype.itemsize):
+                    keepable.append(_Buffer(module, name, buffer))
+        return keepable
 
 
 def _can_train(model: nn.Module, loss: Callable[[nn.Module], torch.Tensor]) -> bool:

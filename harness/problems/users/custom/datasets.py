@@ -4,7 +4,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 import torch
@@ -27,9 +27,8 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
     except UserError as error:
         if "process group" not in str(error) and not lacks_variables(error):
             raise
-        with (
-            act_as_reader(OneRank(), None) if lacks_variables(error) else alone(OneRank())
-        ):  # it has asked for its rank
+        # The dataset has asked for its rank, so make it again as the only rank.
+        with act_as_reader(OneRank(), None) if lacks_variables(error) else alone(OneRank()):
             dataset = make(node, field)
         if lacks_variables(error) and not is_stream(dataset):
             raise
@@ -85,7 +84,7 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
     size = 2
     with suppress(UserError):  # a collate_fn may need pairs, whose padding then counts
         size = 1 if tokens_in(batches.read([0])) else 2
-    samples = (sample for part in batches.dataset.batches(_AT_ONCE) for sample in part)
+    samples = chain.from_iterable(batches.dataset.batches(_AT_ONCE))
     position = 0
     while tokens > 0:
         tokens -= tokens_in(batches.collate(list(islice(samples, size)), list(range(position, position + size))))

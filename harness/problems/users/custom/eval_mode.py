@@ -127,6 +127,7 @@ class _OutputWatcher(TorchFunctionMode):
     @override
     def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         name = getattr(func, "__name__", "")
-        if (name == "unbind" and args[1:] == (0,)) or (name == "__getitem__" and isinstance(args[1], int)):
+        is_iterated = name == "unbind" and args[1:] == (0,)
+        if is_iterated or (name == "__getitem__" and isinstance(args[1], int)):
             self.unpacked_ndims.update(output.ndim for output in self._outputs if output is args[0])
         return func(*args, **(kwargs or {}))

@@ -27,25 +27,27 @@ def measure(
         field: the setting that names the dataset.
     """
     measurement = Measurement(metrics)
-    last = list[Any]()
-    hits = 0
-    labels = 0
+    last = list[Any]()  # the outputs and the targets of the last batch
+    num_correct = 0
+    num_labels = 0
 
     def compute_loss(batch: Tensor) -> Tensor:
         loss, *last[:] = compute(batch)
         return loss
 
     def count_batch(watcher: Reductions) -> None:
-        nonlocal hits, labels
+        nonlocal num_correct, num_labels
         if classified := _extract_classification(last[0], last[1], watcher.labelled):
-            hits += int((classified[0].argmax(1) == classified[1]).sum())
-            labels += len(classified[1])
-        measurement.add(*classified or last)
+            scores, labels = classified
+            num_correct += int((scores.argmax(1) == labels).sum())
+            num_labels += len(labels)
+        measurement.add(*(classified or last))
 
     if (loss := whole_loss(terms, batches, compute_loss, count_batch)) is None:
         fix = "correct its labels, or raise problem.evaluated_samples"
         raise UserError(f"no sample of {field} that is evaluated has a label that the loss counts: {fix}")
-    return {"loss": loss} | ({"accuracy": hits / labels} if labels else {}) | measurement.values()
+    accuracy = {"accuracy": num_correct / num_labels} if num_labels else {}
+    return {"loss": loss} | accuracy | measurement.values()
 
 
 def _extract_classification(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Tensor, Tensor] | None:

@@ -71,6 +71,7 @@ class Losses:
 
     @contextmanager
     def _use_copy(self) -> Iterator[Callable]:
+        """Yield the copy of the calling rank, else that of evaluations, else the one for dry runs."""
         rank_loss = get_rank_loss()
         loss_trains = _evaluation_mode.get()
         if rank_loss is not None and rank_loss.setting == self._setting and rank_loss.device.type == self._device.type:
@@ -103,8 +104,9 @@ class Losses:
 
     def _share_parameters_(self, loss: nn.Module) -> None:
         """Let a new copy's parameters use the memory of the other copies, until they are written to."""
-        arrays = [value for module in loss.modules() for value in vars(module).values() if type(value) is np.ndarray]
-        addresses = {array.ctypes.data for array in arrays}
+        addresses: set[int] = set()  # of the loss's NumPy arrays
+        for module in loss.modules():
+            addresses.update(value.ctypes.data for value in vars(module).values() if type(value) is np.ndarray)
         for name, parameter in loss.named_parameters():
             if not (is_ordinary(parameter) and parameter.is_cpu and parameter.nbytes >= _SHARED_BYTES):
                 continue

@@ -46,6 +46,7 @@ def build_on_cpu(
         is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
         with _disable_current_modes(), forked_generators():
             has_run = not is_large and caster.decide(_made(node, problem).cpu(), loss)
+            # A model that is large, or that has failed on the CPU, is tried on the run's device.
             if problem is not None and (is_large or (not has_run and problem._run_device != "cpu")):
                 _decide_on_run_device(problem, node, caster, loss)
     model = caster.cast_(model).cpu()
@@ -73,9 +74,8 @@ def build_on_meta(
     if all(tensor.is_meta for tensor in (*model.parameters(), *model.buffers())):
         return model
     copies = {id(buffer): buffer.to("meta") for buffer in model.buffers()}
-    copies |= {
-        id(parameter): nn.Parameter(parameter.to("meta"), parameter.requires_grad) for parameter in model.parameters()
-    }
+    for parameter in model.parameters():
+        copies[id(parameter)] = nn.Parameter(parameter.to("meta"), parameter.requires_grad)
     return copy.deepcopy(model, copies)  # `to("meta")` would untie weights
 
 
@@ -88,10 +88,10 @@ def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callab
             keywords[key] = value.to(device, getattr(torch, dtype) if value.is_floating_point() else None)
     if not isinstance(loss, nn.Module):
         return loss
-    for name in (name for name, parameter in loss.named_parameters() if parameter.requires_grad):
-        raise UserError(
-            f"problem.loss has the parameter {name}, which is not trained: freeze it or move it to the model"
-        )
+    for name, parameter in loss.named_parameters():
+        if parameter.requires_grad:
+            fix = "freeze it or move it to the model"
+            raise UserError(f"problem.loss has the parameter {name}, which is not trained: {fix}")
     return getattr(loss, CASTS[dtype])().to(device)
 
 

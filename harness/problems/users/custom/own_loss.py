@@ -24,10 +24,9 @@ def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[tor
         kwargs = {"labels" if key == "label" else key: value for key, value in kwargs.items()}
     outputs = model(*args, **kwargs)
     if isinstance(outputs, tuple | list) and not hasattr(outputs, "loss"):
-        scalars = [output for output in outputs if torch.is_tensor(output) and output.dim() == 0]
-        others = [output for output in outputs if torch.is_tensor(output) and output.dim()]
-        loss = next(iter(scalars), None)
-        outputs = next(iter(others), None)
+        tensors = [output for output in outputs if torch.is_tensor(output)]
+        loss = next((tensor for tensor in tensors if tensor.dim() == 0), None)
+        outputs = next((tensor for tensor in tensors if tensor.dim() > 0), None)
     else:
         loss = outputs.get("loss") if isinstance(outputs, Mapping) else getattr(outputs, "loss", outputs)
     if not (isinstance(loss, torch.Tensor) and loss.dim() == 0):

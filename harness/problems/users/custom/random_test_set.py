@@ -27,6 +27,7 @@ def find_random_setting(batches: Batches) -> str:
 
 
 def _is_random(read: Callable[[], Any]) -> bool:
+    """Return whether `read` returns different tensors under different seeds."""
     fingerprints = set()
     for seed in range(_TRIES):
         with forked_generators(seed):

@@ -99,8 +99,9 @@ class Supervised(Layered):
     @override
     def num_samples(self) -> int:
         self._check_user()
-        for name in () if self.is_fake else ("dataset", "test_dataset") if self.test_dataset else ("dataset",):
-            try_first_batch(self, name)
+        if not self.is_fake:
+            for name in ("dataset", "test_dataset") if self.test_dataset else ("dataset",):
+                try_first_batch(self, name)
         return len(self._batches().dataset) if self.training_stream is None else self.training_stream.num_samples
 
     @cached_property
@@ -144,13 +145,10 @@ class Supervised(Layered):
 
     @override
     def tokenizer_to_save(self, model: nn.Module) -> Any:
-        tokenizers = (
-            getattr(owner, "tokenizer", None) for owner in (self._batches().collate_fn, self._batches().dataset)
-        )
-        return next(
-            (tokenizer for tokenizer in tokenizers if hasattr(tokenizer, "save_pretrained")),
-            super().tokenizer_to_save(model),
-        )
+        owners = self._batches().collate_fn, self._batches().dataset
+        tokenizers = (getattr(owner, "tokenizer", None) for owner in owners)
+        default = super().tokenizer_to_save(model)
+        return next((tokenizer for tokenizer in tokenizers if hasattr(tokenizer, "save_pretrained")), default)
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the tensors of a batch, on the device of the indices: the inputs, then the targets."""
@@ -208,12 +206,9 @@ class Supervised(Layered):
         """Return the loss of a fixed random subset of each dataset, the test accuracy, and the user's metrics."""
         train = evaluate_set(self, model, "dataset", {} if self.test_dataset else self._metrics)
         test = evaluate_set(self, model, "test_dataset", self._metrics) if self.test_dataset else {}
-        reported_train = {
-            key: value for key, value in train.items() if key != "accuracy" or (key in self._metrics and not test)
-        }
-        return {f"train/{key}": reported_train[key] for key in reported_train} | {
-            f"eval/{key}": test[key] for key in test
-        }
+        if test or "accuracy" not in self._metrics:  # the training set reports an accuracy only as a user's metric
+            train.pop("accuracy", None)
+        return {f"train/{key}": train[key] for key in train} | {f"eval/{key}": test[key] for key in test}
 
     @property
     @override
@@ -275,6 +270,7 @@ class Supervised(Layered):
         listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have this attribute
         if len(listed) == self.num_samples and not isinstance(listed[0], str):
             return torch.as_tensor(listed)
+        # Batches have an even size, since a `collate_fn` may need pairs. An odd set repeats its first sample.
         in_pairs = torch.arange(self.num_samples + self.num_samples % 2) % self.num_samples
         batch_size = min(_PROBED, max(2, self.num_samples // 2 * 2))
         with forked_generators(self.seed):
@@ -301,7 +297,8 @@ class Supervised(Layered):
     @cached_on_problem
     def _check_user(self) -> None:
         """Refuse a function `problem.user` that reads the part of a sample which would become the target."""
-        if not self._has_user or self.target is not None or self.loss_ == OWN or self.is_fake:
+        guesses_target = self.target is None and self.loss_ != OWN
+        if not self._has_user or not guesses_target or self.is_fake:
             return
         with unwatched():
             batches = self._batches()
@@ -323,7 +320,10 @@ class Supervised(Layered):
         with forked_generators(self.seed), _disable_current_modes():
             rows = self.gather(self._pick_first(2))  # `.squeeze()` would drop a batch of one
         args, kwargs, _ = self._nest_rows([row.clone() for row in rows])
-        own_loss(model, args, kwargs) if self.loss_ == OWN else model(*args, **kwargs)
+        if self.loss_ == OWN:
+            own_loss(model, args, kwargs)
+        else:
+            model(*args, **kwargs)
 
     def _nest_rows(self, rows: Sequence[Any]) -> Any:
         """Return the model's positional arguments, its keyword arguments and the targets, given a batch's rows."""
@@ -341,9 +341,11 @@ class Supervised(Layered):
     @property
     def _batches_may_grow(self) -> bool:
         """Whether larger batches are safe. A `collate_fn` may pad, and bfloat16 rounds the loss of each batch."""
-        return not (self.collate_fn or self.test_collate_fn or self.dtype == "bfloat16" or self.is_large)
+        may_pad = self.collate_fn or self.test_collate_fn
+        return not (may_pad or self.dtype == "bfloat16" or self.is_large)
 
     def _batches(self, name: str = "dataset") -> Batches:
+        """Return the batches of "dataset" or "test_dataset". Each process opens a dataset once."""
         if name not in self._made:
             field = f"problem.{name}"
             dtype = getattr(torch, self.dtype)
@@ -398,6 +400,7 @@ class Supervised(Layered):
 
     @cached_property
     def _has_one_shape(self) -> bool:
+        """Whether the batches of some probed samples differ in shape only by their first dimension, the batch size."""
         probed = subset(self._num_at_hand, _PROBED, self.seed)
         with forked_generators(self.seed):
             batches = [self._pick_first(4)]  # a second size tells the batch dimension from others

@@ -117,7 +117,9 @@ class CausalLM(NextToken):
     @cached_property
     @override
     def training_stream(self) -> Stream | None:
-        return training_stream(self) if self.streaming and not self.fake and self._vocabulary else None
+        if not self.streaming or self.fake:
+            return None
+        return training_stream(self) if self._vocabulary else None  # this loads the model's config before the data
 
     @property
     @override
@@ -220,15 +222,13 @@ class CausalLM(NextToken):
         """Return the mean loss per token, over evenly spaced samples of each set."""
         measurement = Measurement(build_metrics(self.metrics))
         has_test = bool(self._corpus.test.num_samples)
-        loss, _ = self._measure(
-            model, self._corpus.train, self.evaluated_samples, None if has_test else measurement.add
-        )
+        on_train_batch = None if has_test else measurement.add
+        loss, _ = self._measure(model, self._corpus.train, self.evaluated_samples, on_train_batch)
         scores = {"train/loss": loss}
         if has_test:
             tested = count_tested_samples(self, self.evaluated_samples)
-            scores["eval/loss"], scores["eval/accuracy"] = self._measure(
-                model, self._corpus.test, tested, measurement.add
-            )
+            loss, accuracy = self._measure(model, self._corpus.test, tested, measurement.add)
+            scores |= {"eval/loss": loss, "eval/accuracy": accuracy}
         return scores | measurement.values("eval/" if has_test else "train/")
 
     @property
@@ -249,9 +249,8 @@ class CausalLM(NextToken):
         if self.fake:
             return None
         trained = [parameter for parameter in shapes_of(self).parameters() if parameter.requires_grad]
-        return sum(
-            parameter.nbytes for parameter in trained
-        ), f"{sum(map(torch.numel, trained)):,} trainable parameters"
+        num_bytes = sum(parameter.nbytes for parameter in trained)
+        return num_bytes, f"{sum(map(torch.numel, trained)):,} trainable parameters"
 
     @override
     def notices(self) -> list[str]:

@@ -66,8 +66,9 @@ def load_corpus(problem: "CausalLM") -> Corpus:
         test = reader.dataset(problem.test_split) if problem.test_split else train
     end = len(train) - (round(problem.test_fraction * len(train)) if test is train else 0)
     start = end if test is train else 0
-    counts = [max(0, length - 1) // problem.context for length in (end, len(test) - start)]
-    if not counts[0] or (not counts[1] and (problem.test_fraction or test is not train)):
+    num_train, num_test = (max(0, length - 1) // problem.context for length in (end, len(test) - start))
+    needs_test = problem.test_fraction or test is not train
+    if not num_train or (needs_test and not num_test):
         raise UserError(
             f"problem.context={problem.context} is too long for {end:,} training tokens and {len(test) - start:,} test "
             "tokens: lower it, or take a longer text"
@@ -75,12 +76,12 @@ def load_corpus(problem: "CausalLM") -> Corpus:
     # Only a prefix was tokenized, so the held-out tokens are not the text's last.
     if test is train and most is not None and len(train) >= most:
         reader.stamps.append(f"held out from {start}")
-    used = min(counts[0], problem.max_samples or counts[0])
+    used = min(num_train, problem.max_samples or num_train)
     notices = tuple(
         f"{path.name} has no header, and its tokens seem to have {bits} bits: if they do not, set problem.token_bits"
         for bits, path in reader.guessed.items()
     )
-    return Corpus(Windows(train, 0, used), Windows(test, start, counts[1]), joined(reader.stamps), notices)
+    return Corpus(Windows(train, 0, used), Windows(test, start, num_test), joined(reader.stamps), notices)
 
 
 def _count_needed_tokens(problem: "CausalLM") -> int | None:
@@ -89,9 +90,8 @@ def _count_needed_tokens(problem: "CausalLM") -> int | None:
         return None
     held_out = 0.0 if problem.test_path or problem.test_split else problem.test_fraction
     shares = [(problem.max_samples, 1 - held_out), (problem.evaluated_samples, held_out)]
-    return max(
-        _ALWAYS_TOKENIZED, *(math.ceil((count * problem.context + 2) / share) for count, share in shares if share)
-    )
+    needed = [math.ceil((count * problem.context + 2) / share) for count, share in shares if share]
+    return max(_ALWAYS_TOKENIZED, *needed)
 
 
 def between_words(parts: Iterable[str]) -> Iterator[str]:
@@ -121,9 +121,8 @@ class Reader:
     def files(self, pattern: str, field: str, most: int | None = None) -> Tokens:
         """Return the tokens of some files. Tokenizing ends after `most` tokens."""
         name = os.path.expanduser(pattern)
-        paths = (
-            [] if os.path.exists(name) else [Path(match) for match in sorted(glob.glob(name)) if os.path.isfile(match)]
-        )
+        matches = [] if os.path.exists(name) else sorted(glob.glob(name))
+        paths = [Path(match) for match in matches if os.path.isfile(match)]
         paths = paths or [find(pattern, self._problem.download, field)]
         for path in paths:
             if path.suffix in _BUILDERS:
@@ -147,9 +146,8 @@ class Reader:
             require(problem.text_column in texts, "problem.text_column", rule, problem.text_column)
         files = [stamp(Path(cache_file["filename"])) for cache_file in rows.cache_files]
         source = [rows._fingerprint, *files, split, problem.text_column]
-        return Tokens(
-            [self._load_cached_shard(source, (partial(self._joined, texts) for texts in self._read_texts(rows)), most)]
-        )
+        parts = (partial(self._joined, texts) for texts in self._read_texts(rows))
+        return Tokens([self._load_cached_shard(source, parts, most)])
 
     def _open_file(self, path: Path, most: int | None) -> Shard:
         if path.suffix not in (".bin", ".npy"):
@@ -175,7 +173,7 @@ class Reader:
     def _read_texts(self, rows: Any) -> Iterator[list[str]]:
         column = self._problem.text_column
         for batch in rows.select_columns(column).with_format(None).iter(256):
-            if texts := [text for text in batch[column] if text]:
+            if texts := list(filter(None, batch[column])):
                 yield texts
 
     def _tokenize_documents(self, texts: list[str]) -> list[list[int]]:
@@ -226,6 +224,7 @@ def load_split(name: str, config: str | None, split: str, revision: str | None, 
         return datasets.load_from_disk(name)[split]
     if (path / "state.json").is_file():
         return {"train": datasets.load_from_disk(name)}[split]
-    if builder := next((_BUILDERS[suffix] for suffix in path.suffixes if suffix in _BUILDERS), None):
-        return datasets.load_dataset(builder, data_files=name, split=split, streaming=streaming)
+    for suffix in path.suffixes:
+        if suffix in _BUILDERS:
+            return datasets.load_dataset(_BUILDERS[suffix], data_files=name, split=split, streaming=streaming)
     return datasets.load_dataset(name, config, split=split, revision=revision, streaming=streaming)

@@ -34,11 +34,10 @@ def flops_per_token(model: nn.Module, config: Any, context: int) -> float:
     A weight in a matmul costs 6 flops per token, or 4 if it is frozen. Of routed experts only the chosen ones count.
     Attention counts in full, although half of it is masked, unless a fused kernel skips all but a window.
     """
-    matrices: list[tuple[Any, float]] = [
-        (module.weight, 1.0)
-        for module in model.modules()
-        if type(module).__name__ == "Conv1D" or isinstance(module, nn.Linear) or _is_router(module)
-    ]
+    matrices: list[tuple[Any, float]] = []  # each weight, and the fraction of the tokens that go through it
+    for module in model.modules():
+        if type(module).__name__ == "Conv1D" or isinstance(module, nn.Linear) or _is_router(module):
+            matrices.append((module.weight, 1.0))
     for name, experts in experts_in(model).items():
         share = _count_chosen_experts(model.get_submodule(name.rpartition(".")[0]), config) / experts.num_experts
         matrices += [(weight, share) for weight in experts.parameters() if weight.dim() == 3]
@@ -53,9 +52,8 @@ def _is_router(module: Any) -> bool:
 def _count_chosen_experts(layer: nn.Module, config: Any) -> int:
     """Return the number of experts that a token goes through in a layer."""
     candidates = [getattr(module, "top_k", None) for module in layer.modules()]
-    return next(
-        count for count in candidates + [getattr(config, key, None) for key in _CHOICES] if isinstance(count, int)
-    )
+    candidates += [getattr(config, key, None) for key in _CHOICES]
+    return next(count for count in candidates if isinstance(count, int))
 
 
 def _sum_head_sizes(config: Any) -> int:

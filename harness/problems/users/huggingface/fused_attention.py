@@ -24,9 +24,10 @@ def fuse_attention_(model: Any, context: int) -> None:
     has_sinks = any(getattr(module, "sinks", None) is not None for module in model.modules())
     has_cap = bool(list_layer_values(config, "attn_logit_softcapping"))
     has_window = any(0 < window < context for window in list_layer_values(config, "sliding_window"))
+    needs_kernel = has_sinks or has_cap or has_window
     # A model that takes no kernel of transformers computes with its mask, as DeepSeek-V4 does.
     takes_kernels = model._supports_flash_attn or model._supports_sdpa or model._supports_flex_attn
-    if takes_kernels and (has_sinks or has_cap or has_window):
+    if takes_kernels and needs_kernel:
         library("transformers").AttentionInterface.register(FUSED, _attention)
         config._attn_implementation_internal = FUSED
 
@@ -60,6 +61,7 @@ def _attention(
         if size != query.shape[-1]:  # FlashAttention has one size of head, to which smaller ones are padded
             widest = max(size, query.shape[-1])
             query, key, value = (_pad_heads(heads, widest) for heads in (query, key, value))
+        # No sequences are packed, so the two arguments for their offsets are None.
         arguments = *(heads.transpose(1, 2) for heads in (query, key, value)), None, None, length, length, dropout
         window = {"window_size_left": sliding_window, "window_size_right": 0}
         output = torch.ops.aten._flash_attention_forward(*arguments, True, False, **window)[0]

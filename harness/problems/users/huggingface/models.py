@@ -11,6 +11,7 @@ import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -87,15 +88,17 @@ class ModelSource:
 
     def build(self, on_meta: bool) -> nn.Module:
         """Return a new model on the CPU or the meta device. Random weights come from torch's global generator."""
-        problem, config = self._problem, copy.deepcopy(self.config)  # load the config before entering the meta device
+        problem = self._problem
+        config = copy.deepcopy(self.config)  # load the config before entering the meta device
         if on_meta:
-            if problem.pretrained and not problem.fake and self._adapter_file and not self._first_load[1]:
+            merges_adapters = problem.pretrained and not problem.fake and self._adapter_file
+            if merges_adapters and not self._first_load[1]:  # the merged model's embeddings are not tied
                 config.tie_word_embeddings = config.get_text_config().tie_word_embeddings = False
             with torch.device("meta"):
                 return self._add_lora(self._build_fresh(config))
         if not problem.pretrained:
             return self._add_lora(self._build_fresh(config))
-        _ = self._first_load
+        _ = self._first_load  # this downloads the weights, so that the next line finds them in the cache
         model = self._load_pretrained(local_files_only=True)[0]
         for parameter in model.parameters():  # otherwise memory-mapped weights would be read during the timed run
             parameter.data = parameter.data.clone()
@@ -153,7 +156,7 @@ class ModelSource:
 
         with suppress(UserError, NotRecorded), without_large_values(self._problem):
             return load()
-        return load()  # e.g. torch files that cannot be memory-mapped; a real mistake will raise again
+        return load()  # for example, for torch files that cannot be memory-mapped; a real mistake is raised again
 
     def _build_fresh(self, config: Any) -> nn.Module:
         problem = self._problem
@@ -178,10 +181,10 @@ class ModelSource:
             options |= self._options | {"config": config, "dtype": dtype, "output_loading_info": True}
             # with `use_kernels`, code would be downloaded from the Hub
             model, report = auto.from_pretrained(self._name, use_kernels=False, **options)
-            # these keys belong to DoRA
-            if skipped := {key for key in report["missing_keys"] if "lora_magnitude_vector" in key}:
+            dora_keys = {key for key in report["missing_keys"] if "lora_magnitude_vector" in key}
+            if dora_keys:  # transformers has not loaded DoRA's magnitudes, so peft loads the adapters again
                 peft = library("peft")
-                report["missing_keys"] = set(report["missing_keys"]) - skipped
+                report["missing_keys"] = set(report["missing_keys"]) - dora_keys
                 peft.set_peft_model_state_dict(
                     model, peft.load_peft_weights(self._name, "cpu", revision=problem.revision)
                 )
@@ -202,13 +205,13 @@ class ModelSource:
             target_modules=problem.lora_modules or None,
             fan_in_fan_out=any(isinstance(module, transposed) for module in model.modules()),
         )
-        layers = {
-            name.split(".")[-1] for name, module in model.named_modules() if type(module) in (nn.Linear, transposed)
-        }
+        paths = [name for name, module in model.named_modules() if type(module) in (nn.Linear, transposed)]
+        layers = {path.split(".")[-1] for path in paths}
         fix = f"list some of {', '.join(sorted(layers))}"
         with loading("problem.lora_modules", problem.lora_modules, fix), _hide_peft_warnings():
             peft.inject_adapter_in_model(config, model)
-        is_as_named = problem.pretrained and not (problem.config or problem.fake or self._adapter_file)
+        has_real_weights = problem.pretrained and not problem.fake
+        is_as_named = has_real_weights and not (problem.config or self._adapter_file)
         config.base_model_name_or_path = self._name if is_as_named and not self.missing_weights else None
         config.revision = problem.revision
         for adapter in (parameter for parameter in model.parameters() if parameter.requires_grad):
@@ -224,7 +227,8 @@ def _make_trainable_(model: Any, dtype: torch.dtype) -> None:
     for parameter in model.parameters():
         if parameter.dtype != dtype:  # such as DeepSeek's routers, which still compute in float32
             parameter.data = parameter.data.to(dtype)
-    if not all(has_grouped_matmul(weight) for module in experts for weight in module.parameters() if weight.dim() == 3):
+    weights = chain.from_iterable(module.parameters() for module in experts)
+    if not all(has_grouped_matmul(weight) for weight in weights if weight.dim() == 3):
         model.set_experts_implementation("eager")
 
 

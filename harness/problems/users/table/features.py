@@ -82,9 +82,10 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     columns = reading.columns
     labels = reading.labels
     first_rows = len(reading.files[0].lines)
-    has_label = (
-        ~np.isnan(labels) if _is_numeric(labels) else np.array([label.lower() not in MISSING for label in labels])
-    )
+    if _is_numeric(labels):
+        has_label = ~np.isnan(labels)
+    else:
+        has_label = np.array([label.lower() not in MISSING for label in labels])
     train, test = _split(problem, np.flatnonzero(has_label), first_rows)
     users = _find_users(problem, reading.files[0], train)
     train = users.rows
@@ -92,6 +93,8 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     count = len(train)
     targets, num_outputs, scale = _encode_targets(problem, labels[rows], count)
     unseen = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
+
+    # Leave out the columns that identify rows, and encode the others.
     text_columns = {
         name: values for name, values in columns.items() if not _is_numeric(values) and name not in reading.categorical
     }
@@ -102,18 +105,20 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     if not used:
         raise UserError(f"{files[0]} has no columns to predict {problem.label} from: check problem.ignore and the file")
     features = _encode_features(used, count, problem.dtype)
+
+    # Tell the user how the files were read.
     num_numeric = sum(map(_is_numeric, used))
     task = f"{num_outputs} classes" if num_outputs > 1 else "regression"
     kinds = f"{num_numeric} numeric and {len(used) - num_numeric} categorical columns"
     notices = [f"problem.label={problem.label}: {task}, from {kinds} of {count:,} training rows"]
     if ids:
-        notices.append(
-            f"columns with too many different texts are left out (problem.categorical keeps them): {listed(ids)}"
-        )
+        fix = "problem.categorical keeps them"
+        notices.append(f"columns with too many different texts are left out ({fix}): {listed(ids)}")
     if numbering:
         fix = "problem.keep_row_numbers=true keeps them"
         notices.append(f"columns that number the rows are left out ({fix}): {listed(numbering)}")
-    if doubtful := [name for name, values in text_columns.items() if name not in ids and has_quantities(values)]:
+    doubtful = [name for name, values in text_columns.items() if name not in ids and has_quantities(values)]
+    if doubtful:
         reason = "since they also have text, several units or few values"
         notices.append(f"columns with numbers are read as categories, {reason}: {listed(doubtful)}")
     notices += [*reading.notices, *unseen, *users.notices]
@@ -191,7 +196,8 @@ def _encode_targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[t
     if len(set(labels[:count].tolist())) < 2:
         raise UserError(f"{setting} has no two different values in {count:,} training rows: name another column")
     classes, index = np.unique(labels, return_inverse=True) if is_numeric else numbered_texts(labels)
-    if not is_numeric and (problem.task == "regression" or (problem.task == "auto" and _is_id(labels))):
+    needs_numbers = problem.task == "regression" or (problem.task == "auto" and _is_id(labels))
+    if needs_numbers and not is_numeric:
         fix = "write plain numbers, or set problem.task=classification"
         raise UserError(f"{setting} has {len(classes):,} different texts, such as {classes[-1]!r:.40}: {fix}")
     if problem.task == "classification" or (problem.task == "auto" and not _is_quantity(labels)):
@@ -246,7 +252,9 @@ def _encode_features(columns: list[np.ndarray], count: int, dtype: str) -> torch
     codes = []
     for values in columns:
         if _is_numeric(values):
-            dense += [_standardise(values, count), *([np.isnan(values)] if np.isnan(values[:count]).any() else [])]
+            dense.append(_standardise(values, count))
+            if np.isnan(values[:count]).any():
+                dense.append(np.isnan(values))
         else:
             index = numbered_texts(values)[1]
             codes += [(index, code) for code in np.unique(index[:count])]

@@ -90,13 +90,16 @@ class Table(MLP):
             most = count_tested_samples(self, self.evaluated_samples) if name == "eval" else self.evaluated_samples
             rows = subset(len(labels), most, self.seed)
             outputs = torch.cat([model(features[part].to(device)).cpu() for part in rows.split(AT_ONCE)])
-            scores[f"{name}/loss"] = float(self.objective(outputs, targets := labels[rows].cpu()))
+            targets = labels[rows].cpu()
+            scores[f"{name}/loss"] = float(self.objective(outputs, targets))
+        # The other metrics are those of the last set, which is the test set if there is one.
         if targets.is_floating_point():
             outputs, targets = (values * encoded.scale + encoded.mean for values in (outputs[:, 0], targets))
             scores |= {"eval/rmse": encoded.scale * scores["eval/loss"] ** 0.5} if name == "eval" else {}
         elif name == "eval":
             scores["eval/accuracy"] = float((outputs.argmax(1) == targets).double().mean())
-        (measurement := Measurement(build_metrics(self.metrics))).add(outputs, targets)
+        measurement = Measurement(build_metrics(self.metrics))
+        measurement.add(outputs, targets)
         return scores | measurement.values(f"{name}/")
 
     @override

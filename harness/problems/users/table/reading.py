@@ -57,15 +57,16 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     for test in tests:
         # another separator means that another program has saved the file
         known_styles = styles if test.separator == table.separator else ()
-        test_columns = (
-            test.cells | numeric_columns(_strip_units(test, units), numbers, problem.decimal, True, known_styles)[0]
-        )
+        test_numbers, _ = numeric_columns(_strip_units(test, units), numbers, problem.decimal, True, known_styles)
+        test_columns = test.cells | test_numbers
         columns = {name: np.concatenate([values, test_columns[name]]) for name, values in columns.items()}
     notices = [notice for file_table in (table, *tests) for notice in file_table.notices]
     choices = [f"{name} in {unit}" for name, unit in units.items()]
-    if with_unit := [f"{name} ({unit})" for name, unit in units.items() if unit]:
+    with_unit = [f"{name} ({unit})" for name, unit in units.items() if unit]
+    if with_unit:
         notices.append(f"columns with a unit are read as numbers: {listed(with_unit)}")
-    if not table.has_header or str(problem.label).lstrip("-").isdecimal() > (label == problem.label):
+    is_label_a_position = str(problem.label).lstrip("-").isdecimal() and label != problem.label
+    if not table.has_header or is_label_a_position:
         examples = listed(list(dict.fromkeys(table.cells[label][:1000].tolist()))[:3])
         choices.append(f"column {label}")
         notices.append(f"problem.label={problem.label} is the column {label}, with values such as {examples:.60}")
@@ -111,8 +112,7 @@ def _read_test_file(problem: "Table", file: Path, table: Columns, label: str, na
     if not (table.has_header and test.has_header) and len(test.header) != len(table.header):
         counts = f"{file} has {len(test.header)} columns, and {table.path} has {len(table.header)}"
         raise UserError(f"{counts}: without a header, both need the same columns in the same order")
-    test_names = dict(
-        zip(names, test.names(names, "the training column", by_position=not table.has_header), strict=True)
-    )
+    matching_names = test.names(names, "the training column", by_position=not table.has_header)
+    test_names = dict(zip(names, matching_names, strict=True))
     typed = {name for name in names if test_names[name] in test.typed}
     return test._replace(cells={name: test.cells[test_names[name]] for name in names}, typed=typed)
