@@ -32,10 +32,8 @@ class MeanProbability(nn.Module):
 
     def forward(self, *inputs: Any, **named: Any) -> torch.Tensor:
         """Call each model with these inputs, and return the log of the mean probabilities."""
-        log_probabilities = torch.stack(
-            [logits_of(model(*inputs, **named)).log_softmax(self.dim) for model in self.models]
-        )
-        return log_probabilities.logsumexp(0) - math.log(len(log_probabilities))
+        log_probs = torch.stack([logits_of(model(*inputs, **named)).log_softmax(self.dim) for model in self.models])
+        return log_probs.logsumexp(0) - math.log(len(log_probs))
 
 
 class MeanOutput(nn.ModuleList):
@@ -80,7 +78,8 @@ def measure(
 
 def subset(num_samples: int, most: int, seed: int) -> torch.Tensor:
     """Return the sorted indices of at most `most` random samples. Even spacing could miss classes that alternate."""
-    return torch.from_numpy(np.sort(np.random.default_rng(seed).choice(num_samples, min(num_samples, most), False)))
+    indices = np.random.default_rng(seed).choice(num_samples, min(num_samples, most), replace=False)
+    return torch.from_numpy(np.sort(indices))
 
 
 def evenly(num_samples: int, most: int) -> torch.Tensor:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 
 import torch
 
@@ -27,10 +27,10 @@ class EvaluationShare:
 
     def of(self, batches: Iterable[tuple[torch.Tensor, ...]]) -> Iterator[tuple[torch.Tensor, ...]]:
         """Yield this process's batches, cut to its batch size. Samples lie along the first dimension."""
-        split_batches = (
-            zip(*(tensor.split(min(self.batch_size, len(tensor))) for tensor in rows), strict=True) for rows in batches
-        )
-        return islice((batch for pieces in split_batches for batch in pieces), self.rank, None, self.size)
+        return islice(chain.from_iterable(map(self._split_batch, batches)), self.rank, None, self.size)
+
+    def _split_batch(self, batch: tuple[torch.Tensor, ...]) -> Iterator[tuple[torch.Tensor, ...]]:
+        return zip(*(tensor.split(min(self.batch_size, len(tensor))) for tensor in batch), strict=True)
 
     @contextmanager
     def active(self) -> Iterator[None]:

@@ -4,6 +4,8 @@ A small subset is enough for a curve, but not for a target. On 1,024 samples an 
 can move the time to that accuracy by a third. All seeds share this error, so no interval would show it.
 """
 
+import math
+
 from harness.problems.base import Problem
 
 # With a target on the test set, up to this multiple of `evaluated_samples` is evaluated. With the defaults that is all
@@ -28,6 +30,6 @@ def note_untested_samples(problem: Problem, evaluated_samples: int, size: int | 
     if size is None:
         part = f"the first {evaluated_samples:,} samples of the test stream: for more, raise problem.evaluated_samples"
     else:
-        fix = f"for all of them set problem.evaluated_samples={-(-size // FOR_TARGET)}"
+        fix = f"for all of them set problem.evaluated_samples={math.ceil(size / FOR_TARGET)}"
         part = f"{most:,} of the {size:,} test samples: {fix}"
     return [f"the target is measured on {part}"]

@@ -59,10 +59,9 @@ def through_experts(
     num_local = len(module.down_proj)
     experts = chosen.masked_fill((chosen < 0) | (chosen >= num_local), num_local)
     order, counts = sorted_choices(experts, num_local)
-    order = first_of(
-        order, int(counts.sum()) if has_values(tokens) else num_local * max(1, round(expected_rows / num_local))
-    )
-    sources = order // chosen.shape[1]
+    num_rows = int(counts.sum()) if has_values(tokens) else num_local * max(1, round(expected_rows / num_local))
+    order = first_of(order, num_rows)
+    sources = order // chosen.shape[1]  # the token of each row
     linear = partial(_multiply_by_experts, module, counts.cumsum(0, dtype=torch.int32))
     experts = experts.flatten()[order]
     up_name = "gate_up_proj" if module.has_gate else "up_proj"
@@ -143,23 +142,18 @@ class _OneByOne(torch.autograd.Function):
     def forward(ctx: Any, rows: torch.Tensor, matrices: torch.Tensor, ends: torch.Tensor) -> torch.Tensor:
         ctx.save_for_backward(rows, matrices)
         ctx.cuts = ends[:-1].tolist()
-        return torch.cat(
-            [expert_rows @ matrix for expert_rows, matrix in zip(rows.tensor_split(ctx.cuts), matrices, strict=True)]
-        )
+        groups = zip(rows.tensor_split(ctx.cuts), matrices, strict=True)
+        return torch.cat([inputs @ matrix for inputs, matrix in groups])
 
     @staticmethod
     @override
     def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, torch.Tensor | None, None]:
         rows, matrices = ctx.saved_tensors
-        rows_need_it, matrices_need_it, _ = ctx.needs_input_grad
+        needs_grad_rows, needs_grad_matrices, _ = ctx.needs_input_grad
         groups = list(zip(rows.tensor_split(ctx.cuts), matrices, gradient.tensor_split(ctx.cuts), strict=True))
-        rows_gradient = (
-            torch.cat([output_gradient @ matrix.T for _, matrix, output_gradient in groups]) if rows_need_it else None
-        )
-        return (
-            rows_gradient,
-            torch.stack([inputs.T @ output_gradient for inputs, _, output_gradient in groups])
-            if matrices_need_it
-            else None,
-            None,
-        )
+        grad_rows = grad_matrices = None
+        if needs_grad_rows:
+            grad_rows = torch.cat([grad_outputs @ matrix.T for _, matrix, grad_outputs in groups])
+        if needs_grad_matrices:
+            grad_matrices = torch.stack([inputs.T @ grad_outputs for inputs, _, grad_outputs in groups])
+        return grad_rows, grad_matrices, None

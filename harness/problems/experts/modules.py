@@ -71,7 +71,9 @@ def are_experts(module: Any) -> bool:
     if module._parameters.get("down_proj") is None or not all(hasattr(module, name) for name in _INTERFACE):
         return False
     up_name = "gate_up_proj" if module.has_gate else "up_proj"
-    names = {name + end for name in (up_name, "down_proj") for end in ("", "_bias")[: 1 + module.has_bias]}
+    names = {up_name, "down_proj"}
+    if module.has_bias:
+        names |= {f"{up_name}_bias", "down_proj_bias"}
     is_plain = not getattr(module, "has_post_expert_norm", False) and not getattr(module, "zero_expert_num", 0)
     return is_plain and names == {name for name, _ in module.named_parameters()}
 

@@ -2,7 +2,7 @@
 
 import copy
 import sys
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from functools import cache
 from types import FunctionType
 from typing import Any
@@ -20,9 +20,8 @@ def copy_of(model: nn.Module) -> nn.Module:
     """Copy a model's modules, sharing its tensors. For plain modules this is ten times as fast as `copy.deepcopy`."""
     modules = dict.fromkeys(model.modules())
     if not all(_is_plain(module, modules) for module in modules):
-        return copy.deepcopy(
-            model, {id(tensor): tensor for module in modules for tensor in _list_direct_tensors(module)}
-        )
+        shared = {id(tensor): tensor for module in modules for tensor in _list_direct_tensors(module)}
+        return copy.deepcopy(model, shared)
     copies: dict[Any, Any] = {module: object.__new__(type(module)) for module in modules}
     for module, new in copies.items():
         state = vars(new)
@@ -38,17 +37,14 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
     Args:
         held: only the tensors of these modules are replaced; None for all.
     """
-    replacements: dict[
-        int, tuple[torch.Tensor, torch.Tensor]
-    ] = {}  # keep the old tensor alive, so that its id is not reused
+    # Each entry holds the old tensor and the new one. That keeps the old one alive, so that its id is not reused.
+    replacements: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
     for module in (model if held is None else held).modules():
         for tensor in _list_direct_tensors(module):
             if tensor.is_meta and id(tensor) not in replacements:
                 new = torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device=device)
-                replacements[id(tensor)] = (
-                    tensor,
-                    nn.Parameter(new, tensor.requires_grad) if isinstance(tensor, nn.Parameter) else new,
-                )
+                new = nn.Parameter(new, tensor.requires_grad) if isinstance(tensor, nn.Parameter) else new
+                replacements[id(tensor)] = tensor, new
 
     def get_replacement(tensor: Any) -> Any:
         return replacements.get(id(tensor), (None, tensor))[1]
@@ -72,28 +68,24 @@ def _list_direct_tensors(module: nn.Module) -> Iterator[torch.Tensor]:
 
 def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
     """Return whether a module refers to the other modules of its model only as its children."""
-    if module._forward_hooks or module._forward_pre_hooks or module._backward_hooks or module._backward_pre_hooks:
+    hooks = module._forward_hooks, module._forward_pre_hooks, module._backward_hooks, module._backward_pre_hooks
+    if any(hooks):
         return False
     for name in vars(module).keys() - _OF_EVERY_MODULE:
-        attribute = vars(module)[name]
-        for member in (
-            attribute.values()
-            if isinstance(attribute, dict)
-            else attribute
-            if isinstance(attribute, list | tuple)
-            else [attribute]
-        ):
-            if (
-                isinstance(member, nn.Module)
-                and member not in modules
-                and not (member._modules or list(_list_direct_tensors(member)))
-            ):
+        for member in _list_members(vars(module)[name]):
+            is_outside_module = isinstance(member, nn.Module) and member not in modules
+            if is_outside_module and not (member._modules or list(_list_direct_tensors(member))):
                 continue  # transformers wraps functions in such modules if the Hub has kernels for them
-            if callable(member) and not (
-                isinstance(member, type) or (isinstance(member, FunctionType) and not member.__closure__)
-            ):
+            is_unbound = isinstance(member, type) or (isinstance(member, FunctionType) and not member.__closure__)
+            if callable(member) and not is_unbound:
                 return False
     return True
+
+
+def _list_members(attribute: Any) -> Iterable[Any]:
+    if isinstance(attribute, dict):
+        return attribute.values()
+    return attribute if isinstance(attribute, list | tuple) else [attribute]
 
 
 def assume_whole_sequences() -> None:

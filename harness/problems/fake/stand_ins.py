@@ -85,11 +85,7 @@ class _BesideRealTensors(DispatchMode):
         if FakeTensor in types and hasattr(func, "_schema"):
             arguments = func._schema.arguments
             values = dict(zip((argument.name for argument in arguments), args, strict=False)) | (kwargs or {})
-            written = [
-                values.get(argument.name)
-                for argument in arguments
-                if argument.is_write or argument.name == "running_mean"
-            ]
+            written = [values.get(arg.name) for arg in arguments if arg.is_write or arg.name == "running_mean"]
             if any(type(leaf) is torch.Tensor for leaf in tree_leaves(written)):
                 raise RuntimeError(f"{func} writes to a tensor that has values")
             has_dropout = any(argument.name in ("dropout_p", "dropout") for argument in arguments)

@@ -88,7 +88,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
         vars(fake).update(attributes)
         return fake
 
-    def dispatch(
+    def dispatch(  # noqa: C901 - independent cases, which stay inline because every operator passes through them
         self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
         """Return an operator's result from the cache, or else from torch."""
@@ -108,6 +108,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             with in_kernel_invocation_manager(self):
                 view = func(*args, **kwargs)
             return self.wrapped(view, args[0].fake_device)
+        # FSDP's operator splits its second argument, and the others split their first.
         if _is_split(func) and _has_no_value(whole := args[func.namespace == "fsdp"]) and whole.fake_mode is self:
             with in_kernel_invocation_manager(self):
                 views = func(*args, **kwargs)
@@ -141,24 +142,18 @@ class FakeTensors(DispatchMode, FakeTensorMode):
 
     def _extend_key(self, arguments: Iterable[Any], key_parts: list) -> bool:
         """Append everything that torch's result depends on to the cache key; return False for unsupported arguments."""
-        for argument in arguments:
-            kind = type(argument)
+        for arg in arguments:
+            kind = type(arg)
             if kind is FakeTensor:
-                if argument.fake_mode is not self or argument.constant is not None or argument.dtype.is_complex:
+                if arg.fake_mode is not self or arg.constant is not None or arg.dtype.is_complex:
                     return False
-                key_parts += (
-                    argument.dtype,
-                    argument.shape,
-                    argument.stride(),
-                    argument.storage_offset(),
-                    argument.fake_device,
-                )
-                key_parts += (argument.requires_grad, argument.layout, argument.untyped_storage().nbytes())
+                key_parts += (arg.dtype, arg.shape, arg.stride(), arg.storage_offset(), arg.fake_device)
+                key_parts += (arg.requires_grad, arg.layout, arg.untyped_storage().nbytes())
             elif kind in _PLAIN:
-                key_parts += (kind, argument)
+                key_parts += (kind, arg)
             elif kind is list or kind is tuple:
-                key_parts.append(len(argument))
-                if not self._extend_key(argument, key_parts):
+                key_parts.append(len(arg))
+                if not self._extend_key(arg, key_parts):
                     return False
             else:
                 return False
@@ -174,10 +169,10 @@ class FakeTensors(DispatchMode, FakeTensorMode):
         if not isinstance(entry, _DispatchCacheValidEntry):
             return None
         outputs = [info.metadata for info in entry.output_infos if info.metadata is not None]
-        is_plain = all(
-            output.layout is torch.strided and not (output.requires_grad or output.is_neg) for output in outputs
-        )
-        return entry if is_plain else None
+        for output in outputs:
+            if output.layout is not torch.strided or output.requires_grad or output.is_neg:
+                return None
+        return entry
 
     def _made(self, info: Any, args: Sequence[Any]) -> Any:
         """Build an output from a cache entry, as torch does."""

@@ -34,20 +34,13 @@ def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
             name: make_object(imported(node, f"problem.metrics.{name}"), f"problem.metrics.{name}")
             for name, node in setting.items()
         }
-    require(
-        hasattr(metrics, "items"),
-        "problem.metrics",
-        "must give each metric a name, as in {f1: ...}",
-        type(metrics).__name__,
-    )
+    rule = "must give each metric a name, as in {f1: ...}"
+    require(hasattr(metrics, "items"), "problem.metrics", rule, type(metrics).__name__)
     for name, metric in metrics.items():
         require(name != "loss", "problem.metrics", "must not replace the loss: choose another name", name)
-        require(
-            (callable(metric) or _is_accumulating(metric)) and not inspect.isclass(metric),
-            f"problem.metrics.{name}",
-            "must be a function, or an object with update, compute and reset",
-            metric,
-        )
+        is_metric = (callable(metric) or _is_accumulating(metric)) and not inspect.isclass(metric)
+        rule = "must be a function, or an object with update, compute and reset"
+        require(is_metric, f"problem.metrics.{name}", rule, metric)
     return dict(metrics.items())
 
 
@@ -55,10 +48,9 @@ class Measurement:
     """The metrics of one model on one dataset."""
 
     def __init__(self, metrics: Mapping[str, Any]) -> None:
-        self._metrics = {
-            name: _copy_and_reset(name, metric) if _is_accumulating(metric) else metric
-            for name, metric in metrics.items()
-        }
+        self._metrics: dict[str, Any] = {}
+        for name, metric in metrics.items():
+            self._metrics[name] = _copy_and_reset(name, metric) if _is_accumulating(metric) else metric
         self._batches: list[tuple[Any, Any]] = []
         self._bytes = 0
 
@@ -76,14 +68,12 @@ class Measurement:
     def values(self, prefix: str = "") -> dict[str, float]:
         """Return the metrics by name. A mapping or a vector gives several entries, and NaN gives none."""
         numbers: dict[str, float] = {}
-        outputs_and_targets = self._update()
+        outputs, targets = self._update()
+        fix = "correct its arguments; a function of yours takes (outputs, targets)"
         for name, metric in self._metrics.items():
-            with reported(
-                f"problem.metrics.{name} fails", "correct its arguments; a function of yours takes (outputs, targets)"
-            ):
-                numbers |= _flatten_result(
-                    name, metric.compute() if _is_accumulating(metric) else _call_metric(metric, *outputs_and_targets)
-                )
+            with reported(f"problem.metrics.{name} fails", fix):
+                score = metric.compute() if _is_accumulating(metric) else _call_metric(metric, outputs, targets)
+                numbers |= _flatten_result(name, score)
         return {prefix + name: value for name, value in numbers.items() if math.isfinite(value)}
 
     def _keep_on_cpu(self, value: Any) -> Any:
@@ -156,8 +146,10 @@ def _convert_to_probabilities(outputs: Tensor) -> Tensor:
 
 
 def _has_classes(outputs: Any, targets: Any) -> bool:
-    are_tensors = isinstance(outputs, Tensor) and isinstance(targets, Tensor)
-    return are_tensors and outputs.dim() == 2 and outputs.shape[1] > 1 and targets.dim() == 1
+    """Return whether the outputs are scores of at least two classes, and the targets are one label for each row."""
+    if not (isinstance(outputs, Tensor) and isinstance(targets, Tensor)):
+        return False
+    return outputs.dim() == 2 and outputs.shape[1] > 1 and targets.dim() == 1
 
 
 def _flatten_result(name: str, value: Any) -> dict[str, float]:
@@ -165,4 +157,7 @@ def _flatten_result(name: str, value: Any) -> dict[str, float]:
     if not isinstance(value, Mapping | list | tuple):
         return {name: float(value)}
     parts = value.items() if isinstance(value, Mapping) else enumerate(value)
-    return {key: number for part, each in parts for key, number in _flatten_result(f"{name}_{part}", each).items()}
+    numbers: dict[str, float] = {}
+    for key, part in parts:
+        numbers |= _flatten_result(f"{name}_{key}", part)
+    return numbers

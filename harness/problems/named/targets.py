@@ -68,9 +68,8 @@ def reported(what: str, fix: str) -> Iterator[None]:
             cause = cause.__cause__
         if isinstance(cause, NameClash):
             raise UserError(f"{what}: {cause}") from error
-        user_frames = [
-            frame for frame in traceback.extract_tb(cause.__traceback__) if not frame.filename.startswith(_LIBRARIES)
-        ]
+        frames = traceback.extract_tb(cause.__traceback__)
+        user_frames = [frame for frame in frames if not frame.filename.startswith(_LIBRARIES)]
         where = f" in {user_frames[-1].filename} line {user_frames[-1].lineno}" if user_frames else ""
         fix = explain_hidden_devices(cause) or fix
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error

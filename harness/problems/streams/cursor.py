@@ -108,6 +108,7 @@ class Cursor:
             self._failure = error
 
     def _next(self) -> Any:
+        """Return the next sample, and begin a new pass if the current one has ended."""
         if (sample := self._read_within_pass()) is not _END:
             return sample
         number = next(self._passes)
@@ -132,9 +133,8 @@ class Cursor:
         try:
             sample = next(self._iterator, _END)
         except Exception:
-            with reported(
-                f"sample {self.position} of {self._field} cannot be read", "correct the dataset or its files"
-            ):
+            fix = "correct the dataset or its files"
+            with reported(f"sample {self.position} of {self._field} cannot be read", fix):
                 raise
         if sample is _END:
             self.pass_samples = self.pass_samples or self.position
@@ -148,6 +148,7 @@ class Cursor:
 
     @contextmanager
     def _activate(self) -> Iterator[None]:
+        """Run a block as the only rank, with this cursor's states of the global generators."""
         reader = act_as_reader(self.group, None) if self._sets_variables else alone(self.group)
         with reader, forked_generators(), correct_datasets():
             self._generators.restore()

@@ -82,7 +82,8 @@ def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
         tried = replace(division, way=way)
         first = dry_run if way == "rank" else _try_part(source, tried, 0, 0)
         asks_for_loader = first.part.info is not None and first.part.info.gave_id
-        if (way == "rank" and not first.asks_for_rank) or (way == "worker_info" and not asks_for_loader):
+        ignores_rank = way == "rank" and not first.asks_for_rank
+        if ignores_rank or (way == "worker_info" and not asks_for_loader):
             continue  # its samples could differ only by chance
         last = _try_part(source, tried, division.shares - 1, 0)
         if not last.first:

@@ -75,9 +75,8 @@ def _list_stages(dataset: Any) -> Iterator[Any]:
 
 def _find_streams(dataset: Any) -> list[Any]:
     """Return the streams of `datasets` that a dataset is, or has as attributes."""
-    return [
-        candidate for candidate in (dataset, *getattr(dataset, "__dict__", {}).values()) if is_of_datasets(candidate)
-    ]
+    attributes = getattr(dataset, "__dict__", {}).values()
+    return list(filter(is_of_datasets, (dataset, *attributes)))
 
 
 def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractContextManager[Any]:

@@ -41,8 +41,8 @@ def estimate_overlap(sketches: Mapping[str, Hashes]) -> float:
     for reader, hashes in sketches.items():
         for sample_hash, weight in hashes.values():
             occurrences_by_hash[sample_hash].append((reader, weight))
-    num_repeated = 0
-    num_shared = 0
+    num_repeated = 0  # the hashes that one reader has got several times
+    num_shared = 0  # the hashes that several readers have got, each only once
     all_samples = 0
     shared_samples = 0
     for occurrences in occurrences_by_hash.values():

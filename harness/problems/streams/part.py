@@ -195,6 +195,7 @@ class Part:
         return _END
 
     def _begin_pass(self, saved: Mapping[str, Any]) -> Iterator[Any]:
+        """Return a new iterator over the dataset, at the saved position if there is one."""
         if self._pass:
             seed_generators(zlib.crc32(f"{self._source.seed} {self._pass}".encode()))
         if hasattr(self.dataset, "set_epoch"):
@@ -220,6 +221,7 @@ class Part:
 
     @contextmanager
     def _activate(self, resumes: bool = False) -> Iterator[None]:
+        """Run a block with this part's rank, loader and generators, and report an error of the dataset in one line."""
         with act_as_reader(self.group, self.info), forked_generators(), correct_datasets(lambda: self._fixes_cuts):
             self.generators.restore()
             try:

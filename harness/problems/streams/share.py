@@ -108,6 +108,7 @@ class StreamShare:
             self._take_chunk()
 
     def _take_chunk(self) -> None:
+        """Read a chunk from the part whose turn it is. A part that has ended waits for the next pass."""
         self._before_chunk = self._describe_position()
         if not self._turns:
             self._begin_pass()

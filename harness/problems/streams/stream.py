@@ -95,7 +95,8 @@ class Stream:
         self.may_be_a_shard = cursor.group.gave_rank and not cursor.group.gave_size
         has_library = is_of_datasets(cursor.dataset) or is_webdataset(cursor.dataset)
         self._repetitions = 0 if make_divided else REPETITIONS  # our own datasets do not shuffle
-        self.may_divide = bool(make_divided) or has_library or cursor.group.gave_rank or self._sets_variables
+        asks_for_rank = cursor.group.gave_rank or self._sets_variables
+        self.may_divide = bool(make_divided) or has_library or asks_for_rank
         sample_bytes = 1 + sum(fingerprint.num_bytes for fingerprint in self._first) // len(self._first)
         self._kept = min(_WINDOW_SAMPLES, _WINDOW_BYTES // sample_bytes)
 
@@ -217,9 +218,11 @@ class Stream:
 
         Simulated ranks, which are threads, share one cursor while they are close, and need at most one each.
         """
-        if usable := [cursor for cursor in self._cursors if cursor.oldest <= position]:
-            self._cursors.remove(best := max(usable, key=lambda cursor: cursor.position))
-            return best
+        usable = [cursor for cursor in self._cursors if cursor.oldest <= position]
+        if usable:
+            furthest = max(usable, key=lambda cursor: cursor.position)
+            self._cursors.remove(furthest)
+            return furthest
         del self._cursors[: -threading.active_count()]
         return self._open_cursor()
 

@@ -70,7 +70,9 @@ def decoder_of(model: Any) -> Decoder | None:
     if hasattr(base, "wpe") and hasattr(base, "drop"):
         embeddings = LearnedPositions(embeddings, base.wpe, base.drop)
     rescaling = Rescaling(getattr(model, "config", None))
-    last = nn.Sequential(norm, head, *([] if rescaling.is_identity else [rescaling]))
+    last = nn.Sequential(norm, head)
+    if not rescaling.is_identity:
+        last.append(rescaling)
     return Decoder(embeddings, nn.ModuleList(blocks), last)
 
 
@@ -98,7 +100,9 @@ def chain_of(
         opened: the names of nested `nn.Sequential`s whose layers become layers of the chain.
     """
     if isinstance(model, nn.Sequential):
-        return nn.Sequential(*[layer for _, layer in list_layers(model, opened)]) if opened else model
+        if not opened:
+            return model
+        return nn.Sequential(*[layer for _, layer in list_layers(model, opened)])
     decoder = decoder_of(model)
     assert decoder is not None
     arguments = {} if sample_shape is None else block_arguments(model, decoder.blocks, sample_shape)

@@ -85,21 +85,20 @@ def decoder_plan(model: nn.Module) -> dict[str, str]:
         # GPT-2 reshapes the final norm's output to the shape of the input ids.
         is_reshaped = names.norm.endswith("ln_f")
         mixtures = tuple(f"{name.rpartition('.')[0]}." for name in experts_in(model))  # shared experts are not split
-        plan = {
-            key: style
-            for key, style in plan.items()
-            if not all(name.startswith(mixtures) for name in matching(modules, key))
-        }
-        plan |= dict.fromkeys(names.blocks + ([names.norm] if splits_vocabulary and not is_reshaped else []), SEQUENCE)
+        for key in list(plan):
+            if all(name.startswith(mixtures) for name in matching(modules, key)):
+                del plan[key]
+        plan |= dict.fromkeys(names.blocks, SEQUENCE)
+        if splits_vocabulary and not is_reshaped:
+            plan[names.norm] = SEQUENCE
     return plan
 
 
 def is_embedding(module: Any) -> bool:
     """Return whether a module is a per-token lookup: an `nn.Embedding`, or Gemma's embedding, which also scales."""
     is_scaled = type(module).__name__.endswith("ScaledWordEmbedding") and "embed_scale" in module._buffers
-    return (
-        (is_scaled and _is_of_transformers(module)) or type(module).forward is nn.Embedding.forward
-    ) and not module.scale_grad_by_freq
+    is_lookup = (is_scaled and _is_of_transformers(module)) or type(module).forward is nn.Embedding.forward
+    return is_lookup and not module.scale_grad_by_freq
 
 
 def is_attention(module: nn.Module) -> bool:
@@ -115,9 +114,8 @@ def _allows_sequence_parallelism(name: str, block: nn.Module, styles: Mapping[st
         if any(map(are_experts, child.children())):  # the router and any shared expert treat each token independently
             return _is_of_transformers(child)
         before_column = (".q_a_proj", ".q_a_layernorm")  # these compress each position's query
-        is_split = ROW in map(styles.get, layers) and all(
-            layer in styles or layer.endswith(before_column) for layer in layers
-        )
+        are_all_planned = all(layer in styles or layer.endswith(before_column) for layer in layers)
+        is_split = ROW in map(styles.get, layers) and are_all_planned
         if is_split and (is_attention(child) or type(child).__name__.endswith("MLP")):
             return not _has_weights(child, recurse=False)
         return "Norm" in type(child).__name__ or not _has_weights(child)
@@ -138,14 +136,14 @@ def transformers_heads(model: nn.Module) -> dict[str, int]:
     """Return the numbers of attention heads of a Hugging Face model; empty for other models."""
     config = getattr(_find_base_model(model)[1], "config", None)
     keys = "num_attention_heads", "num_key_value_heads"
-    counts = {
-        key: math.gcd(*list_layer_values(config, key)) for key in keys
-    }  # a degree must divide those of all layers
+    # The degree of tensor parallelism must divide the numbers of all layers.
+    counts = {key: math.gcd(*list_layer_values(config, key)) for key in keys}
     return {f"the model's {key}": count for key, count in counts.items() if count}
 
 
 def _find_base_model(model: nn.Module) -> tuple[str, Any]:
-    if (names := decoder_names(model)) and hasattr(base := model.get_submodule(names.base), "config"):
+    names = decoder_names(model)
+    if names and hasattr(base := model.get_submodule(names.base), "config"):
         return names.base, base
     bases = ((name, module) for name, module in model.named_modules() if getattr(module, "base_model", None) is module)
     return next(bases, ("", None))

@@ -65,10 +65,9 @@ def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Itera
     head = output_layer(model)
     head_losses = list[Tensor]()
     with ExitStack() as undo:
-        previous = vars(head).get("forward")
-        undo.callback(
-            partial(delattr, head, "forward") if previous is None else partial(setattr, head, "forward", previous)
-        )
+        earlier = vars(head).get("forward")
+        restore = partial(delattr, head, "forward") if earlier is None else partial(setattr, head, "forward", earlier)
+        undo.callback(restore)
         head.forward = partial(_losses, head, targets, chunks)
         if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale the losses as if they were logits
             undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: head_losses.append(losses)))

@@ -1,6 +1,6 @@
 """The cross entropy of each token, from a shard of the vocabulary or from chunks of the tokens.
 
-    loss = log(rest) + top - found      top: the largest logit;  rest: the sum of exp(logit - top);  found: the target's
+    loss = log(sum_exp) + top - target_logit      top: the largest logit;  sum_exp: the sum of exp(logit - top)
 
 Ranks that split the vocabulary all-reduce these three (Shoeybi et al., arXiv:1909.08053, section 3). In chunks, the
 output layer's matmul is part of the loss, so that the logits of all tokens never exist. For a mean over tokens, the
@@ -93,11 +93,10 @@ def _pick_targets(logits: Tensor, columns: Tensor) -> Tensor:
 
 
 def _compute_sums(logits: Tensor, columns: Tensor, top: Tensor) -> Tensor:
-    """Return `rest` and `target_logit` of this rank, shape (2, N)."""
+    """Return `sum_exp` and `target_logit` of this rank, shape (2, N)."""
     target_logit = _pick_targets(logits, columns)
-    return torch.stack(
-        [(logits - top[:, None]).exp_().sum(1, dtype=_widen_dtype(logits)), target_logit.to(_widen_dtype(logits))]
-    )
+    sum_exp = (logits - top[:, None]).exp_().sum(1, dtype=_widen_dtype(logits))
+    return torch.stack([sum_exp, target_logit.to(_widen_dtype(logits))])
 
 
 def _compute_logit_gradient(logits: Tensor, columns: Tensor, top: Tensor, grad_sums: Tensor) -> Tensor:
@@ -110,6 +109,8 @@ def _compute_logit_gradient(logits: Tensor, columns: Tensor, top: Tensor, grad_s
 
 
 class _OfLogits(torch.autograd.Function):
+    """Computes `_compute_sums`, and saves no exponentials. `own` has the result of `_locate_targets`."""
+
     @staticmethod
     @override
     def forward(ctx: Any, logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
@@ -126,7 +127,7 @@ class _OfLogits(torch.autograd.Function):
 def _combine_ranks(
     top: Tensor, sum_exp: Tensor, target_logit: Tensor, split: FeatureSplit | None
 ) -> tuple[Tensor, ...]:
-    """Return these three over the whole vocabulary, given those over this rank's part."""
+    """Return `top`, `sum_exp` and `target_logit` over the whole vocabulary, given those over this rank's part."""
     if split is None:
         return top, sum_exp, target_logit
     largest = split.largest(top.clone())
@@ -217,7 +218,7 @@ class _OfHidden(torch.autograd.Function):
         hidden, weight, bias, columns, top, sum_exp, count = ctx.saved_tensors
         gradients = ctx.gradients
         ctx.gradients = None  # they are scaled in place, so a second backward pass computes them again
-        if gradients is not None:
+        if gradients is not None:  # the forward pass has computed them for a gradient of 1 at each counted token
             factor = of_losses.sum() / count
             return *(None if gradient is None else gradient.mul_(factor) for gradient in gradients), None, None, None
         head = _Head(hidden, weight, bias, ctx.chunks, ctx.needs_input_grad[:3])

@@ -27,7 +27,7 @@ class NextToken(Layered):
 
     Args:
         loss_chunk_tokens: the number of tokens whose logits exist at a time in training; None for all. See
-            `token_losses.py`.
+            `losses.py`.
         float32_logits: whether the loss converts logits of 16 bits to float32.
     """
 
@@ -155,5 +155,7 @@ class LanguageModel(NextToken):
 
     @override
     def tensor_divisors(self, sequence_parallel: bool) -> Mapping[str, int]:
-        names = ("heads", "key_value_heads", "hidden", *(("context",) if sequence_parallel else ()))
+        names = ["heads", "key_value_heads", "hidden"]
+        if sequence_parallel:
+            names.append("context")
         return {f"problem.{name}": getattr(self, name) for name in names}
