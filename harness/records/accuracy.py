@@ -59,14 +59,11 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
         return case.algorithm != algorithm, case.problem != problem, abs(math.log(case.num_workers / num_workers))
 
     nearest = min(cases, key=distance, default=None)
-    if nearest is None or distance(nearest)[0]:
+    if nearest is None or nearest.algorithm != algorithm:
         return f"unknown: algorithm={algorithm} was not measured on this machine"
-    case_name = (
-        "this case" if distance(nearest) == (False, False, 0.0) else f"the nearest case ({_describe_case(nearest)})"
-    )
-    finding = (
-        f"the time per epoch of {case_name} was off by {signed(nearest.error)} when it was measured on this machine"
-    )
+    is_exact = distance(nearest) == (False, False, 0.0)
+    case = "this case" if is_exact else f"the nearest case ({_describe_case(nearest)})"
+    finding = f"the time per epoch of {case} was off by {signed(nearest.error)} when it was measured on this machine"
     return finding if nearest.spread is None else f"{finding} ({compare_with_spread(nearest.error, nearest.spread)})"
 
 

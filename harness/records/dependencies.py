@@ -127,7 +127,8 @@ class Dependencies:
         """
         stamps = read_stamps(record.directory)
         if stamps is None:
-            return [str(record.directory / FILE)] if in_doubt and (self._first or self.has_user_code) else []
+            may_have_dependencies = self._first or self.has_user_code
+            return [str(record.directory / FILE)] if in_doubt and may_have_dependencies else []
         places = None if in_doubt else Places.of(record.directory, record.manifest())
         names = set()
         for stored_entry, stamp in stamps.items():
@@ -155,6 +156,7 @@ class Dependencies:
         return set(existing(texts_in(list(map(asdict, self._components))), [Path()]))
 
     def _collect(self) -> None:
+        """Give a first stamp to each dependency that the run has used or mentioned so far."""
         mentioned = {f"tree:{path}" for path in self._list_named_paths()}
         if self.has_user_code:
             first = reads.first_stamps()
@@ -275,7 +277,7 @@ def installed_packages() -> list[str]:
 def users_sources() -> dict[str, str]:
     """Return the hashes of the user's Python files as this process and its workers have loaded them, by path."""
     stamps = dict(_stamp_loaded_code()) | reads.first_stamps() if reads.packages else {}
-    files = {entry[5:]: stamp for entry, stamp in stamps.items() if entry.startswith("file:") and entry.endswith(".py")}
+    files = {entry.removeprefix("file:"): stamp for entry, stamp in stamps.items() if is_code(entry)}
     return {file: stamp for file, stamp in files.items() if stamp and _is_loose(file)}
 
 
@@ -331,9 +333,8 @@ def _list_mentioned(components: Sequence[Any], sources: list[str]) -> Iterator[s
         variables = {text for text in texts if text in os.environ or re.fullmatch(r"[A-Z][A-Z\d_]+", text)}
         yield from (f"variable:{name}" for name in variables)
         values = {os.environ.get(name, "") for name in variables - {"HOME", "PWD", "TMPDIR"}}
-        paths |= set(
-            existing(texts | values | settings, [Path(), Path(os.path.expanduser("~")), *Path(file).parents[:2]])
-        )
+        folders = [Path(), Path(os.path.expanduser("~")), *Path(file).parents[:2]]
+        paths |= set(existing(texts | values | settings, folders))
     yield from (f"tree:{path}" for path in paths)
 
 
@@ -342,4 +343,6 @@ def _locate_module(module: str) -> str:
         spec = find_spec(module)
     except (ImportError, ValueError):
         return ""
-    return "" if spec is None else spec.origin or next(iter(spec.submodule_search_locations or ()), "")
+    if spec is None:
+        return ""
+    return spec.origin or next(iter(spec.submodule_search_locations or ()), "")

@@ -97,7 +97,8 @@ class Command:
             path = self._path(job)
             try:
                 path.parent.mkdir(parents=True, exist_ok=True)
-                (aside := path.with_suffix(f".{os.getpid()}")).write_text(json.dumps(folders) + "\n", "utf-8")
+                aside = path.with_suffix(f".{os.getpid()}")
+                aside.write_text(json.dumps(folders) + "\n", "utf-8")
                 aside.replace(path)
             except OSError as error:
                 raise UserError(unwritable(path, error)) from error

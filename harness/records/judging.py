@@ -40,7 +40,7 @@ def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, A
 
 
 def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Do the same for a run's own copy of a baseline, which has rows and probes together. Only rows have a rate."""
+    """Judge a run's copy of its baseline as `judge_crossing` does. Its rows have a rate, and its probes do not."""
     rows = list(evaluations[:1])
     probes = []
     for row in evaluations[1:]:
@@ -52,6 +52,7 @@ def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) ->
 
 
 def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row], list[Row]]]) -> Mapping[str, Any]:
+    """Return a summary with today's crossing, without its old one if that was luck, or else with a mark."""
     has_lost = "target/lost" in summary
     if DECIDED in summary or not (summary.get(_TIME) or has_lost):
         return summary

@@ -119,18 +119,15 @@ def run_name(
     'real-hogwild(locking=atomic,batch_size=9)-numa2-w2-s0'
     """
     clock = "sim" if kind == "simulated" else kind
-    run = [
-        _append_settings(algorithm, settings),
-        _append_settings(hardware.removeprefix("sim_"), hardware_settings),
-        *more,
-    ]
-    return "-".join([clock, *run, f"w{num_workers}", f"s{seed}"])
+    algorithm = _append_settings(algorithm, settings)
+    hardware = _append_settings(hardware.removeprefix("sim_"), hardware_settings)
+    return "-".join([clock, algorithm, hardware, *more, f"w{num_workers}", f"s{seed}"])
 
 
 def _append_settings(option: str, settings: Mapping[str, Any] | None) -> str:
-    written = [
-        f"{key}={f'{value:g}' if isinstance(value, float) else value}" for key, value in (settings or {}).items()
-    ]
+    written = []
+    for key, value in (settings or {}).items():
+        written.append(f"{key}={value:g}" if isinstance(value, float) else f"{key}={value}")
     return f"{option}({','.join(written)})" if written else option
 
 

@@ -45,10 +45,12 @@ def texts_in_source(file: str) -> set[str]:
         nodes = list(ast.walk(ast.parse(Path(file).read_bytes())))
     except (OSError, SyntaxError, ValueError):
         return set()
-    literals = {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
-    for node in (node for node in nodes if isinstance(node, ast.JoinedStr)):
-        pattern = "".join(str(part.value) if isinstance(part, ast.Constant) else "*" for part in node.values)
-        literals |= {pattern.removeprefix("*/")} if "." in pattern or "/" in pattern else set()
+    constants = [node.value for node in nodes if isinstance(node, ast.Constant)]
+    literals = {constant for constant in constants if isinstance(constant, str)}
+    for f_string in (node for node in nodes if isinstance(node, ast.JoinedStr)):
+        pattern = "".join(str(part.value) if isinstance(part, ast.Constant) else "*" for part in f_string.values)
+        if "." in pattern or "/" in pattern:
+            literals.add(pattern.removeprefix("*/"))
     return {text for text in literals if any(map(str.isalnum, text))}
 
 

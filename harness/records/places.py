@@ -94,6 +94,7 @@ class Places:
         def count_needed_files(folder: Path) -> int:
             return sum(_exists(folder / file) for file in needed)
 
+        # This is the path if it has moved together with the record.
         beside = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
         candidates = []
         if self.folder.is_relative_to(path):  # a parent of the record always exists, so require more evidence

@@ -36,7 +36,8 @@ def judge_trend(rows: Sequence[Mapping[str, Any]], target: Target) -> Trend:
     if target.metric != LOSS:
         return Trend.STALLED if min(measured, key=target.gap)["progress/epoch"] < middle else Trend.PROMISING
     half = [(row["progress/epoch"], row[LOSS]) for row in measured if row["progress/epoch"] >= middle]
-    if len(half) < FEWEST or half[0][0] == half[-1][0] or min(target.level, *(loss for _, loss in half)) <= 0:
+    is_too_short = len(half) < FEWEST or half[0][0] == half[-1][0]
+    if is_too_short or min(target.level, *(loss for _, loss in half)) <= 0:  # the fit takes logarithms
         return Trend.PROMISING
     needed = extrapolate_epochs(half, target.level)
     if needed is None:
@@ -64,6 +65,7 @@ def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float)
         return None
     linear_epochs = [epoch for epoch, _ in curve]
     log_epochs = [math.log(epoch) for epoch, _ in curve]
+    # A loss that falls exponentially is a line over the epochs, and a power law over their logarithm.
     axis = min(linear_epochs, log_epochs, key=lambda scale: correlation(scale, log_losses))
     fit = correlation(axis, log_losses)
     line = linear_regression(axis, log_losses)
@@ -71,7 +73,7 @@ def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float)
         return None
     crossing = (math.log(target_loss) - line.intercept) / line.slope
     needed = RESERVE * max(last, crossing if axis is linear_epochs else math.exp(min(crossing, HUGE)))
-    noise = 1 - fit**2
+    noise = 1 - fit**2  # the fraction of the variance that the line does not explain
     if needed <= last * FURTHEST and needed * noise <= last:
         return needed
     return math.inf if noise <= 1 - STEADY else None

@@ -44,4 +44,5 @@ def _list_imported() -> dict[str, tuple[Path, str]]:
 
 
 def _find_on_path(name: str) -> Path | None:
-    return next((file for folder in sys.path if (file := Path(folder, name).absolute()).is_file()), None)
+    files = (Path(folder, name).absolute() for folder in sys.path)
+    return next(filter(Path.is_file, files), None)

@@ -39,5 +39,5 @@ def _belongs_to_host(path: str) -> bool:
     """Return whether a file is one that libraries read and that differs between hosts, such as ~/.netrc."""
     parts = Path(os.path.relpath(path, project_folder())).parts
     is_hidden = any(part.startswith(".") and part != ".." for part in parts)
-    is_outside = parts[0] == ".."
-    return is_hidden or path.startswith(LIBRARIES) or (is_outside and path.startswith(_SYSTEM))
+    is_system_file = parts[0] == ".." and path.startswith(_SYSTEM)  # the project itself may lie in such a folder
+    return is_hidden or path.startswith(LIBRARIES) or is_system_file

@@ -113,9 +113,9 @@ class WandB(Tracking):
     def __post_init__(self) -> None:
         # A stored configuration has the values as they were typed, so 2026 is a number there.
         for setting in fields(WandB):
-            given = getattr(self, setting.name)
-            if isinstance(given, int | float) and setting.type is not bool:
-                object.__setattr__(self, setting.name, str(given))
+            value = getattr(self, setting.name)
+            if isinstance(value, int | float) and setting.type is not bool:
+                object.__setattr__(self, setting.name, str(value))
         rule = f"must be one of {', '.join(MODES)}"
         require(self.mode in MODES, "tracking.mode (WANDB_MODE)", rule, self.mode)
         object.__setattr__(self, "mode", MODES[self.mode])
@@ -124,8 +124,8 @@ class WandB(Tracking):
         for tag in self.tags:
             require(len(tag) <= MAX_TAG, "tracking.tags (WANDB_TAGS)", f"must have at most {MAX_TAG} characters", tag)
         rule = f"must have none of the characters {NOT_IN_IDS}"
-        for field, value in (("id (WANDB_RUN_ID)", self.id or ""), ("project (WANDB_PROJECT)", self.project)):
-            require(not set(value) & set(NOT_IN_IDS), f"tracking.{field}", rule, value)
+        for field, name in (("id (WANDB_RUN_ID)", self.id or ""), ("project (WANDB_PROJECT)", self.project)):
+            require(not set(name) & set(NOT_IN_IDS), f"tracking.{field}", rule, name)
 
     def run_id(self, own: str) -> str:
         """Return the run's id on W&B, given its id in Twinclock."""
@@ -173,9 +173,8 @@ class WandB(Tracking):
         tracking = config.get("tracking", {})
         if not {"project", "entity", "mode", "directory"} <= tracking.keys() or tracking["mode"] == "disabled":
             return None
-        return cls(
-            **{field.name: tracking[field.name] for field in fields(cls) if field.name in tracking}
-        )._direct_run()
+        settings = {field.name: tracking[field.name] for field in fields(cls) if field.name in tracking}
+        return cls(**settings)._direct_run()
 
     @override
     def open(self, info: RunInfo) -> Tracker:

@@ -119,8 +119,8 @@ def write_baseline(settings: "WandB", baseline: Record, evaluations: Sequence[Ro
     """Write a baseline as an offline run, unless the server has it. Return its folders that wait for their upload.
 
     Args:
-        settings: those of a run that has this baseline.
-        evaluations: those of the baseline, at the speed that this run has measured.
+        settings: the W&B settings of a run that has this baseline.
+        evaluations: the baseline's evaluations, at the speed that this run has measured.
         before: when that run began. The baseline's folder gets an earlier time, since `wandb leet` opens the newest.
 
     Raises:

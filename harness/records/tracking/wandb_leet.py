@@ -54,7 +54,7 @@ def label_runs(names: Sequence[str]) -> list[str]:
             runs_by_word.setdefault(word, set()).add(number)
     labels = []
     for name, words in zip(names, sentences, strict=True):
-        described = [set(range(len(names)))]
+        described = [set(range(len(names)))]  # the groups of runs that earlier words single out, and that of all runs
         telling = []
         for word in words:
             if runs_by_word[word] not in described:

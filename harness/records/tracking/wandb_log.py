@@ -29,38 +29,39 @@ def encode_run(fields: Mapping[str, Any], started_s: int, resumes: bool, git: Ma
         git: the `commit` and the `remote` of the user's repository.
     """
     parts = [_field(number, fields[name]) for name, number in RUN_FIELDS.items() if fields[name]]
-    parts.append(_field(4, _encode_items(fields["config"])))
-    parts += [_field(10, tag) for tag in fields["tags"]]
-    parts.append(_field(17, _field(1, started_s)))
-    parts += [_field(21, _encode_repository(git))] if git else []
-    parts.append(_field(24, resumes))
+    parts.append(_field(4, _encode_items(fields["config"])))  # config
+    parts += [_field(10, tag) for tag in fields["tags"]]  # tags
+    parts.append(_field(17, _field(1, started_s)))  # start_time.seconds
+    parts += [_field(21, _encode_repository(git))] if git else []  # git
+    parts.append(_field(24, resumes))  # resume
     return _field(RUN, b"".join(parts))
 
 
 def encode_environment(git: Mapping[str, str]) -> bytes:
     """Return the record from which W&B makes `wandb-metadata.json`, with only the user's repository."""
-    return _field(ENVIRONMENT, _field(9, _encode_repository(git)) + _field(199, "twinclock"))
+    return _field(ENVIRONMENT, _field(9, _encode_repository(git)) + _field(199, "twinclock"))  # git, writer_id
 
 
 def encode_files(paths: Iterable[str]) -> bytes:
     """Return the record that uploads pictures or other media, given their paths in the run's folder `files`."""
-    return _field(FILES, b"".join(_field(1, _field(1, path) + _field(3, 2)) for path in paths))
+    return _field(FILES, b"".join(_field(1, _field(1, path) + _field(3, 2)) for path in paths))  # path, type=MEDIA
 
 
 def encode_metric(name: str, step_metric: str | None = None, hidden: bool = False, summary: str | None = None) -> bytes:
     """Return the record of `run.define_metric` with these arguments. `summary` is None or "none"."""
-    message = _field(2 if name.endswith("*") else 1, name)
+    message = _field(2 if name.endswith("*") else 1, name)  # glob_name or name
     if step_metric:
         message += _field(4, step_metric)
+    # The options are step_sync, hidden and defined.
     message += _field(6, _field(1, bool(step_metric)) + _field(2, hidden) + _field(3, True))
     if summary == "none":
-        message += _field(7, _field(6, True))
+        message += _field(7, _field(6, True))  # summary.none
     return _field(METRIC, message)
 
 
 def encode_row(row: Mapping[str, Any], step: int) -> bytes:
     """Return the record of a row of the history."""
-    return _field(HISTORY, _encode_items({**row, "_step": step}) + _field(2, _field(1, step)))
+    return _field(HISTORY, _encode_items({**row, "_step": step}) + _field(2, _field(1, step)))  # item, step.num
 
 
 def encode_summary(summary: Mapping[str, Any]) -> bytes:
@@ -81,11 +82,12 @@ def frame_records(records: Iterable[bytes], offset: int) -> bytes:
         is_first = True
         while rest:
             room = BLOCK_BYTES - (offset + len(framed)) % BLOCK_BYTES - CHUNK_HEADER.size
-            if room < 0:
+            if room < 0:  # not even a header fits, so the block is filled with zeros
                 framed += bytes(room + CHUNK_HEADER.size)
                 continue
             chunk, rest = rest[:room], rest[room:]
-            kind = (FIRST if rest else WHOLE) if is_first else (MIDDLE if rest else LAST)
+            kind_if_continued, kind_if_ended = (FIRST, WHOLE) if is_first else (MIDDLE, LAST)
+            kind = kind_if_continued if rest else kind_if_ended
             framed += CHUNK_HEADER.pack(_compute_checksum(kind, chunk), len(chunk), kind) + chunk
             is_first = False
     return bytes(framed)
@@ -136,13 +138,13 @@ def read_run(content: bytes) -> dict[str, str]:
 
 
 def _read_fields(message: bytes) -> dict[int, bytes]:
-    """Return the content of a message's fields, by their numbers. That of an integer is empty."""
+    """Return the content of a message's fields, by their numbers. An integer field has empty content."""
     contents = {}
     offset = 0
     while offset < len(message):  # `Record` and `RunRecord` have only integers and fields with a length
         tag, offset = _read_varint(message, offset)
         value, offset = _read_varint(message, offset)
-        length = value if tag & 7 == 2 else 0
+        length = value if tag & 7 == 2 else 0  # the last three bits are the wire type, and type 2 has a length
         contents[tag >> 3] = message[offset : offset + length]
         offset += length
     return contents
@@ -153,7 +155,7 @@ def _compute_checksum(kind: int, chunk: bytes) -> int:
 
 
 def _encode_repository(git: Mapping[str, str]) -> bytes:
-    return _field(1, git.get("remote", "")) + _field(2, git["commit"])
+    return _field(1, git.get("remote", "")) + _field(2, git["commit"])  # remote_url, commit
 
 
 def _encode_items(values: Mapping[str, Any]) -> bytes:
@@ -170,6 +172,7 @@ def _field(number: int, value: int | str | bytes) -> bytes:
 
 
 def _encode_varint(value: int) -> bytes:
+    """Encode an integer with seven bits a byte, lowest first. The eighth bit says that another byte follows."""
     return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + _encode_varint(value >> 7)
 
 

@@ -171,12 +171,10 @@ class OfflineRun:
         parts = list(dict.fromkeys(folder.absolute() for folder in (*self.parts(), *absorbed)))
         self._axes = Axes(self._info)
         records = [*self._encode_beginning(parts, tags), *self._encoded(rows, first_step=0)]
-        old_records = self._read_old_records(
-            parts, OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES}
-        )
-        if self._info.working_git and not any(
-            wandb_log.ENVIRONMENT in wandb_log.field_numbers(record) for record in old_records
-        ):
+        kept_kinds = OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES}
+        old_records = self._read_old_records(parts, kept_kinds)
+        has_environment = any(wandb_log.ENVIRONMENT in wandb_log.field_numbers(record) for record in old_records)
+        if self._info.working_git and not has_environment:
             old_records.append(wandb_log.encode_environment(self._info.working_git))
         records += old_records
         runtime_s = int(rows[-1].get("time/wall_s", 0)) if rows else 0
@@ -199,9 +197,8 @@ class OfflineRun:
 
     def append_exit(self, summary: Summary, exit_code: int) -> None:
         """End the file that `write` has begun, for a `wandb leet` that has it open and does not see it replaced."""
-        self._append(
-            [wandb_log.encode_summary(logged_summary(self._info, summary)), wandb_log.encode_exit(exit_code, 0)]
-        )
+        summary_record = wandb_log.encode_summary(logged_summary(self._info, summary))
+        self._append([summary_record, wandb_log.encode_exit(exit_code, 0)])
 
     def mark_latest(self) -> None:
         """Make this the run that W&B's commands open."""
@@ -235,10 +232,14 @@ class OfflineRun:
         return records
 
     def _read_old_records(self, parts: Sequence[Path], kinds: set[int]) -> list[bytes]:
-        records = (record for part in parts for record in wandb_log.read_records((part / self._file.name).read_bytes()))
-        return [record for record in records if wandb_log.field_numbers(record) & kinds]
+        old_records = []
+        for part in parts:
+            records = wandb_log.read_records((part / self._file.name).read_bytes())
+            old_records += [record for record in records if wandb_log.field_numbers(record) & kinds]
+        return old_records
 
     def _replace(self, content: bytes) -> None:
+        """Replace the run's file atomically if its content differs, and mark the run as not uploaded."""
         if self._file.exists() and self._file.read_bytes() == content:
             return
         (self._folder / "files").mkdir(parents=True, exist_ok=True)

@@ -82,17 +82,13 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     Raises:
         UserError: if the runs cannot be written offline either.
     """
-    online = [
-        revision
-        for revision in revisions
-        if revision.settings.mode == "online" and not unsent(revision.settings, revision.id)
-    ]
+    online = [revision for revision in revisions if revision.settings.mode == "online"]
+    online = [revision for revision in online if not unsent(revision.settings, revision.id)]
     baselines = write_baselines(revisions)
     done: set[str] = set()
     if online:
-        with suppress(
-            UserError, ImportError
-        ):  # stop at the first failure, so that the others do not wait for the server
+        # Stop at the first failure, so that the other runs do not wait for the server.
+        with suppress(UserError, ImportError):
             _write_online(online, done, baselines)
     offline = [revision for revision in revisions if revision.id not in done]
     for revision in offline:

@@ -211,13 +211,14 @@ def begin(
     """
     Path(settings.directory).mkdir(parents=True, exist_ok=True)
     timeout_s = float(os.environ.get("WANDB_INIT_TIMEOUT") or INIT_TIMEOUT_S)
+    git = git or {}
     run_settings = wandb.Settings(
         console="off",
         disable_git=not git,
         finish_timeout=finish_timeout_s or FINISH_TIMEOUT_S,
         finish_timeout_raises=True,
-        git_commit=(git or {}).get("commit"),
-        git_remote_url=(git or {}).get("remote"),
+        git_commit=git.get("commit"),
+        git_remote_url=git.get("remote"),
         init_timeout=timeout_s,
         save_code=False,
         silent=True,

@@ -189,9 +189,8 @@ class RunTracker(Tracker):
                 wandb_runs.end_service()
             else:
                 with wandb_runs.finishing(run, exit_code):
-                    run.tags = tuple(
-                        dict.fromkeys((*(run.tags or ()), *run_fields(self._settings, info, tags)["tags"]))
-                    )
+                    all_tags = (*(run.tags or ()), *run_fields(self._settings, info, tags)["tags"])
+                    run.tags = tuple(dict.fromkeys(all_tags))
                     send_missing_points(run, self._final_rows)
                     replace_summary(run, info, summary)
         try:
@@ -203,7 +202,8 @@ class RunTracker(Tracker):
         """Write the run offline unless the server has all of it. Else delete the older copy, which would replace it."""
         offline = OfflineRun(self._settings, info, self._started)
         is_online = self._settings.mode == "online"
-        if is_online and not self._has_failed and (self._recorded_rows or not offline.parts()):
+        was_sent = is_online and not self._has_failed
+        if was_sent and (self._recorded_rows or not offline.parts()):
             for folder in offline.parts():
                 shutil.rmtree(folder)
             return

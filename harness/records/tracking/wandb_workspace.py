@@ -144,7 +144,7 @@ def build_workspace(
         averages_seeds: whether a bar is the mean of the runs that have one `LABEL`. Otherwise each run has a bar.
     """
     real = [run for run in runs if not run.is_simulated]
-    is_one_pair = len(real) == 1 < len(runs) and len({run.pair_id for run in runs}) == 1
+    is_one_pair = len(real) == 1 and len(runs) > 1 and len({run.pair_id for run in runs}) == 1
     with_curves: list[ShownRun | ShownBaseline] = [*runs, *baselines]
     ids = [report.id] if report else []
     ids += [run.id for run in with_curves]
@@ -320,9 +320,8 @@ def _list_report_sections(report: ShownReport) -> list[ws.Section]:
     sections = []
     further = []
     for problem, headlines, keys in report.parts:
-        text = "\n\n".join(
-            f"**{_escape_markdown(label)}:** {_escape_markdown(sentence)}" for label, sentence in headlines
-        )
+        paragraphs = [f"**{_escape_markdown(label)}:** {_escape_markdown(sentence)}" for label, sentence in headlines]
+        text = "\n\n".join(paragraphs)
         figures = [MediaBrowser(title=key.rpartition("/")[2], media_keys=[key], num_columns=1) for key in keys]
         sections.append(_make_section(f"Conclusion: {problem}", [MarkdownPanel(markdown=text)] if text else [], True))
         sections.append(_make_section(f"Results: {problem}", figures[:FIRST_FIGURES], is_open=True))
