@@ -46,7 +46,7 @@ def update_text(page: Path) -> str:
 
 def escape_text(text: str) -> str:
     """Return plain text as the Markdown of a table's cell. Code between backticks stays code."""
-    pieces = text.split("`")
+    pieces = text.split("`")  # the even pieces are outside of backticks
     pieces[::2] = [re.sub(r"[\\*<\[$]|\b_|_\b", r"\\\g<0>", piece) for piece in pieces[::2]]
     return "`".join(pieces).replace("|", r"\|")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import option_pages
 from interface import interface
-from markup import fenced, folded
+from markup import fence_text, folded
 
 from harness.commands.dispatch import COMMANDS
 from harness.settings.folders import CONF
@@ -17,9 +17,10 @@ def commands() -> str:
     """Return the `--help` of every command."""
     with ThreadPoolExecutor() as pool:
         texts = pool.map(_read_help, COMMANDS)
-    return "\n".join(
-        f"### twinclock {word}\n{folded('Its help', fenced(text))}" for word, text in zip(COMMANDS, texts, strict=True)
-    )
+    sections = []
+    for word, text in zip(COMMANDS, texts, strict=True):
+        sections.append(f"### twinclock {word}\n{folded('Its help', fence_text(text))}")
+    return "\n".join(sections)
 
 
 def _read_help(word: str) -> str:

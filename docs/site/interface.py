@@ -19,14 +19,14 @@ def interface() -> str:
     listed = PUBLIC_API.read_text()
     lines = [".. py:currentmodule:: twinclock"]
     for name in twinclock.__all__:
-        member_of_api = getattr(twinclock, name)
-        if isinstance(member_of_api, type):
-            members = set(re.findall(rf"^{name}\.(\w+)", listed, re.M)) & vars(member_of_api).keys()
+        exported = getattr(twinclock, name)
+        if isinstance(exported, type):
+            members = set(re.findall(rf"^{name}\.(\w+)", listed, re.M)) & vars(exported).keys()
             option = f"\n   :members: {', '.join(sorted(members))}" if members else ""
             lines.append(f".. autoclass:: twinclock.{name}{option}\n   :show-inheritance:")
             for attribute, member in re.findall(rf"^{name}\.(\w+)\.(\w+)", listed, re.M):
-                lines.append(_describe_nested(f"{name}.{attribute}.{member}", _find_class(member_of_api, attribute)))
-        elif inspect.isfunction(member_of_api):  # the other names are aliases of types, which the page explains
+                lines.append(_describe_nested(f"{name}.{attribute}.{member}", _find_class(exported, attribute)))
+        elif inspect.isfunction(exported):  # the other names are aliases of types, which the page explains
             lines.append(f".. autofunction:: twinclock.{name}")
     return "```{eval-rst}\n" + "\n\n".join(lines) + "\n```"
 

@@ -36,6 +36,7 @@ def setup(app: Sphinx) -> dict[str, bool]:
 
 
 def _complete_page(app: Sphinx, name: str, source: list[str]) -> None:
+    """Replace the text of a page, `source[0]`, with the site's: its links, generated parts and navigation."""
     if name.startswith("conf/"):
         source[0] = option_pages.write_page(name)
         return

@@ -7,7 +7,7 @@ from itertools import takewhile
 from pathlib import Path
 
 from example_commands import USUAL, find_example, write_command
-from markup import anchored, code, fenced, folded, link, prose, table
+from markup import code, fence_text, folded, link, make_anchor, prose, table
 
 from harness.settings import option_files
 from harness.settings.commented_yaml import settings
@@ -43,7 +43,7 @@ def write_page(page: str) -> str:
         parts.append(f"<p>{prose(comment, page)}</p>")
     parts.append(f"<p>{_describe_relatives(group, name, page)}</p>")
     if group in USUAL:
-        parts += ["## Try it", fenced(write_command(group, name), "sh")]
+        parts += ["## Try it", fence_text(write_command(group, name), "sh")]
         if needs := find_example(group, name).needs:
             parts.append(f"<p>It needs {prose(needs, page)}.</p>")
     parts += _explain_code(group, name, page)
@@ -103,7 +103,10 @@ def _explain_code(group: str, name: str, page: str) -> list[str]:
     """Return the section with the docstrings of an option's module and class, unless they are another library's."""
     target = find_target(group, name)
     source = find_source(target or "")
-    if source is None or not is_built_in(source) or not (paragraphs := read_paragraphs(target)):
+    if source is None or not is_built_in(source):
+        return []
+    paragraphs = read_paragraphs(target)
+    if not paragraphs:
         return []
     targets = {other: find_overview(other) for other in GROUPS if "/" in other}
     for other in list_files(group).keys() - {name}:
@@ -111,7 +114,7 @@ def _explain_code(group: str, name: str, page: str) -> list[str]:
     base = find_base(group, name)
     parts = [f"## How `{base}` works" if base and group == "algorithm" else "## How it works"]
     for text, is_preformatted in paragraphs:
-        parts.append(fenced(textwrap.dedent(text)) if is_preformatted else f"<p>{prose(text, page, targets)}</p>")
+        parts.append(fence_text(textwrap.dedent(text)) if is_preformatted else f"<p>{prose(text, page, targets)}</p>")
     return [*parts, f"The code is in `{source.relative_to(ROOT).as_posix()}`."]
 
 
@@ -119,7 +122,7 @@ def _list_shown_settings(group: str, name: str) -> Rows:
     """Return an option's settings and its choices of parts. Of a part's settings, return those that it changes."""
     rows = dict(list_settings(group, name, group.replace("/", ".")))
     for key, (option, _) in list(rows.items()):
-        kind, _, place = key.partition("@")
+        kind, _, place = key.partition("@")  # the key of a choice is its group, or GROUP@PLACE
         if kind in GROUPS and option in list_files(kind):
             for setting, (value, _) in list_settings(kind, option, place or kind.replace("/", ".")).items():
                 if setting in rows and rows[setting][0] == value:
@@ -161,7 +164,7 @@ def tabulate_settings(rows: Rows, page: str) -> str:
                 default = _link_option(kind, value, page)
                 summary = prose(description(list_files(kind)[value]).removesuffix("."), page)
                 meaning = f"{summary}. {link('Other options', find_overview(kind), page)}"
-        cells.append([anchored(key), default, meaning])
+        cells.append([make_anchor(key), default, meaning])
     return table("settings", ["setting", "default", "meaning"], cells)
 
 
