@@ -68,7 +68,7 @@ def charges(case: Case, roofline: Roofline) -> list[tuple[float, float]]:
     ):
         call = case.build(torch.device("cpu"))
         call()  # an optimizer's first step creates its state
-        with roofline.watch(lambda *seconds: charged.append(seconds), lambda: None, lambda: False):
+        with roofline.watch(lambda *seconds: charged.append(seconds), read=lambda: None, free=lambda: False):
             call()
     return charged
 
@@ -174,7 +174,8 @@ def main() -> None:
     for case in cases():
         rows.append(compared(case, roofline, torch.device("cuda")))
         print(json.dumps(rows[-1]), file=sys.stderr)
-    groups = {group: errors(rows, group) for group in dict.fromkeys(str(row["group"]) for row in rows)}
+    group_names = dict.fromkeys(str(row["group"]) for row in rows)
+    groups = {group: errors(rows, group) for group in group_names}
     facts = {"device": device_name, "torch": torch.__version__, "cuda": torch.version.cuda}
     print(json.dumps({"benchmark": "accelerator", "compute": compute, **facts, "groups": groups, "cases": rows}))
 

@@ -65,9 +65,11 @@ def code_lines(path: Path) -> int:
     """Return the number of lines without docstrings, comments and blank lines."""
     text = path.read_text(encoding="utf-8")
     skip = {tokenize.COMMENT, tokenize.NL, tokenize.NEWLINE, tokenize.INDENT, tokenize.DEDENT, tokenize.ENDMARKER}
-    tokens = tokenize.generate_tokens(io.StringIO(text).readline)
-    lines = {line for token in tokens if token.type not in skip for line in range(token.start[0], token.end[0] + 1)}
-    return len(lines - set(_list_docstring_lines(ast.parse(text))))
+    numbers: set[int] = set()
+    for token in tokenize.generate_tokens(io.StringIO(text).readline):
+        if token.type not in skip:
+            numbers.update(range(token.start[0], token.end[0] + 1))
+    return len(numbers - set(_list_docstring_lines(ast.parse(text))))
 
 
 def _list_docstring_lines(tree: ast.Module) -> Iterator[int]:
@@ -86,7 +88,8 @@ def lines() -> Figures:
     algorithms = {name: code_lines(file) for name, file in files.items()}
     folder = ROOT / "algorithms"
     shared = sorted(set(folder.rglob("*.py")) - set(files.values()))
-    parts = {str(file.relative_to(folder).with_suffix("")): count for file in shared if (count := code_lines(file))}
+    counts = {str(file.relative_to(folder).with_suffix("")): code_lines(file) for file in shared}
+    parts = {name: count for name, count in counts.items() if count}
     return {"algorithms": algorithms, "parts": parts, "most": max(algorithms.values())}
 
 
@@ -116,10 +119,11 @@ def real() -> Figures:
     for name, (settings, workers) in TWO_PROCESSES.items():
         loop = name.partition("(")[0]
         servers = 2 - workers
-        pairs = [
-            (harness_s(loop, settings, workers, "cpu", STEPS)[0], references.seconds(loop, workers, servers, STEPS))
-            for _ in range(PAIRS + 1)
-        ][1:]
+        pairs = []
+        for _ in range(PAIRS + 1):
+            run_s, _ = harness_s(loop, settings, workers, "cpu", STEPS)
+            pairs.append((run_s, references.seconds(loop, workers, servers, STEPS)))
+        del pairs[0]  # it warms up
         samples = STEPS * references.BATCH * workers
         ratios = sorted(harness / by_hand - 1 for harness, by_hand in pairs)
         figures[name] = {
@@ -152,8 +156,9 @@ def simulated() -> Figures:
             _, host_s = harness_s(algorithm, (*settings, *cluster), workers, "sim_ethernet", steps)
             rounds[-1][name] = host_s / (workers * steps) * 1000
     medians = {name: statistics.median(times_s[name] for times_s in rounds[1:]) for name in rounds[0]}
-    seconds = {name: round(value, 3) for name, value in medians.items()}
-    return {"s_per_1000_steps": seconds, "over_bare": {n: round(v / medians["bare"], 2) for n, v in medians.items()}}
+    seconds = {name: round(time_s, 3) for name, time_s in medians.items()}
+    over_bare = {name: round(time_s / medians["bare"], 2) for name, time_s in medians.items()}
+    return {"s_per_1000_steps": seconds, "over_bare": over_bare}
 
 
 PARTS: dict[str, Callable[[], Figures]] = {part.__name__: part for part in (lines, real, simulated)}

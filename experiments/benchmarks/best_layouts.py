@@ -64,10 +64,12 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
         except (Unsupported, UserError):
             continue
         print(_describe_layout(row), row["step_s"], predicted[-1][0], file=sys.stderr)
-    if not (fitting := [pair for pair in predicted if pair[0].fits]):
+    fitting = [(prediction, row) for prediction, row in predicted if prediction.fits]
+    if not fitting:
         return {"layouts": len(predicted), "loss": None}
     standings = [Standing(prediction.step_s, prediction.free_frac) for prediction, _ in fitting]
-    first = fitting[next(preferred(standings, min(fitting, key=lambda pair: pair[0].step_s)[0].error_frac))][1]
+    fastest, _ = min(fitting, key=lambda pair: pair[0].step_s)
+    _, first = fitting[next(preferred(standings, fastest.error_frac))]
     best = min((row for _, row in predicted), key=_read_step_s)
     loss = round(_read_step_s(first) / _read_step_s(best) - 1, 4)
     return {"layouts": len(predicted), "loss": loss, "first": _describe_layout(first), "best": _describe_layout(best)}
@@ -76,6 +78,7 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
 def planned_first(rows: list[Row], settings: list[str], top: int) -> dict[str, Any]:
     """Return the planner's first choice for a sweep, its status there, and its loss against the best row."""
     best = min((row for row in rows if "step_s" in row), key=_read_step_s)
+    # The question has the settings of the best row, without those that the planner is to choose.
     shared = [setting for setting in settings_of(best) if key_of(setting)[len("algorithm.") :] not in _OF_ROWS]
     question = asked([*shared, *settings], global_batch(best), None, None)
     if not (fitting := search(question, top, False, Progress(Console(stderr=True))).fitting):
@@ -83,7 +86,10 @@ def planned_first(rows: list[Row], settings: list[str], top: int) -> dict[str, A
     layout = fitting[0].layout
     first = {"dp": layout.data, "tp": layout.tensor, "pp": layout.pipeline, "micro_batch": layout.micro_batch}
     first |= {"zero": int(layout.sharding != "none")} if "zero" in best else {}
-    row = next((row for row in rows if all(row.get(key, "1") == str(first[key]) for key in first)), {})
+    matching = rows
+    for column, size in first.items():
+        matching = [row for row in matching if row.get(column, "1") == str(size)]
+    row = matching[0] if matching else {}
     loss = round(_read_step_s(row) / _read_step_s(best) - 1, 4) if "step_s" in row else None
     status = row.get("status", "ok") if row else "not measured"
     return {"status": status, "loss": loss, "first": _describe_layout(first), "best": _describe_layout(best)}
@@ -116,15 +122,15 @@ def main() -> None:
     parser.add_argument("--most-gpus", type=int, default=sys.maxsize, help="only sweeps on at most this many GPUs")
     options = parser.parse_intermixed_args()
     results = {}
-    filled = {column: value for column, _, value in (pair.partition("=") for pair in options.set)}
+    assignments = [assignment.partition("=") for assignment in options.set]
+    filled = {column: value for column, _, value in assignments}
     table = [filled | row for row in read_table(options.table)]
     for name, rows in sweeps(table).items():
         if (options.sweep and name not in options.sweep) or int(rows[0]["gpus"]) > options.most_gpus:
             continue
         if options.plan:
-            results[name] = planned_first(
-                [row for row in table if _name_sweep(row) == name], options.settings, options.top
-            )
+            all_rows = [row for row in table if _name_sweep(row) == name]  # also those that crashed
+            results[name] = planned_first(all_rows, options.settings, options.top)
         else:
             most_s = float("inf") if options.within is None else (1 + options.within) * min(map(_read_step_s, rows))
             results[name] = ranked_first([row for row in rows if _read_step_s(row) <= most_s], options.settings)

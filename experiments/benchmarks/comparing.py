@@ -43,9 +43,8 @@ def template(folder: Path) -> dict[str, Any]:
 
 def copy(run: dict[str, Any], folder: Path) -> None:
     """Write copies of the run that appear to be others."""
-    for index, (algorithm, (clock, (kind, clock_kind, hardware)), seed) in enumerate(
-        product(ALGORITHMS, CLOCKS.items(), range(SEEDS))
-    ):
+    for index, (algorithm, clock, seed) in enumerate(product(ALGORITHMS, CLOCKS, range(SEEDS))):
+        kind, clock_kind, hardware = CLOCKS[clock]
         identity = {"id": f"a{index:09d}", "name": f"{clock}-{algorithm}-cpu-w4-s{seed}", "kind": kind}
         twins = {"pair_id": f"{algorithm} {seed}", "tags": [algorithm, hardware, "digits_mlp"]}
         manifest = run["manifest"] | identity | twins | {"clock": clock_kind, "seed": seed}

@@ -46,9 +46,9 @@ def measure_real(folder: Path, repeats: int) -> dict[str, float]:
         case = manifest["tags"][0], manifest["num_workers"], manifest["config"]["hardware"]["transport"]
         epochs_s[case][manifest["seed"]] = json.loads(file.read_text())["perf/time_per_epoch_s"]
     sequential_s = epochs_s[REAL["sgd"]]
-    ratios = {
-        name: [sequential_s[seed] / epoch_s for seed, epoch_s in epochs_s[case].items()] for name, case in REAL.items()
-    }
+    ratios = {}
+    for name, case in REAL.items():
+        ratios[name] = [sequential_s[seed] / epoch_s for seed, epoch_s in epochs_s[case].items()]
     return {name: round(statistics.median(speedups), 2) for name, speedups in ratios.items() if name != "sgd"}
 
 

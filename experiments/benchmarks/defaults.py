@@ -122,8 +122,8 @@ def measure_first_runs(algorithms: list[str], machines: list[str]) -> dict[str, 
 
 def main() -> None:
     """Print one JSON line."""
-    typed_lists = dict(argument.split("=") for argument in sys.argv[1:] if "=" in argument)
-    lists = {name: values.split(",") for name, values in (USUAL | typed_lists).items()}
+    options = dict(argument.split("=") for argument in sys.argv[1:] if "=" in argument)
+    lists = {name: values.split(",") for name, values in (USUAL | options).items()}
     parts = [argument for argument in sys.argv[1:] if "=" not in argument] or ["table", "scaling"]
     result: dict[str, object] = {"benchmark": "defaults"}
     if "table" in parts:

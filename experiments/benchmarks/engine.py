@@ -82,10 +82,10 @@ def main() -> None:
     for repeat in range(REPEATS):
         few_s = {ranks: host_s(ranks, 2) for ranks in (256, 1024)}
         if repeat == 0:
-            grown_kib = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kib) / 1024
+            grown_kib = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before_kib) / 1024  # for each rank
         many_s = {ranks: host_s(ranks, 50) for ranks in (256, 1024)}
         rows["ranks_1024_calls_50_s"].append(many_s[1024])
-        for ranks in (256, 1024):
+        for ranks in (256, 1024):  # the two runs differ by 48 calls of each rank
             rows[f"call_{ranks}_us"].append((many_s[ranks] - few_s[ranks]) / (48 * ranks) * 1e6)
         for name, few, many in (("launched_start_few_ms", 4, 60), ("launched_start_ms", 64, 128)):
             rows.setdefault(name, []).append((launched_s(many, 1)[0] - launched_s(few, 1)[0]) / (many - few) * 1e3)

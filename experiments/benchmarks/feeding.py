@@ -99,13 +99,11 @@ def main() -> None:
     for count in options.num_workers:
         arguments = count, options.steps, options.gpu
         rounds = [(twinclock(*arguments), plain(*arguments)) for _ in range(options.rounds)]
-        run_rate, data_frac = max(pair[0] for pair in rounds)
-        plain_rate = max(pair[1] for pair in rounds)
+        run_rate, data_frac = max(run for run, _ in rounds)
+        plain_rate = max(rate for _, rate in rounds)
         rates = {"twinclock_samples_per_s": round(run_rate), "dataloader_samples_per_s": round(plain_rate)}
-        figures[f"num_workers={count}"] = rates | {
-            "ratio": round(run_rate / plain_rate, 3),
-            "data_frac": round(data_frac, 3),
-        }
+        ratios = {"ratio": round(run_rate / plain_rate, 3), "data_frac": round(data_frac, 3)}
+        figures[f"num_workers={count}"] = rates | ratios
     print(json.dumps(figures))
 
 

@@ -54,19 +54,16 @@ def compared(setup: Setup, case: tuple[float, float, float, float], seeds: int) 
     for seed in range(seeds):
         seeded = replace(setup, settings=replace(setup.settings, seed=seed))
         with tempfile.TemporaryDirectory() as folder:
-            outcome = execute_setup(
-                seeded, info, "", Progress(Console(file=io.StringIO())), Curves(Record(Path(folder)))
-            )
+            progress = Progress(Console(file=io.StringIO()))
+            outcome = execute_setup(seeded, info, "", progress, Curves(Record(Path(folder))))
         if outcome.failure is not None:
             raise outcome.failure
         times_s.append(outcome.summary["time/run_s"])
     mean_s = statistics.fmean(times_s)
     error_s = statistics.stdev(times_s) / seeds**0.5
-    goodputs = {"simulated": STEPS * work_s / mean_s, "exact": STEPS * work_s / expected_s}
-    return goodputs | {
-        "standard_error": goodputs["simulated"] * error_s / mean_s,
-        "errors": (expected_s - mean_s) / error_s,
-    }
+    goodput = STEPS * work_s / mean_s
+    errors = {"standard_error": goodput * error_s / mean_s, "errors": (expected_s - mean_s) / error_s}
+    return {"simulated": goodput, "exact": STEPS * work_s / expected_s, **errors}
 
 
 def main(seeds: int) -> None:

@@ -51,7 +51,8 @@ def machine(gpu: str, num_workers: int = 1) -> Any:
 
 def matmul_s(row: Row) -> tuple[float, float]:
     """Return the predicted and the measured seconds of a matmul, whose result is bfloat16."""
-    batch, m, k, n = int(row.get("groups", row.get("b", 1))), *(int(row[name]) for name in "mkn")
+    batch = int(row.get("groups", row.get("b", 1)))
+    m, k, n = (int(row[name]) for name in "mkn")
     dtype = _DTYPES[row.get("dtype", "bf16")]
     aten = torch.ops.aten
     left, right = (torch.empty(batch, rows, k, dtype=dtype, device="meta") for rows in (m, n))
@@ -63,7 +64,7 @@ def matmul_s(row: Row) -> tuple[float, float]:
 
 
 def attention_s(row: Row) -> tuple[float, float]:
-    """Return the same for a pass of causal attention."""
+    """Return the predicted and the measured seconds of a pass of causal attention."""
     compute = machine(row["gpu"]).compute
     length = int(row["seq_len"])
     sizes = int(row["qk_head_dim"]), int(row["v_head_dim"]), row["pass"] == "sdp_bwd"
@@ -74,12 +75,12 @@ def attention_s(row: Row) -> tuple[float, float]:
 
 
 def all_reduce_s(row: Row) -> tuple[float, float]:
-    """Return the same for an all-reduce, without the time in which the host starts it."""
+    """Return the predicted and the measured seconds of an all-reduce, without the time in which the host starts it."""
     return _collective_s(row, dist.all_reduce)
 
 
 def all_to_all_s(row: Row) -> tuple[float, float]:
-    """Return the same for an all-to-all, whose bytes are those that a GPU has before it."""
+    """Return the predicted and the measured seconds of an all-to-all, whose bytes are those that a GPU has before."""
     return _collective_s(row, lambda sent: dist.all_to_all_single(torch.empty_like(sent), sent))
 
 
@@ -105,15 +106,19 @@ def compared(path: Path, gpu: str | None) -> dict[str, dict[str, float]]:
     errors: dict[str, list[float]] = {}
     for row in read_table(path):
         row.setdefault("gpu", gpu or "")
-        operator = row.get("operator", "all_reduce" if "us" in row else "attention" if "pass" in row else "matmul")
-        kind = [row["gpu"], *([operator] if "operator" in row else []), *(["fp8"] if row.get("dtype") == "fp8" else [])]
+        default = "attention" if "pass" in row else "matmul"
+        operator = row.get("operator", "all_reduce" if "us" in row else default)
+        kind = [row["gpu"], operator] if "operator" in row else [row["gpu"]]  # the words of the key of its errors
+        if row.get("dtype") == "fp8":
+            kind.append("fp8")
         row["gpu"] = "h100" if row["gpu"] == "h800" and "matmul" in operator else row["gpu"]
         has_file = not row["gpu"] or (CONF / "hardware" / "compute" / f"{row['gpu']}.yaml").exists()
         if operator not in _PRICES or row.get("dtype", "bf16") not in _DTYPES or not has_file:
             continue
         predicted_s, measured_s = _PRICES[operator](row)
         if "bytes" in row:
-            kind += ["between hosts"] if int(row["gpus"]) > 8 else []
+            if int(row["gpus"]) > 8:
+                kind.append("between hosts")
             kind.append(f"{'from' if int(row['bytes']) >= 2**22 else 'below'} 4 MiB")
         errors.setdefault(", ".join(kind), []).append(predicted_s / measured_s - 1)
     return {name: errors_of(kind_errors) for name, kind_errors in errors.items()}

@@ -71,20 +71,8 @@ def in_c(
         return None
     (folder / "kernel.c").write_text(SOURCE)
     library = folder / f"kernel{prefetch_model:d}.so"
-    subprocess.run(
-        [
-            "gcc",
-            *FLAGS,
-            f"-DPREFETCH_MODEL={prefetch_model:d}",
-            f"-DAHEAD={AHEAD}",
-            f"-DFURTHER_AHEAD={FURTHER_AHEAD}",
-            str(folder / "kernel.c"),
-            "-o",
-            str(library),
-            "-lm",
-        ],
-        check=True,
-    )
+    macros = [f"-DPREFETCH_MODEL={prefetch_model:d}", f"-DAHEAD={AHEAD}", f"-DFURTHER_AHEAD={FURTHER_AHEAD}"]
+    subprocess.run(["gcc", *FLAGS, *macros, str(folder / "kernel.c"), "-o", str(library), "-lm"], check=True)
     descend = ctypes.CDLL(str(library)).descend
     descend.argtypes = [ctypes.c_void_p] * 5 + [ctypes.c_int64, ctypes.c_float, ctypes.c_void_p]
     descend.restype = None
@@ -114,10 +102,8 @@ def passes(rows: SparseRows, labels: torch.Tensor, folder: Path) -> dict[str, Pa
         return lambda: model.fit(matrix, signs)
 
     by_name = {"storage_order": make_kernel_pass(stored), "index_order": make_kernel_pass(index)}
-    by_name |= {
-        "sklearn_unshuffled": make_sklearn_pass(shuffle=False),
-        "sklearn_default": make_sklearn_pass(shuffle=True),
-    }
+    by_name["sklearn_unshuffled"] = make_sklearn_pass(shuffle=False)
+    by_name["sklearn_default"] = make_sklearn_pass(shuffle=True)
     if (c_pass := in_c(rows, labels, folder)) is not None:
         by_name |= {"c_storage_order": lambda: c_pass(stored), "c_index_order": lambda: c_pass(index)}
     return by_name
@@ -146,8 +132,9 @@ def main() -> None:
     if "c_storage_order" in cost_ns:
         ratios["storage_order_over_c"] = cost_ns["storage_order"] / cost_ns["c_storage_order"]
         ratios["index_order_over_c"] = cost_ns["index_order"] / cost_ns["c_index_order"]
-    figures = {"ns_per_nonzero": cost_ns, "ratios": ratios}
-    rounded = {name: {key: round(value, 3) for key, value in group.items()} for name, group in figures.items()}
+    rounded = {}
+    for name, figures in (("ns_per_nonzero", cost_ns), ("ratios", ratios)):
+        rounded[name] = {key: round(value, 3) for key, value in figures.items()}
     print(json.dumps({"benchmark": "kernels", "nonzeros": len(rows.values), "rounds": ROUNDS, **rounded}))
 
 

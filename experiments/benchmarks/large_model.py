@@ -47,7 +47,8 @@ def watched(command: list[str], file: Path) -> tuple[int, float]:
     with subprocess.Popen(command, stdout=sys.stderr) as process:
         while process.poll() is None:
             peak = max([peak, *peaks_below(process.pid).values()])
-            created_s = created_s or file.exists() * (time.perf_counter() - begin_s)
+            if not created_s and file.exists():
+                created_s = time.perf_counter() - begin_s
             time.sleep(0.2)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, command)
@@ -61,7 +62,7 @@ def plain(workers: int, sizes: dict[str, int], folder: Path) -> tuple[int, float
 
 
 def harness(workers: int, sizes: dict[str, int], folder: Path, overrides: list[str]) -> tuple[int, float]:
-    """Return the same of Twinclock. The wall times of its rows count from the writing of its manifest."""
+    """Return a run's peak and its seconds to the end of the first step. Its wall times count from its manifest."""
     words = [f"problem.{name}={size}" for name, size in (sizes | {"key_value_heads": sizes["heads"]}).items()]
     words += [f"hardware.num_workers={workers}", f"problem.samples={workers}", f"budget.epochs={STEPS}"]
     words += [f"budget.observations={STEPS}", "checkpoint.every_epochs=2", f"runs_dir={folder}"]
@@ -81,12 +82,9 @@ def main() -> None:
     sizes = {"vocabulary": 32000, "layers": options.layers, "width": 1024, "hidden": 2816, "heads": 16, "context": 32}
     for _ in range(options.repeats):
         with tempfile.TemporaryDirectory() as plain_dir, tempfile.TemporaryDirectory() as run_dir:
-            pairs.append(
-                (
-                    plain(options.workers, sizes, Path(plain_dir)),
-                    harness(options.workers, sizes, Path(run_dir), options.overrides),
-                )
-            )
+            script = plain(options.workers, sizes, Path(plain_dir))  # the peak, and the seconds to the first step
+            run = harness(options.workers, sizes, Path(run_dir), options.overrides)
+            pairs.append((script, run))
             model_bytes = sum(file.stat().st_size for file in Path(run_dir, "run").glob("model*.safetensors"))
     figures = {
         "plain_peak_bytes": statistics.median(script[0] for script, _ in pairs),

@@ -42,7 +42,7 @@ STREAMED = 2**25  # the elements of the tensor that measures the bandwidth
 def time_calls(calls: Mapping[str, Callable[[], object]]) -> dict[str, float]:
     """Return the least CPU seconds of each call. The calls take turns, since the machine's speed changes."""
     least_s = dict.fromkeys(calls, math.inf)
-    for _, (name, call), _ in product(range(ROUNDS), calls.items(), range(REPEATS)):
+    for _round, (name, call), _repeat in product(range(ROUNDS), calls.items(), range(REPEATS)):
         begin_s = time.thread_time()
         call()
         least_s[name] = min(least_s[name], time.thread_time() - begin_s)
@@ -96,8 +96,10 @@ def main() -> None:
     torch.set_num_threads(1)
     torch.manual_seed(0)
     keep_freed_memory()  # as real workers do
-    cases = {name: case for name, case in list_cases().items() if any(part in name for part in options.names or [""])}
-    layers = {name: build_passes(case) for name, case in cases.items()}
+    layers = {}
+    for name, case in list_cases().items():
+        if not options.names or any(part in name for part in options.names):
+            layers[name] = build_passes(case)
     times_s = time_calls(list_probes() | layers)
     device = build_device(options.compute, times_s)
     ratios = {}

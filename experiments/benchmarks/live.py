@@ -1,4 +1,4 @@
-"""What measuring costs real workers: time per epoch with 40 evaluation points and probes, over that with 2 and none.
+"""Measures a real run's time per epoch with 40 evaluation points and probes, over that with 2 points and no probes.
 
     python -m experiments.benchmarks.live [PAIRS [CASE ...]]
 
@@ -48,7 +48,9 @@ class _Counted(Curves):
 
 def measured(overrides: Sequence[str], points: int) -> tuple[float, int]:
     """Return the seconds of an epoch, and the rows that came during the run."""
-    measuring = [f"budget.observations={points}", *(["target.resolution=null"] if points == 2 else [])]
+    measuring = [f"budget.observations={points}"]
+    if points == 2:
+        measuring.append("target.resolution=null")  # no probes
     setup = check_setup(build_setup(composed([*COMMON, *overrides, *measuring], as_hydra=True)))[0]
     curves = _Counted()
     outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())), curves)
@@ -62,13 +64,18 @@ def main(pairs: int, names: Sequence[str]) -> None:
     figures = {}
     for name in names:
         overrides = CASES[name]
-        runs = [{points: measured(overrides, points) for points in (40, 2)[:: (-1) ** pair]} for pair in range(pairs)]
-        ratios = sorted(pair[40][0] / pair[2][0] for pair in runs)
+        ratios = []
+        live_rows = []
+        for pair in range(pairs):
+            order = (2, 40) if pair % 2 else (40, 2)
+            runs = {points: measured(overrides, points) for points in order}
+            ratios.append(runs[40][0] / runs[2][0])
+            live_rows.append(runs[40][1])
         figures[name] = {
             "ratio": round(statistics.median(ratios), 4),
-            "range": [round(ratios[at], 3) for at in (0, -1)],
+            "range": [round(min(ratios), 3), round(max(ratios), 3)],
+            "live_rows": statistics.median(live_rows),
         }
-        figures[name]["live_rows"] = statistics.median(pair[40][1] for pair in runs)
     print(json.dumps({"benchmark": "live", "pairs": pairs, **figures}))
 
 

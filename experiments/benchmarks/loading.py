@@ -24,7 +24,8 @@ ROOT = Path(__file__).parents[2]
 REPEATS = 3
 SIZES_MB = (20, 200)
 TOUCHED = 60_000_000  # numbers of 8 bytes: more than any loader needs
-FEATURES, NONZEROS = 47_236, 75  # as in RCV1
+FEATURES = 47_236  # as in RCV1
+NONZEROS = 75  # of a row, as in RCV1
 
 
 def rows() -> str:
@@ -89,11 +90,10 @@ def compare(path: Path) -> dict[str, float]:
         with tempfile.TemporaryDirectory(dir=path.parent, prefix=f"cache-{repeat}-") as cache:
             for loader in runs:
                 runs[loader].append(in_new_process(loader, path, Path(cache)))
-    medians = {
-        f"{loader}_{name}": statistics.median(run[name] for run in loader_runs)
-        for loader, loader_runs in runs.items()
-        for name in ("s", "mb")
-    }
+    medians = {}
+    for loader, loader_runs in runs.items():
+        for unit in ("s", "mb"):
+            medians[f"{loader}_{unit}"] = statistics.median(run[unit] for run in loader_runs)
     ratios = {
         "time_ratio": medians["first_s"] / medians["sklearn_s"],
         "memory_ratio": medians["first_mb"] / medians["sklearn_mb"],

@@ -34,10 +34,9 @@ SITES = ("hardware=sim_sites", "hardware/compute=h100", "problem=transformer_8b"
 TABLE = (
     *SITES,
     *(f"problem.{setting}" for setting in ("layers=48", "hidden=11008", "key_value_heads=32", "context=5696")),  # 0.8 s
-    *(
-        f"hardware.network.{setting}"
-        for setting in ("devices_per_host=1", "bandwidth_bytes_per_s=1e12", "site_latency_s=0")
-    ),
+    "hardware.network.devices_per_host=1",
+    "hardware.network.bandwidth_bytes_per_s=1e12",
+    "hardware.network.site_latency_s=0",
     *("hardware.num_workers=2", "hardware.compute.memory_bytes=null", "hardware.protocol.device_share=0"),
     "algorithm/optimizer=sgd",
 )
@@ -75,7 +74,7 @@ def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float
 
     Waiting is convex and piecewise linear in 1 / bandwidth, so secants approach each answer from below.
 
-    >>> [round(each, 1) for each in needed(lambda bandwidth: 2 / bandwidth, 0.5)]
+    >>> [round(bandwidth, 1) for bandwidth in needed(lambda bandwidth: 2 / bandwidth, 0.5)]
     [2.0, 8.0, 18.0, 38.0, 198.0]
     """
     points = [(1 / bandwidth, waiting_at(bandwidth)) for bandwidth in (start, 1.5 * start)]
@@ -96,10 +95,8 @@ def main() -> None:
     figures["step_s"] = predicted("predicted/inner_step_s", *TABLE, *METHODS["DiLoCo"][0])
     for name, (settings, published) in METHODS.items():
         bandwidths = list(needed(partial(waiting, settings), published[0] / 2))
-        figures[name] = {
-            "gigabits_per_s": bandwidths,
-            "over_published": [a / b for a, b in zip(bandwidths, published, strict=True)],
-        }
+        ratios = [needs / paper for needs, paper in zip(bandwidths, published, strict=True)]
+        figures[name] = {"gigabits_per_s": bandwidths, "over_published": ratios}
     exchange_s = predicted("predicted/exchange_s", *OPEN_DILOCO)
     figures["OpenDiLoCo"] = {"exchange_s": exchange_s, "error": exchange_s / MEASURED_S - 1}
     print(json.dumps(short(figures)))

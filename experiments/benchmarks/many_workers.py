@@ -206,7 +206,8 @@ def main() -> None:
     parser.add_argument("--picture", type=Path, help="an SVG file for the figure of the steps")
     options = parser.parse_args()
     torch.set_num_threads(1)
-    figures = {name: parts[name](options.repeats) for name in ([options.part] if options.part else parts)}
+    names = [options.part] if options.part else list(parts)
+    figures = {name: parts[name](options.repeats) for name in names}
     print(json.dumps({"benchmark": "many_workers", **figures}))
     if options.picture and "steps" in figures:
         pictures.save(draw_steps(figures["steps"]), options.picture)

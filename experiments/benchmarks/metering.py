@@ -46,7 +46,8 @@ class Alternating(Recorder):
             super()._stepped(parameters)
         self.ends_s.append(time.perf_counter())
         if step == BLOCK - 1:
-            (self._collectives.attach if block % 2 else self._collectives.detach)()
+            switch_meter = self._collectives.attach if block % 2 else self._collectives.detach
+            switch_meter()
 
 
 def as_rank(folder: Path, given: argparse.Namespace) -> None:
@@ -64,13 +65,8 @@ def as_rank(folder: Path, given: argparse.Namespace) -> None:
 def measure(given: argparse.Namespace) -> dict[str, float]:
     """Run the script under torchrun, and return the cost of metering with the quartiles over pairs of blocks."""
     with tempfile.TemporaryDirectory() as folder:
-        torchrun = [
-            sys.executable,
-            "-m",
-            "torch.distributed.run",
-            "--standalone",
-            f"--nproc-per-node={given.num_workers}",
-        ]
+        torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone"]
+        torchrun.append(f"--nproc-per-node={given.num_workers}")
         command = [*torchrun, "-m", "experiments.benchmarks.metering", f"--folder={folder}", *sys.argv[1:]]
         subprocess.run(command, stdout=sys.stderr, env={"OMP_NUM_THREADS": "1", **os.environ}, check=True)
         steps_s = json.loads(Path(folder, "steps").read_text())
@@ -101,11 +97,8 @@ def main() -> None:
     if arguments.folder is not None:
         as_rank(arguments.folder, arguments)
     else:
-        print(
-            json.dumps(
-                {"script": Path(arguments.script).name, "num_workers": arguments.num_workers, **measure(arguments)}
-            )
-        )
+        figures = measure(arguments)
+        print(json.dumps({"script": Path(arguments.script).name, "num_workers": arguments.num_workers, **figures}))
 
 
 if __name__ == "__main__":

@@ -48,6 +48,7 @@ _HARDWARE = {"h100": "sim_dgx", "h200": "sim_dgx", "gb200": "sim_nvl72", "rtx409
 _FLOAT8 = {"bf16": "false", "fp8": "tensorwise", "fp8 tensorwise": "tensorwise", "fp8 rowwise": "rowwise"}
 _FLOAT8 |= {"fp8 blockwise": "blockwise", "mxfp8": "mxfp8"}
 _NOT_MODELLED = {"1f1b overlap": "all-to-alls that overlap another micro-batch", "offloading": "offloading"}
+_NOTED_SETTINGS = {"async TP": "tensor_overlap=all", "eager": "fused=false", "A2A": "expert_dispatch=per_expert"}
 _ADAPTED = "[q_proj,k_proj,v_proj,o_proj,gate_proj,up_proj,down_proj]"
 _SIZES = {"layers": "num_hidden_layers", "width": "hidden_size", "hidden": "intermediate_size"}
 _SIZES |= {"heads": "num_attention_heads", "key_value_heads": "num_key_value_heads", "vocabulary": "vocab_size"}
@@ -65,7 +66,9 @@ def rows_of(path: Path) -> list[Row]:
             row.setdefault("ep", row["gpus"])
         has = {"float8": "8" in row.get("precision", ""), "context": int(row.get("cp", 1)) > 1}
         has["experts"] = int(row.get("ep", 1)) > 1 or "num_experts_per_tok" in (config_of(row.get("model", "")) or ())
-        row |= {name: "yes" if is_used else "no" for name, is_used in (has | {"any": any(has.values())}).items()}
+        has["any"] = any(has.values())
+        for name, is_used in has.items():
+            row[name] = "yes" if is_used else "no"
         row["row"] = str(number)
     return rows
 
@@ -104,11 +107,12 @@ def _choose_problem(row: Row, config: dict[str, Any], folder: Path) -> list[str]
     """Return a built-in Llama where the framework has its own, and else the model of transformers."""
     if config["model_type"] == "llama" and row["task"] == "pretrain":
         sizes = {name: config[key] for name, key in _SIZES.items()} | {"samples": 2 * int(row["global_batch"])}
-        settings = [f"{name}={size}" for name, size in sizes.items()]
-        return ["problem=transformer_8b", *(f"problem.{setting}" for setting in (*settings, f"context={row['seq']}"))]
+        settings = [f"problem.{name}={size}" for name, size in sizes.items()]
+        return ["problem=transformer_8b", *settings, f"problem.context={row['seq']}"]
     (folder / "config.json").write_text(json.dumps(config))
     settings = [f"model={folder / 'config.json'}", "fake=true", "dtype=bfloat16", f"context={row['seq']}"]
-    settings += ["lora_rank=16", f"lora_modules={_ADAPTED}"] if row["task"] == "lora" else []
+    if row["task"] == "lora":
+        settings += ["lora_rank=16", f"lora_modules={_ADAPTED}"]
     return ["problem=huggingface", *(f"problem.{setting}" for setting in settings)]
 
 
@@ -124,18 +128,20 @@ def _algorithm(row: Row) -> list[str]:
     mesh = {axis: int(row.get(column, 1)) for axis, column in (("tensor", "tp"), ("pipeline", "pp"), ("context", "cp"))}
     samples = int(row["global_batch"]) * mesh["tensor"] * mesh["pipeline"] * mesh["context"] // int(row["gpus"])
     micro_batches = min(mesh["pipeline"], samples) if is_titan else max(1, samples // int(row.get("micro_batch", 1)))
-    stages = int(row.get("vp", 2 if "interleaved" in notes else 1)) if mesh["pipeline"] > 1 else 1
+    default_stages = 2 if "interleaved" in notes else 1
+    stages = int(row.get("vp", default_stages)) if mesh["pipeline"] > 1 else 1
     recompute = row.get("recompute", "")  # recomputed norms and activations cost next to no time
-    checkpointing = (
-        "true" if recompute == "full" else "selective" if recompute == "selective" or "moe" in recompute else "false"
-    )
+    checkpointing = "true" if recompute == "full" else "false"
+    if recompute == "selective" or "moe" in recompute:
+        checkpointing = "selective"
+    choices = list(_PRESETS[row["source"]])
     settings = [f"mesh.{axis}={size}" for axis, size in (mesh | {"expert": int(row.get("ep", 1))}).items()]
     settings += [f"batch_size={samples}", f"micro_batches={micro_batches}", f"checkpointing={checkpointing}"]
     settings += [f"shard_data={row.get('sharding') == 'fsdp'}", f"float8={_FLOAT8[row['precision'].lower()]}"]
-    settings += (["tensor_overlap=all"] if "async TP" in notes else []) + (["fused=false"] if "eager" in notes else [])
-    settings += ["expert_dispatch=per_expert"] if "A2A" in notes else []
-    settings += [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
-    choices = [*_PRESETS[row["source"]], *(["algorithm/pipeline_schedule=interleaved"] if stages > 1 else [])]
+    settings += [setting for words, setting in _NOTED_SETTINGS.items() if words in notes]
+    if stages > 1:
+        choices.append("algorithm/pipeline_schedule=interleaved")
+        settings.append(f"pipeline_schedule.stages={stages}")
     return choices + [f"algorithm.{setting}" for setting in settings]
 
 

@@ -52,10 +52,8 @@ def setup(algorithm: str, hidden_sizes: list[int], steps: int) -> Setup:
     sizes = f"problem.hidden_sizes=[{','.join(map(str, hidden_sizes))}]"
     settings = [sizes, "problem.test_fraction=0.2", f"algorithm.batch_size={BATCH}", f"budget.observations={PARTS}"]
     epochs = steps * BATCH * WORKERS / (len(load_digits().target) * 4 // 5)
-    unchecked = build_setup(
-        composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True)
-    )
-    return check_setup(unchecked)[0]
+    config = composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True)
+    return check_setup(build_setup(config))[0]
 
 
 def program(algorithm: str, hidden_sizes: list[int], steps: int) -> Program:
@@ -74,7 +72,7 @@ def harness_s(algorithm: str, size: str, steps: int) -> float:
 
 
 def measure(steps: Mapping[str, int]) -> dict[str, dict[str, float]]:
-    """Return medians over `PAIRS` pairs of each case, with so many steps for each size."""
+    """Return medians over `PAIRS` pairs of each case, with the given steps for each size."""
     pairs: dict[str, list[tuple[float, float]]] = defaultdict(list)
     for _ in range(PAIRS):
         for (algorithm, size), script_step_s in zip(CASES, script_s(steps), strict=True):
@@ -95,7 +93,7 @@ def _summarize_pairs(pairs: list[tuple[float, float]]) -> dict[str, float]:
 
 @contextmanager
 def other_programs(number: int) -> Iterator[None]:
-    """Keep so many cores busy for a block."""
+    """Keep `number` cores busy during a block."""
     others = [multiprocessing.Process(target=_compute_forever, daemon=True) for _ in range(number)]
     for other in others:
         other.start()

@@ -66,8 +66,9 @@ def main() -> None:
     parser.add_argument("--all", action="store_true", help="also simulate every layout that may fit")
     options = parser.parse_args()
     results = {}
-    if unknown := [name for name in options.names if name not in PLANS]:
-        parser.error(f"NAME must be one of {', '.join(PLANS)}, got {unknown[0]}")
+    for name in options.names:
+        if name not in PLANS:
+            parser.error(f"NAME must be one of {', '.join(PLANS)}, got {name}")
     for name in options.names or PLANS:
         results[name] = planned(PLANS[name]) | ({"all": planned(PLANS[name], "--all")} if options.all else {})
     print(json.dumps({"benchmark": "planning", **results}))

@@ -91,8 +91,10 @@ def summarize_steps(steps: list[Step]) -> dict[str, Any]:
             errors[kind].append(step.error)
         setup = tuple(cell for column, cell in step.row.items() if column not in ("family", "samples_per_s"))
         rivals[setup].append((step.measured_s, step.predicted_s))
-    pairs = [pair for times in rivals.values() for pair in combinations(sorted(times), 2)]
-    is_kept = [faster[1] < slower[1] for faster, slower in pairs if slower[0] > _TIE * faster[0]]
+    is_kept: list[bool] = []  # for each published ranking of two families, whether the prediction has the same
+    for times in rivals.values():
+        pairs = combinations(sorted(times), 2)
+        is_kept += [faster[1] < slower[1] for faster, slower in pairs if slower[0] > _TIE * faster[0]]
     figures = {
         kind: {**errors_of(values), "central_80": np.percentile(values, [10, 90]).round(2).tolist()}
         for kind, values in errors.items()
@@ -108,9 +110,13 @@ def main() -> None:
     parser.add_argument("--given-one-gpu", action="store_true", help="scale by the published step on one GPU")
     parser.add_argument("--only", action="append", default=[], help="take only rows with this COLUMN=VALUE")
     options = parser.parse_args()
-    rows = [row for row in read_table(options.table) if int(row["gpus"]) <= options.most_gpus]
-    rows = [row for row in rows if set(options.only) <= {f"{column}={cell}" for column, cell in row.items()}]
-    rows = [row for row in rows if "one_gpu_per_s" in row or not options.given_one_gpu]
+    rows = []
+    for row in read_table(options.table):
+        cells = {f"{column}={cell}" for column, cell in row.items()}
+        if int(row["gpus"]) <= options.most_gpus and cells.issuperset(options.only):
+            rows.append(row)
+    if options.given_one_gpu:
+        rows = [row for row in rows if "one_gpu_per_s" in row]
     steps = [predict_step(row, options.given_one_gpu) for row in rows]
     print(json.dumps({"benchmark": "published_convnets", **summarize_steps(steps)}))
 

@@ -59,14 +59,14 @@ class NanotronBlock(nn.Module):
         return x + self.down(silu(gate) * up)
 
     def _attend(self, joined: Tensor) -> Tensor:
+        """Return the attention of joined queries, keys and values, with the copies that nanotron makes of them."""
         heads = joined.unflatten(-1, (-1, self.head_size))
         kv_heads = heads.size(2) // (self.group + 2)
         if self.group == 1:
             query, key, value = heads.unflatten(2, (3, kv_heads)).movedim(2, 0).contiguous()
         else:
-            query, key, value = (
-                part.contiguous() for part in heads.split([self.group * kv_heads, kv_heads, kv_heads], 2)
-            )
+            parts = heads.split([self.group * kv_heads, kv_heads, kv_heads], 2)
+            query, key, value = (part.contiguous() for part in parts)
         key, value = torch.stack([key, value]).movedim(0, 2).contiguous().unbind(2)
         rotated = _rotate(query, self.rotation), _rotate(key, self.rotation), value
         query, key, value = (part.transpose(1, 2) for part in rotated)
@@ -84,9 +84,8 @@ class _CrossEntropy(torch.autograd.Function):
         softmax = logits - (split.largest(top) if split else top)
         target_logits = softmax.gather(1, targets)
         total = softmax.exp_().sum(1, keepdim=True)
-        target_logits, total = (
-            split.sum(partial_sum) if split else partial_sum for partial_sum in (target_logits, total)
-        )
+        if split:
+            target_logits, total = split.sum(target_logits), split.sum(total)
         ctx.save_for_backward(softmax.div_(total))
         return total.log() - target_logits
 

@@ -1,5 +1,7 @@
 """Turns a row of a table of published steps (see published_steps.py) into the settings of a run."""
 
+import math
+
 from experiments.benchmarks.tables import Row
 
 _MODELS = "experiments.benchmarks.published_models"
@@ -10,6 +12,7 @@ _RECOMPUTE |= dict.fromkeys((*_TRUE, "full", "every_layer"), "true")
 _GPUS = {"a100_80gb": "a100", "h100_80gb": "h100"}
 _KERNELS = {"flash_attention2": "flash", "flash_attentionv1.0.8": "flash1", "flash_attention": "flash1"}
 _HOST_GBPS = {"a100": 1600, "a100_40gb": 1600, "v100": 800}  # of a DGX; later ones have 3,200
+_FRAMEWORKS = {"sharding": "fsdp", "kernel": "eager", "zero": "nanotron"}  # by the column that implies one
 _PRESETS = ("megatron", "torchtitan", "nanotron")
 _EAGER = ("fused=false", "float32_gradients=false", "tensor_overlap=none")  # ZeRO-1 in plain PyTorch
 
@@ -25,10 +28,8 @@ def settings_of(row: Row) -> list[str]:
         Unsupported: naming what is not modelled.
         KeyError: naming a column that it lacks.
     """
-    default = (
-        "fsdp" if "sharding" in row else "eager" if "kernel" in row else "nanotron" if "zero" in row else "megatron"
-    )
-    framework = row.get("framework", default)
+    implied = (name for column, name in _FRAMEWORKS.items() if column in row)
+    framework = row.get("framework", next(implied, "megatron"))
     if framework not in ("fsdp", "eager", *_PRESETS):
         raise Unsupported(f"framework {framework}")
     algorithm = _configure_fsdp(row) if framework == "fsdp" else _configure_mesh(row, framework)
@@ -44,10 +45,11 @@ def _choose_problem(row: Row, framework: str) -> list[str]:
     width = int(row["width"])
     heads = int(row["heads"])
     tensor = int(row.get("tp", 1))
-    multiple = 1 if "hidden" in row else 64 if framework == "fsdp" else 128 * tensor  # frameworks pad GPT's vocabulary
+    gpt_multiple = 64 if framework == "fsdp" else 128 * tensor  # frameworks pad GPT's vocabulary
+    multiple = 1 if "hidden" in row else gpt_multiple
     sizes = {"layers": row["layers"], "width": width, "hidden": row.get("hidden", 4 * width), "heads": heads}
     sizes |= {"key_value_heads": row.get("kv_heads", heads), "context": row["seq"], "samples": 2 * global_batch(row)}
-    sizes |= {"vocabulary": -(-int(row.get("vocabulary", 50257)) // multiple) * multiple}
+    sizes |= {"vocabulary": math.ceil(int(row.get("vocabulary", 50257)) / multiple) * multiple}
     settings = ["problem=transformer_8b", *(f"problem.{name}={size}" for name, size in sizes.items())]
     if "hidden" not in row:
         dropout = row.get("dropout", 0.0 if framework == "fsdp" else 0.1)
@@ -64,7 +66,7 @@ def _choose_problem(row: Row, framework: str) -> list[str]:
 def _hardware(row: Row, framework: str) -> list[str]:
     gpu = row.get("gpu", "a100").lower()
     gpu = _GPUS.get(gpu, gpu)
-    card_bytes_per_s = float(row.get("host_gbps", _HOST_GBPS.get(gpu, 3200))) * 1e9 / 8 / 8
+    card_bytes_per_s = float(row.get("host_gbps", _HOST_GBPS.get(gpu, 3200))) * 1e9 / 8 / 8  # 8 NICs a host
     settings = ["hardware=sim_dgx", f"hardware/compute={gpu}", f"hardware.num_workers={row['gpus']}"]
     attention = row.get("attention") or _attention(row, framework, gpu)
     settings += [f"hardware.compute.kernels.attention={attention}"] if attention else []
@@ -105,13 +107,9 @@ def _configure_fsdp(row: Row) -> list[str]:
     if "8" in row.get("precision", ""):
         raise Unsupported(f"precision {row['precision']}")
     samples, micro_batches = _divide_batch(row, int(row["gpus"]))
-    settings = [
-        f"batch_size={samples}",
-        f"accumulate={micro_batches}",
-        _choose_checkpointing(row, "selective"),
-        "max_grad_norm=1.0",
-    ]
-    settings += ["param_dtype=bfloat16", f"reduce_dtype={'bfloat16' if row.get('mp_mode') == 'PURE' else 'float32'}"]
+    reduce_dtype = "bfloat16" if row.get("mp_mode") == "PURE" else "float32"
+    settings = [f"batch_size={samples}", f"accumulate={micro_batches}", _choose_checkpointing(row, "selective")]
+    settings += ["max_grad_norm=1.0", "param_dtype=bfloat16", f"reduce_dtype={reduce_dtype}"]
     settings.append("checkpoint_early_stop=false")  # LLM Foundry's tables are older than torch 2.1, which brought it
     choices = ["algorithm=fsdp", "algorithm/optimizer=adamw", "problem.dtype=float32"]
     choices.append(f"hardware.compute.fused={row.get('fused', 'true')}")  # LLM Foundry has a kernel for its loss
@@ -119,24 +117,21 @@ def _configure_fsdp(row: Row) -> list[str]:
 
 
 def _configure_mesh(row: Row, framework: str) -> list[str]:
+    """Return the settings of the algorithm for a framework with a mesh, which all have except fsdp."""
     tensor, pipeline, context, stages = (int(row.get(name, 1)) for name in ("tp", "pp", "cp", "vp"))
     samples, micro_batches = _divide_batch(row, int(row["gpus"]) // (tensor * pipeline * context))
-    settings = [
-        f"mesh.tensor={tensor}",
-        f"mesh.pipeline={pipeline}",
-        f"mesh.context={context}",
-        f"batch_size={samples}",
-    ]
-    settings += [
-        f"micro_batches={micro_batches}",
-        _choose_checkpointing(row, "selective" if framework == "torchtitan" else "attention"),
-    ]
-    settings += [f"sequence_parallel={tensor > 1 and row.get('sequence_parallel', '0').lower() in _TRUE}"]
-    settings += [f"fused={row['fused']}"] if "fused" in row and framework != "eager" else []
-    settings += [f"distributed_optimizer={int(row['zero']) > 0}"] if "zero" in row else []
-    settings += (list(_EAGER) if framework == "eager" else []) + (
-        [f"pipeline_schedule.stages={stages}"] if stages > 1 else []
-    )
     choices = [f"algorithm={framework if framework in _PRESETS else 'megatron'}"]
-    choices += ["algorithm/pipeline_schedule=interleaved"] if stages > 1 else []
+    settings = [f"mesh.tensor={tensor}", f"mesh.pipeline={pipeline}", f"mesh.context={context}"]
+    settings += [f"batch_size={samples}", f"micro_batches={micro_batches}"]
+    settings.append(_choose_checkpointing(row, "selective" if framework == "torchtitan" else "attention"))
+    settings.append(f"sequence_parallel={tensor > 1 and row.get('sequence_parallel', '0').lower() in _TRUE}")
+    if "fused" in row and framework != "eager":
+        settings.append(f"fused={row['fused']}")
+    if "zero" in row:
+        settings.append(f"distributed_optimizer={int(row['zero']) > 0}")
+    if framework == "eager":
+        settings += _EAGER
+    if stages > 1:
+        choices.append("algorithm/pipeline_schedule=interleaved")
+        settings.append(f"pipeline_schedule.stages={stages}")
     return choices + [f"algorithm.{setting}" for setting in settings]

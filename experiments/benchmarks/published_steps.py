@@ -89,7 +89,7 @@ class Compared(NamedTuple):
     step_s: float
     peak_gib: float
     fits: bool
-    fitted: bool
+    fitted: bool  # whether the published run fitted into memory; `fits` is the prediction of that
     step_error: float | None
     memory_error: float | None
     free_frac: float = 1.0
@@ -130,11 +130,12 @@ def summary(results: list[Compared]) -> dict[str, Any]:
     """Return the errors of all rows."""
     wrong = Counter(row.fits for row in results if row.fits != row.fitted)
     fits = {"rows": len(results), "right": round(1 - wrong.total() / max(1, len(results)), 3)}
-    errors = [row.step_error for row in results if row.step_error is not None]
+    step_errors = [row.step_error for row in results if row.step_error is not None]
+    memory_errors = [row.memory_error for row in results if row.memory_error is not None]
     return {
-        "step": errors_of(errors),
-        "step_central_80": np.percentile(errors, [10, 90]).round(3).tolist() if errors else None,
-        "memory": errors_of([row.memory_error for row in results if row.memory_error is not None]),
+        "step": errors_of(step_errors),
+        "step_central_80": np.percentile(step_errors, [10, 90]).round(3).tolist() if step_errors else None,
+        "memory": errors_of(memory_errors),
         "fits": fits | {"wrongly_fits": wrong[True], "wrongly_too_large": wrong[False]},
     }
 
@@ -163,12 +164,11 @@ def take_measured_step_(rows: list[tuple[int, Row]], settings: list[str]) -> lis
 
 
 def _describe_prediction(prediction: Compared) -> str:
-    step, memory = (
-        "" if error is None else f" ({error:+.1%})" for error in (prediction.step_error, prediction.memory_error)
-    )
-    fits = ("fits" if prediction.fits else "does not fit") + (
-        " (wrong)" if prediction.fits != prediction.fitted else ""
-    )
+    step = "" if prediction.step_error is None else f" ({prediction.step_error:+.1%})"
+    memory = "" if prediction.memory_error is None else f" ({prediction.memory_error:+.1%})"
+    fits = "fits" if prediction.fits else "does not fit"
+    if prediction.fits != prediction.fitted:
+        fits += " (wrong)"
     return f"{prediction.step_s:.4g} virtual s{step}, {prediction.peak_gib:.1f} GiB{memory}, {fits}"
 
 

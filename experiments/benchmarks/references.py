@@ -42,7 +42,8 @@ class Process:
 
     def __post_init__(self) -> None:
         pixels, digits = load_digits(return_X_y=True)
-        self._x, self._y = torch.tensor(pixels / 16.0, dtype=torch.float32), torch.tensor(digits)
+        self._x = torch.tensor(pixels / 16.0, dtype=torch.float32)
+        self._y = torch.tensor(digits)
         count = len(self._y) * 4 // 5
         epochs = self.steps * BATCH * self.workers // count + 2
         self._order = torch.cat([torch.randperm(count) for _ in range(epochs)])

@@ -71,7 +71,7 @@ def best_s(cases: dict[str, tuple[Kernel, int, int, float]]) -> dict[str, float]
     for _ in range(TURNS):
         for name, case in cases.items():
             times_s[name] += seconds(*case)
-    return {name: sorted(visits_s)[len(visits_s) // 20] for name, visits_s in times_s.items()}
+    return {name: sorted(visits_s)[len(visits_s) // 20] for name, visits_s in times_s.items()}  # the 5% quantile
 
 
 def without_nonzeros_s(name: str, lengths: list[dict[str, float]], times: list[dict[str, float]]) -> float:

@@ -12,6 +12,7 @@ On an EPYC 7003, the simulated cost is off by -16 to +44% for data near the cach
 """
 
 import json
+import math
 import os
 import time
 
@@ -27,9 +28,13 @@ from harness.runner.check import check_setup
 from harness.runner.program.making import make_program
 from harness.settings.composing import composed
 
-FEATURES, NONZEROS, ROW_BYTES = 47_236, 75.0, 612  # ROW_BYTES: 75 nonzeros of 8 bytes, and the row's beginning
+FEATURES = 47_236
+NONZEROS = 75.0
+ROW_BYTES = 612  # 75 nonzeros of 8 bytes, and the row's beginning
 SIZES = [2**exponent << 10 for exponent in range(7, 18)]  # bytes of data: 128 KiB to 128 MiB
-PART, ROUNDS, VISITS = 256, 3, 60_000  # rows timed together; turns of each size; rows visited in a turn
+PART = 256  # rows that are timed together
+ROUNDS = 3  # turns of each size
+VISITS = 60_000  # rows that are visited in a turn
 LOW = 0.1  # the quantile of the parts' times that is used
 
 
@@ -54,7 +59,7 @@ def parts_s(kernel: SparseLinearKernel, shuffled: bool, seed: int) -> list[float
         begin_s = time.perf_counter()
         kernel(model, samples, 0.01)
         seconds.append((time.perf_counter() - begin_s) / kernel.nonzeros(samples))
-    return seconds[-(-count // PART) : -1]
+    return seconds[math.ceil(count / PART) : -1]
 
 
 def measured(shuffled: bool, kernels: dict[int, SparseLinearKernel]) -> dict[int, float]:
@@ -96,19 +101,22 @@ def main() -> None:
     own_bytes = cache_size(cpu, 2)
     shared_bytes = cache_size(cpu, 3)
     data = kernels()
-    random = measured(True, data)
-    stored = measured(False, {SIZES[-1]: data[SIZES[-1]]})[SIZES[-1]]
+    largest = SIZES[-1]
+    shuffled_s = measured(True, data)
+    stored_s = measured(False, {largest: data[largest]})[largest]
     constants = {
-        "compute.nonzero_s": random[SIZES[-1]],
-        "memory.sequential_rows": min(1.0, stored / random[SIZES[-1]]),
+        "compute.nonzero_s": shuffled_s[largest],
+        "memory.sequential_rows": min(1.0, stored_s / shuffled_s[largest]),
         "memory.cache_bytes": own_bytes,
         "memory.shared_cache_bytes": shared_bytes,
         "memory.shared_cache_s": latency_s(4 * own_bytes),
         "memory.local_memory_s": latency_s(8 * shared_bytes),
         "memory.remote_memory_s": 1.0,  # there is one socket
     }
-    curves = {"measured": random, "simulated": {size: simulated(size, constants) for size in SIZES}}
-    by_kib = {name: {size >> 10: round(1e9 * s, 2) for size, s in curve.items()} for name, curve in curves.items()}
+    curves = {"measured": shuffled_s, "simulated": {size: simulated(size, constants) for size in SIZES}}
+    by_kib = {}
+    for name, curve in curves.items():
+        by_kib[name] = {size // 1024: round(1e9 * nonzero_s, 2) for size, nonzero_s in curve.items()}
     rounded = {name: float(f"{value:.3g}") for name, value in constants.items()}
     print(json.dumps({"benchmark": "row_sizes", "ns_per_nonzero_by_kib": by_kib, "constants": rounded}))
 

@@ -72,7 +72,8 @@ def main() -> None:
     seconds: dict[str, list[float]] = {}
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(1) as other:
         other.submit(os.sched_setaffinity, 0, cores[1:2]).result()
-        for name, run in list(passes(shared, Path(folder)).items()) * (ROUNDS + 1):
+        turns = list(passes(shared, Path(folder)).items())
+        for name, run in turns * (ROUNDS + 1):
             shared.zero_()
             begin_s = time.perf_counter()
             second = other.submit(run, 1, halves[1])

@@ -144,7 +144,7 @@ class Case:
 
     def samples_per_s(self) -> float:
         """Return the throughput in the steady part of a run, for the least disturbed of several attempts."""
-        attempts = list[tuple[float, float]]()
+        attempts: list[tuple[float, float]] = []  # the stolen fraction of the time, and the throughput
         while len(attempts) < ATTEMPTS and min(attempts, default=(1.0, 0.0))[0] > MAX_STOLEN:
             execution, stolen = self.watched()
             attempts.append((stolen, steady(execution)))
@@ -183,7 +183,7 @@ def in_turn(cases: dict[str, Case], trials: int = TRIALS) -> dict[str, list[floa
 
 
 def whole_run() -> Figures:
-    """Compare ten epochs; seconds to the target are those of every run (`metrics.to_target`: between two snapshots)."""
+    """Compare runs of ten epochs. As in any run, the time to the target is interpolated between two snapshots."""
     problem = problem_of()
     observed = [(turn + 1) / 50 for turn in range(50)]
     cases = {
@@ -198,31 +198,27 @@ def whole_run() -> Figures:
     for _ in range(2 * TRIALS + 1):  # runs are short, and the machine changes meanwhile
         for name, case in cases.items():
             execution = case.run()
-            rows = history(
-                [start, *execution.observations],
-                initial + evaluate_snapshots(problem, 0, execution.observations),
-                1,
-                0.0,
-            )
+            evaluations = initial + evaluate_snapshots(problem, 0, execution.observations)
+            rows = history([start, *execution.observations], evaluations, 1, 0.0)
             to_target_s = to_target(rows, problem.target_loss).get("target/time_s", math.nan)
             trials[name].append((execution.run_s, to_target_s, rows[-1]["train/loss"]))
-    ratios = [
-        (alone[0] / both[0], alone[0] / apart[0], alone[1] / both[1], both[2] / alone[2])
-        for alone, both, apart in list(zip(*trials.values(), strict=True))[1:]
-    ]
-    names = ("throughput_speedup", "unmerged_throughput_speedup", "time_to_target_speedup", "final_loss_ratio")
-    return {
-        name: round(statistics.median(ratio), 3) for name, ratio in zip(names, zip(*ratios, strict=True), strict=True)
+    # A trial is (seconds of the run, seconds to the target, final loss). The first of each case warms up.
+    turns = list(zip(*trials.values(), strict=True))[1:]
+    ratios = {
+        "throughput_speedup": [sequential[0] / replicas[0] for sequential, replicas, _ in turns],
+        "unmerged_throughput_speedup": [sequential[0] / unmerged[0] for sequential, _, unmerged in turns],
+        "time_to_target_speedup": [sequential[1] / replicas[1] for sequential, replicas, _ in turns],
+        "final_loss_ratio": [replicas[2] / sequential[2] for sequential, replicas, _ in turns],
     }
+    return {name: round(statistics.median(values), 3) for name, values in ratios.items()}
 
 
 def locks() -> Figures:
     """Return the speedup in throughput over the best sequential kernel, by lock."""
+    by_lock: dict[str, tuple[str, ...]] = {lock: (f"locking={lock}",) for lock in LOCKINGS}
     return {
-        name: speedups(
-            problem_of(*settings, "synthetic_samples=40000"), {lock: (f"locking={lock}",) for lock in LOCKINGS}
-        )
-        for name, settings in (("sparse", SPARSE), ("hot", HOT))
+        "sparse": speedups(problem_of(*SPARSE, "synthetic_samples=40000"), by_lock),
+        "hot": speedups(problem_of(*HOT, "synthetic_samples=40000"), by_lock),
     }
 
 
@@ -231,16 +227,10 @@ def crossover() -> Figures:
     ratios = {}
     for delay_s, samples in ((0.0, 20_000), (1e-6, 20_000), (1e-5, 10_000), (1e-4, 2_000), (1e-3, 400)):
         problem = problem_of(f"synthetic_samples={samples}")
-        cases = {
-            lock: Case(
-                "hogwild",
-                (f"locking={lock}", f"gradient_delay_s={delay_s}"),
-                hardware_of("cpu", 2),
-                problem,
-                epochs=1.0,
-            )
-            for lock in ("none", "round_robin")
-        }
+        cases = {}
+        for lock in ("none", "round_robin"):
+            settings = (f"locking={lock}", f"gradient_delay_s={delay_s}")
+            cases[lock] = Case("hogwild", settings, hardware_of("cpu", 2), problem, epochs=1.0)
         speed = in_turn(cases, trials=5)
         ratios[f"{delay_s:g}"] = round(statistics.median(over(speed["round_robin"], speed["none"])), 3)
     return {"round_robin_over_lock_free": ratios}

@@ -59,6 +59,7 @@ def measure(overrides: list[str], steps: int, repeats: int) -> dict[str, float]:
     preflight = algorithm.preflight(problem, workers, samples / problem.num_samples)
     whole = Program(algorithm, problem, data, 0, samples, [samples], preflight=preflight)
     first = replace(whole, budget_samples=workers * algorithm.batch_size, milestones=[workers * algorithm.batch_size])
+    # A row has the seconds of the plain loop, of the whole execution, and of one step of each worker.
     rows = [(plain_s(whole), simulated_s(hardware, whole), simulated_s(hardware, first)) for _ in range(repeats + 1)]
     del rows[0]  # it imports modules and loads compiled code
     further = [(whole_s - first_s) / (steps - workers) / (loop_s / steps) for loop_s, whole_s, first_s in rows]

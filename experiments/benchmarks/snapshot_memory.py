@@ -97,9 +97,9 @@ def tree_bytes(pid: int) -> int:
     """Return the proportional set size of a process and its descendants."""
     with suppress(OSError, IndexError):  # it has ended
         process_bytes = int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) * 1024
-        children = [
-            child for path in Path(f"/proc/{pid}/task").glob("*/children") for child in path.read_text().split()
-        ]
+        children: list[str] = []
+        for path in Path(f"/proc/{pid}/task").glob("*/children"):
+            children += path.read_text().split()
         return process_bytes + sum(tree_bytes(int(child)) for child in children)
     return 0
 

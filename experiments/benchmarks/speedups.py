@@ -97,7 +97,8 @@ def list_sentences(problem: Word2Vec) -> list[list[str]]:
     text = sentences_on_topics(
         problem.synthetic_tokens, problem.synthetic_words, problem.synthetic_topics, problem.seed
     )
-    return [[text.vocabulary[word] for word in row[:-1]] for row in text.numbers.reshape(-1, 21).tolist()]
+    rows = text.numbers.reshape(-1, 21).tolist()  # each has 20 words, and the mark of the sentence's end
+    return [[text.vocabulary[word] for word in row[:-1]] for row in rows]
 
 
 def time_gensim(sentences: list[list[str]], num_workers: int) -> float:

@@ -14,7 +14,10 @@ def read_table(path: Path) -> list[Row]:
         lines = [line for line in path.read_text(encoding="utf-8").splitlines() if not line.startswith("#")]
     except (OSError, UnicodeError) as error:
         raise SystemExit(f"{path} cannot be read as a table: {error}") from None
-    return [{name: cell for name, cell in row.items() if cell} for row in csv.DictReader(lines, delimiter="\t")]
+    rows = []
+    for row in csv.DictReader(lines, delimiter="\t"):
+        rows.append({name: cell for name, cell in row.items() if cell})
+    return rows
 
 
 def errors_of(errors: Sequence[float]) -> dict[str, float]:
@@ -26,6 +29,5 @@ def errors_of(errors: Sequence[float]) -> dict[str, float]:
         return {"rows": 0}
     sizes = sorted(map(abs, errors))
     figures = {"median": median(sizes), "p90": sizes[int(0.9 * len(sizes))], "worst": max(errors, key=abs)}
-    return {"rows": len(errors)} | {
-        name: round(error, 3) for name, error in (figures | {"bias": median(errors)}).items()
-    }
+    figures["bias"] = median(errors)
+    return {"rows": len(errors)} | {name: round(error, 3) for name, error in figures.items()}

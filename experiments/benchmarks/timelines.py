@@ -1,4 +1,4 @@
-"""What it costs a real run that its workers remember events for its timeline.
+"""Measures how much time a real run loses because its workers remember events for its timeline.
 
     python -m experiments.benchmarks.timelines
 

@@ -70,6 +70,7 @@ def main(settings: list[str]) -> None:
         sys.exit("the sweep has failed: run it with these settings to see why")
 
     def find_next(times_s: list[float], after_s: float) -> float:
+        """Return the first of these times that is later than `after_s`."""
         return next(time_s for time_s in times_s if time_s > after_s)
 
     check_s = statistics.median(later - earlier for earlier, later in pairwise(checks_s))

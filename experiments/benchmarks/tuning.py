@@ -1,4 +1,4 @@
-"""How good the answers of `twinclock tune` are: python -m experiments.benchmarks.tuning [PROBLEM ...].
+"""Measures how good the answers of `twinclock tune` are: python -m experiments.benchmarks.tuning [PROBLEM ...].
 
 Prints one JSON line. Runs are `all_reduce` on one worker, whose values are those of any workers with its global batch.
 
@@ -37,7 +37,8 @@ PROBLEMS = {
     "svm": "problem.synthetic_samples=4000 problem.synthetic_features=1000 target.loss=0.4",
     "digits_mlp": "problem.hidden_sizes=[32,32] algorithm/optimizer=adam target.metric=eval/loss target.loss=0.4",
 }
-FITTED, PREDICTED = (8, 32, 128), (16, 64)  # global batches
+FITTED = (8, 32, 128)  # the global batches to which the formula is fitted
+PREDICTED = (16, 64)  # the global batches whose steps it predicts
 FAR_BATCH = 32
 SEEDS = range(5)
 GRID = 6  # points on each side of the best: a factor of 8
@@ -46,9 +47,9 @@ GRID = 6  # points on each side of the best: a factor of 8
 def row_of(name: str, batch: int, *more: str) -> Row:
     """Return the row of a problem and a global batch."""
     common = "algorithm=all_reduce hardware=sim_ethernet hardware.num_workers=1 tracking=files"
-    return rows_of(
-        [*f"{common} problem={name} {PROBLEMS[name]} algorithm.batch_size={batch}".split(), *more], [], None
-    )[0][0]
+    settings = f"{common} problem={name} {PROBLEMS[name]} algorithm.batch_size={batch}".split()
+    rows, _ = rows_of([*settings, *more], [], None)
+    return rows[0]
 
 
 def best_of(row: Row, near: Tuned | None = None) -> Tuned:
@@ -74,18 +75,16 @@ def measured(name: str) -> dict[str, Any]:
     for batch in sorted(FITTED + PREDICTED):
         best[batch] = best_of(row_of(name, batch), best[max(best)] if best else None)
     steps = {batch: steps_of(name, batch, tuning.best.rate, 5 * tuning.best.epochs) for batch, tuning in best.items()}
-    fit = fitted(
-        {batch: steps[batch] for batch in FITTED if math.inf not in steps[batch]}, partial(student, CONFIDENCE)
-    )
-    errors = [
-        fit.steps(batch) / geometric_mean(steps[batch]) - 1
-        for batch in PREDICTED
-        if fit and math.inf not in steps[batch]
-    ]
+    reached = [batch for batch in steps if math.inf not in steps[batch]]
+    fit = fitted({batch: steps[batch] for batch in FITTED if batch in reached}, partial(student, CONFIDENCE))
+    errors: list[float] = []
+    if fit:
+        errors = [fit.steps(batch) / geometric_mean(steps[batch]) - 1 for batch in PREDICTED if batch in reached]
+
+    # Tune again from rates that are far off, and compare the answers with the best of a grid.
     optimum = best[FAR_BATCH].best
-    far_rates = [
-        best_of(row_of(name, FAR_BATCH, f"{RATE}={optimum.rate * factor}")).best.rate for factor in (0.01, 100)
-    ]
+    far_starts = [f"{RATE}={optimum.rate * factor}" for factor in (0.01, 100)]
+    far_rates = [best_of(row_of(name, FAR_BATCH, start)).best.rate for start in far_starts]
     rates = {*far_rates, *(rate_at(point_of(optimum.rate) + offset) for offset in range(-GRID, GRID + 1))}
     grid = {rate: geometric_mean(steps_of(name, FAR_BATCH, rate, 3 * optimum.epochs)) for rate in rates}
     far = [round(grid[rate] / min(grid.values()), 3) for rate in far_rates]
@@ -96,8 +95,11 @@ def main() -> None:
     """Print the figures of the problems that are named, or of all."""
     torch.set_num_threads(1)
     figures = {name: measured(name) for name in sys.argv[1:] or PROBLEMS}
-    errors = [abs(error) for problem in figures.values() if problem["holds"] for error in problem["steps_error"]]
-    worst = max(ratio for problem in figures.values() for ratio in problem["from_far"])
+    errors: list[float] = []
+    for problem in figures.values():
+        if problem["holds"]:
+            errors += map(abs, problem["steps_error"])
+    worst = max(max(problem["from_far"]) for problem in figures.values())
     print(json.dumps(figures | {"worst_from_far": worst, "median_steps_error": median(errors) if errors else None}))
 
 

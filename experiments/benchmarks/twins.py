@@ -43,7 +43,8 @@ MODELS = {  # the algorithms that train each model
     "transformer": ("all_reduce", "fsdp"),
     "conv2d": ("all_reduce", "gossip"),
 }
-CASES = [f"mnist1d:{family}" for family in FAMILIES] + [f"{model}:{name}" for model in MODELS for name in MODELS[model]]
+CASES = [f"mnist1d:{algorithm}" for algorithm in FAMILIES]
+CASES += [f"{model}:{algorithm}" for model in MODELS for algorithm in MODELS[model]]
 ERRORS = ("error", "speedup_error", "by_prices", "speedup_by_prices")
 MODULE = "experiments.benchmarks.twin_models"
 
