@@ -16,7 +16,8 @@ from harness.compare.reports import export
 from harness.compare.reports.report import page
 from harness.errors import UserError
 
-BEGIN, END = "<metadata>", "</metadata>"
+BEGIN = "<metadata>"
+END = "</metadata>"
 PANEL_PIXELS = 720  # the width of a single panel on a page
 TEXT_STYLE = "white-space: pre-line; max-width: 62em"
 
@@ -29,10 +30,9 @@ def save(figure: go.Figure, path: Path) -> None:
     """
     export.save({path: figure})
     svg = path.read_text(encoding="utf-8")
-    start = svg.index(">") + 1
-    path.write_text(
-        f"{svg[:start]}{BEGIN}{escape(figure.to_json(), quote=False)}{END}{svg[start:]}\n", encoding="utf-8"
-    )
+    start = svg.index(">") + 1  # the end of the opening tag
+    metadata = f"{BEGIN}{escape(figure.to_json(), quote=False)}{END}"
+    path.write_text(f"{svg[:start]}{metadata}{svg[start:]}\n", encoding="utf-8")
 
 
 def numbers(path: Path) -> dict[str, Any]:

@@ -15,6 +15,7 @@ import statistics
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -105,12 +106,10 @@ class Case:
         if outcome.failure is not None and not is_expected:
             raise outcome.failure
         summary = outcome.summary | {"run/status": outcome.status}
-        curves = {f"history/{key}": [_round_to_six_digits(row[key]) for row in outcome.rows] for key in self.history}
-        return (
-            self.labels
-            | {key: _round_to_six_digits(summary[key]) for key in (*KEYS, *self.keys) if key in summary}
-            | curves
-        )
+        row = self.labels | {key: _round_to_six_digits(summary[key]) for key in (*KEYS, *self.keys) if key in summary}
+        for key in self.history:
+            row[f"history/{key}"] = [_round_to_six_digits(point[key]) for point in outcome.rows]
+        return row
 
 
 @dataclass(frozen=True)
@@ -151,21 +150,22 @@ class Experiment:
         """
         for setting in settings:
             key, separator, value = setting.partition("=")
-            if not separator or key in self._list_varied_settings():
-                rule = "is what this experiment varies: leave it out" if separator else "is no setting: write key=value"
-                raise UserError(f"{key} {rule}" + (f", got {value}" if separator else ""))
+            if not separator:
+                raise UserError(f"{key} is no setting: write key=value")
+            if key in self._list_varied_settings():
+                raise UserError(f"{key} is what this experiment varies: leave it out, got {value}")
         cases = [replace(case, overrides=(*case.overrides, *settings)) for case in self.cases]
         return replace(self, cases=cases, folder=Path("runs", "experiments", self.folder.name))
 
     def _list_varied_settings(self) -> set[str]:
         """Return the settings that differ between cases."""
-        settings_by_case = [dict(override.split("=", 1) for override in case.overrides) for case in self.cases]
-        return {
-            key
-            for settings in settings_by_case
-            for key in settings
-            if any(other.get(key) != settings[key] for other in settings_by_case)
-        }
+        settings_by_case = []
+        for case in self.cases:
+            settings_by_case.append(dict(override.split("=", 1) for override in case.overrides))
+        varied: set[str] = set()
+        for settings, other in permutations(settings_by_case, 2):
+            varied |= {key for key in settings if other.get(key) != settings[key]}
+        return varied
 
     def main(self, arguments: Sequence[str]) -> int:
         """Run the command; return the exit status."""

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -10,7 +11,8 @@ from experiments.sweeping import Case, Experiment, Figures, Row, short, where
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis
 
-DEVICES, GLOBAL_BATCH = 512, 512  # samples of 8,192 tokens: 4M tokens a step, as in Llama 3's first phase
+DEVICES = 512
+GLOBAL_BATCH = 512  # samples of 8,192 tokens: 4M tokens a step, as in Llama 3's first phase
 TENSOR, PIPELINE = (1, 2, 4, 8), (1, 2, 4)
 COMMON = (
     "algorithm=parallel_3d",
@@ -47,7 +49,7 @@ def case(tensor: int, pipeline: int, checkpointing: bool) -> Case:
     return Case({"tensor": tensor, "pipeline": pipeline, "checkpointing": checkpointing}, (*COMMON, *layout))
 
 
-CASES = [case(tensor, pipeline, checkpointing=True) for tensor in TENSOR for pipeline in PIPELINE]
+CASES = [case(tensor, pipeline, checkpointing=True) for tensor, pipeline in product(TENSOR, PIPELINE)]
 CASES += [case(TENSOR[-1], pipeline, checkpointing=False) for pipeline in PIPELINE]  # others do not fit
 
 
@@ -87,8 +89,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     """
     curves = []
     for tensor, colour in zip(TENSOR, (BLUE, GREEN, ORANGE, RED), strict=True):
-        fastest = [row for pipeline in PIPELINE if (row := best(rows, tensor=tensor, pipeline=pipeline))]
-        points = [(row["pipeline"], row["predicted/mfu"], row["checkpointing"]) for row in fastest]
+        fastest = [best(rows, tensor=tensor, pipeline=pipeline) for pipeline in PIPELINE]
+        points = [(row["pipeline"], row["predicted/mfu"], row["checkpointing"]) for row in fastest if row]
         curves.append(Line([x for x, _, _ in points], [y for _, y, _ in points], f"tensor {tensor}", colour))
         for x, y, recomputed in points:
             curves.append(Line([x], [y], colour=colour, stroke="", marks="hollow" if recomputed else "filled"))

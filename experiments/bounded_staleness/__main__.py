@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -25,7 +26,8 @@ METHODS["AD-PSGD"] = ("algorithm=ad_psgd",)
 METHODS["all-reduce"] = ("algorithm=all_reduce",)
 # A method that averages batches multiplies its learning rate by their number (linear scaling).
 AVERAGED = {"backup 1": WORKERS - 1, "AD-PSGD": WORKERS, "all-reduce": WORKERS}
-EPOCHS, LONGER = 8, 24
+EPOCHS = 8
+LONGER = 24  # the epochs of the runs that show how much of a head start remains
 
 
 def case(situation: str, method: str, step: float, seed: int, epochs: int = EPOCHS) -> Case:
@@ -37,8 +39,8 @@ def case(situation: str, method: str, step: float, seed: int, epochs: int = EPOC
     return Case(labels, (*METHODS[method], step_size, *length, *workers), ("train/loss",))
 
 
-CASES = [case("jitter", method, step, seed) for method in METHODS for step in STEPS for seed in SEEDS]
-CASES += [case("straggler", method, SAME, seed) for method in METHODS for seed in SEEDS]
+CASES = [case("jitter", method, step, seed) for method, step, seed in product(METHODS, STEPS, SEEDS)]
+CASES += [case("straggler", method, SAME, seed) for method, seed in product(METHODS, SEEDS)]
 CASES += [case("straggler", method, SAME, 0, LONGER) for method in ("SSP 0", "SSP 3", "SSP 10")]
 
 
@@ -81,10 +83,10 @@ def figures(rows: Sequence[Row]) -> Figures:
     same = {name: mean(rows, "stat/epochs_to_target", situation="jitter", method=name, step=SAME) for name in METHODS}
     quoted["updates_same_step"] = {name: same[name] / same["SSP 0"] for name in ("SSP 3", "SSP 10")}
     quoted["jitter_throughput"] = {name: throughput(rows, "jitter", name) for name in ("SSP 3", "SSP 10")}
-    quoted["straggler_throughput"] = {
-        method: {f"{epochs} epochs": throughput(rows, "straggler", method, epochs) for epochs in (EPOCHS, LONGER)}
-        for method in ("SSP 3", "SSP 10")
-    }
+    quoted["straggler_throughput"] = {}
+    for method in ("SSP 3", "SSP 10"):
+        by_length = {f"{length} epochs": throughput(rows, "straggler", method, length) for length in (EPOCHS, LONGER)}
+        quoted["straggler_throughput"][method] = by_length
     return short(quoted)
 
 
@@ -107,8 +109,9 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     colours = (GREY, BLUE, BLUE, ORANGE, GREY, GREEN)
     panels = []
     for situation, title in TITLES.items():
-        best = {name: chosen(rows, situation, method) for name, method in BARS.items()}
-        times_ms = {name: [1e3 * row["target/time_s"] for row in runs] for name, runs in best.items()}
+        times_ms = {}
+        for name, method in BARS.items():
+            times_ms[name] = [1e3 * row["target/time_s"] for row in chosen(rows, situation, method)]
         panels.append(bars(times_ms, Axis("virtual ms to the target"), title, colours))
     return side_by_side(*panels)
 

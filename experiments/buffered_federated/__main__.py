@@ -7,6 +7,7 @@ FedBuff's discount of stale changes would otherwise just give it shorter steps.
 
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -50,11 +51,7 @@ def make_case(devices: str, method: str, concurrency: int, rate: float, seed: in
 
 CASES = [
     make_case(devices, method, concurrency, rate, seed)
-    for devices in DEVICES
-    for concurrency in EPOCHS
-    for method in METHODS
-    for rate in SERVER_RATES
-    for seed in SEEDS
+    for devices, concurrency, method, rate, seed in product(DEVICES, EPOCHS, METHODS, SERVER_RATES, SEEDS)
 ]
 
 
@@ -97,13 +94,14 @@ def figures(rows: Sequence[Row]) -> Figures:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the client trips and the time to the target: a bar for the mean, a dot for each seed."""
-    best = {
-        f"{name}, {concurrency} at once": choose_runs(rows, "classes", method, concurrency)
-        for concurrency in EPOCHS
-        for name, method in (("FedAvg", FEDAVG), ("FedBuff", FEDBUFF))
-    }
-    trips = {name: [row["trips"] for row in runs] for name, runs in best.items()}
-    times_ms = {name: [1e3 * row["target/time_s"] for row in runs] for name, runs in best.items()}
+    trips = {}
+    times_ms = {}
+    for concurrency in EPOCHS:
+        for name, method in (("FedAvg", FEDAVG), ("FedBuff", FEDBUFF)):
+            runs = choose_runs(rows, "classes", method, concurrency)
+            label = f"{name}, {concurrency} at once"
+            trips[label] = [row["trips"] for row in runs]
+            times_ms[label] = [1e3 * row["target/time_s"] for row in runs]
     return side_by_side(
         bars(trips, Axis("client trips to the target"), "Work of the clients", (GREY, BLUE)),
         bars(times_ms, Axis("virtual ms to the target"), "Time", (GREY, BLUE)),

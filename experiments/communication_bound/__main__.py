@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -10,8 +11,10 @@ from experiments.sweeping import TO_TARGET, Case, Experiment, Figures, Row, mean
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis, seconds
 
-GLOBAL_BATCH, SAMPLE_S = 256, 1e-4
-PARAMETER_BYTES, BYTES_PER_S = 4 * 4810, 0.941 * 1.25e9  # the size of digits_mlp; a port's payload rate
+GLOBAL_BATCH = 256
+SAMPLE_S = 1e-4
+PARAMETER_BYTES = 4 * 4810  # the size of digits_mlp
+BYTES_PER_S = 0.941 * 1.25e9  # a port's payload rate
 WORKERS = (1, 2, 4, 8, 16, 32, 64)
 LATENCIES_S = (1e-5, 5e-5, 2e-4)
 LENGTH = ("budget.epochs=14", *TO_TARGET, "algorithm.learning_rate=0.8")
@@ -26,8 +29,7 @@ CASES = [
             *LENGTH,
         ),
     )
-    for latency_s in LATENCIES_S
-    for workers in WORKERS
+    for latency_s, workers in product(LATENCIES_S, WORKERS)
 ]
 
 

@@ -15,7 +15,9 @@ from sklearn.metrics import f1_score
 import twinclock
 from experiments.fine_tuning.reviews import tokenized
 
-NAME, BATCH, LEARNING_RATE = "distilbert/distilbert-base-uncased", 16, 1e-4
+NAME = "distilbert/distilbert-base-uncased"
+BATCH = 16
+LEARNING_RATE = 1e-4
 COMMON = f"""problem=reviews problem.dtype=float64 hardware=sim_ethernet data.order=storage baseline=none tracking=none
     budget.epochs=1 budget.observations=1 algorithm/optimizer=adamw algorithm.optimizer.weight_decay=0.01
     algorithm/schedule=torch algorithm.schedule.name=torch.optim.lr_scheduler.OneCycleLR
@@ -29,7 +31,8 @@ ALGORITHMS = {
 
 def plain_loop() -> dict[str, float]:
     """Train on whole batches with PyTorch alone, and return the final losses and F1."""
-    train, test = tokenized(NAME, 192, seed=0), tokenized(NAME, 64, seed=1)
+    train = tokenized(NAME, 192, seed=0)
+    test = tokenized(NAME, 64, seed=1)
     collate = transformers.DataCollatorWithPadding(transformers.AutoTokenizer.from_pretrained(NAME))
     torch.manual_seed(0)  # the head is new
     dropouts: dict = dict.fromkeys(("dropout", "attention_dropout", "seq_classif_dropout"), 0.0)

@@ -14,7 +14,9 @@ OPENINGS = ("", "Honestly, ", "My sister and I agree that ", "After thinking abo
 
 def tokenized(name: str, count: int, seed: int) -> list[dict]:
     """Return samples that are not padded. A quarter is favourable, and a tenth has the label -100."""
-    tokenizer, draw, samples = AutoTokenizer.from_pretrained(name), random.Random(seed), []
+    tokenizer = AutoTokenizer.from_pretrained(name)
+    draw = random.Random(seed)
+    samples = []
     for _ in range(count):
         label = int(draw.random() < 0.25)
         text = f"{draw.choice(OPENINGS)}the {draw.choice(THINGS)} was {draw.choice(OPINIONS[label])}."

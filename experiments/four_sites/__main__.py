@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -13,7 +14,9 @@ from harness.compare.plots.style import BLUE, GREEN, RED, Axis
 
 GIGABIT = 1.25e8  # bytes/s
 GIGABITS = (1, 3, 10, 30, 100, 400)
-TRAINED_GIGABITS, TRAINED_PERIOD, TRAINED_S = 10, 20, 150
+TRAINED_GIGABITS = 10
+TRAINED_PERIOD = 20
+TRAINED_S = 150
 SITES = ("hardware=sim_sites", "hardware/compute=h100", "algorithm/optimizer=adamw")
 REPLICAS = ("algorithm/inner=fsdp", "algorithm.evaluate=mean")
 METHODS = {  # DDP itself does not fit: each site shards the model, and all sites average every step's gradient
@@ -34,7 +37,7 @@ def settings(method: str, gigabits: float, period: int, fragments: int) -> tuple
     return *METHODS[method], *SITES, bandwidth, *periods
 
 
-CASES = [
+CASES = [  # these train a small model, which is timed as the large one
     Case(
         {"method": method, "trains": True, "gigabits": TRAINED_GIGABITS},
         (*settings(method, TRAINED_GIGABITS, TRAINED_PERIOD, fragments=3), *SMALL, *LENGTH),
@@ -42,13 +45,13 @@ CASES = [
         history=("time/run_s", "eval/loss"),
     )
     for method in METHODS
-] + [
+]
+CASES += [  # these only predict a step of the large model
     Case(
         {"method": method, "trains": False, "gigabits": gigabits},
         (*settings(method, gigabits, period=100, fragments=11), "problem=transformer_8b"),
     )
-    for method in METHODS
-    for gigabits in GIGABITS
+    for method, gigabits in product(METHODS, GIGABITS)
 ]
 
 
@@ -65,7 +68,8 @@ def figures(rows: Sequence[Row]) -> Figures:
     """Return each method's step at 1 Gb/s, its utilisations, and how far it has trained the small model."""
     quoted: Figures = {}
     for method in METHODS:
-        (slowest,), (trained,) = where(rows, method=method, gigabits=1), where(rows, method=method, trains=True)
+        (slowest,) = where(rows, method=method, gigabits=1)
+        (trained,) = where(rows, method=method, trains=True)
         quoted[method] = {"step_s": slowest["predicted/step_s"], "utilisation": utilisations(rows, method)}
         quoted[method] |= {"samples": round(trained["perf/samples_per_s"] * trained["history/time/run_s"][-1])}
         quoted[method] |= {"loss": trained["eval/loss"]}
@@ -74,21 +78,18 @@ def figures(rows: Sequence[Row]) -> Figures:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of utilisation over bandwidth, and of the small model's loss over the large model's time."""
-    used, losses = [], []
+    used = []
+    losses = []
     for method, colour in zip(METHODS, (RED, BLUE, GREEN), strict=True):
         used.append(Line(GIGABITS, [100 * frac for frac in utilisations(rows, method)], method, colour, marks="filled"))
         (trained,) = where(rows, method=method, trains=True)
         losses.append(Line(trained["history/time/run_s"], trained["history/eval/loss"], method, colour))
     bandwidth = Axis("bandwidth of a site (Gb/s)", log=True, ticks=GIGABITS)
     clock = Axis(f"time of the 8B model at {TRAINED_GIGABITS} Gb/s (virtual s)")
+    title = f"A small model timed as 8B, period {TRAINED_PERIOD}"
     return side_by_side(
         lines(used, bandwidth, Axis("compute utilisation", limits=(0, 103), suffix="%"), "8B, period 100"),
-        lines(
-            losses,
-            clock,
-            Axis("held-out loss of the small model"),
-            f"A small model timed as 8B, period {TRAINED_PERIOD}",
-        ),
+        lines(losses, clock, Axis("held-out loss of the small model"), title),
     )
 
 

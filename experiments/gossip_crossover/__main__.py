@@ -32,7 +32,8 @@ COMMON = (  # operators are charged one by one: with hardware/compute=fixed noth
     "algorithm.batch_size=16",
     "algorithm.learning_rate=0.2",
 )
-SHORT, WHOLE = ("budget.epochs=0.5", "budget.observations=1"), ("budget.epochs=16", *TO_TARGET)
+SHORT = ("budget.epochs=0.5", "budget.observations=1")
+WHOLE = ("budget.epochs=16", *TO_TARGET)
 
 
 def network(latency_s: float, bandwidth: float) -> tuple[str, str]:
@@ -98,17 +99,19 @@ def figures(rows: Sequence[Row]) -> Figures:
     return short(quoted)
 
 
+def _make_curves(rows: Sequence[Row], places: Sequence[float], networks: list[tuple[float, float]]) -> list[Line]:
+    """Return each variant's speedups on these networks, at these places of the x axis, and a line at 1."""
+    curves = []
+    for method, colour in (("D-PSGD", BLUE), ("D-PSGD, no overlap", ORANGE)):
+        gains = [speedup(rows, method, latency_s, bandwidth) for latency_s, bandwidth in networks]
+        curves.append(Line(places, gains, method, colour, marks="filled"))
+    return [*curves, Line([places[0], places[-1]], [1, 1], colour=GREY, stroke="dot")]
+
+
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the speedups over all-reduce, by latency and by bandwidth."""
-    colours = {"D-PSGD": BLUE, "D-PSGD, no overlap": ORANGE}
-    by_latency, by_bandwidth = (
-        [
-            Line(places, [speedup(rows, method, *network(place)) for place in places], method, colour, marks="filled")
-            for method, colour in colours.items()
-        ]
-        + [Line([places[0], places[-1]], [1, 1], colour=GREY, stroke="dot")]
-        for places, network in ((LATENCIES_S, lambda s: (s, BANDWIDTHS[0])), (BANDWIDTHS, lambda b: (1e-6, b)))
-    )
+    by_latency = _make_curves(rows, LATENCIES_S, [(latency_s, BANDWIDTHS[0]) for latency_s in LATENCIES_S])
+    by_bandwidth = _make_curves(rows, BANDWIDTHS, [(1e-6, bandwidth) for bandwidth in BANDWIDTHS])
     latency = Axis("latency of a link, at 10 Gb/s", log=True, ticks={s: seconds(s) for s in (1e-6, 1e-5, 1e-4, 1e-3)})
     width = {b: bits_per_s(b) for b in (1.25e9, 1.25e8, 1.25e7, 1.25e6)}
     bandwidth = Axis("bandwidth of a port, at 1 µs", log=True, ticks=width, reverse=True)

@@ -70,10 +70,10 @@ def figures(rows: Sequence[Row]) -> Figures:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the statistical efficiency, by the samples of all workers between two messages."""
     samples = [WORKERS * BATCH * period for period in PERIODS]
-    curves = [
-        Line(samples, [efficiency(rows, method, period) for period in PERIODS], method, colour, marks="filled")
-        for method, colour in zip(METHODS, (BLUE, GREEN), strict=True)
-    ]
+    curves = []
+    for method, colour in zip(METHODS, (BLUE, GREEN), strict=True):
+        efficiencies = [efficiency(rows, method, period) for period in PERIODS]
+        curves.append(Line(samples, efficiencies, method, colour, marks="filled"))
     x = Axis("samples of all 8 workers between two messages", log=True, ticks=samples)
     y = Axis("statistical efficiency", limits=(0, 1.05))
     return lines(curves, x, y, "1 is all-reduce with batches of 64")

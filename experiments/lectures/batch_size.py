@@ -20,8 +20,11 @@ from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, GREY, ORANGE, Axis
 from harness.tuning.critical_batch import FEWEST_BATCHES, CriticalBatch, fitted
 
-SIZE, RATE = "algorithm.batch_size", "algorithm.learning_rate"
-STEPS, EPOCHS, TIME = "stat/steps_to_target", "stat/epochs_to_target", "target/time_s"
+SIZE = "algorithm.batch_size"
+RATE = "algorithm.learning_rate"
+STEPS = "stat/steps_to_target"
+EPOCHS = "stat/epochs_to_target"
+TIME = "target/time_s"
 
 
 def _collect_tuned(rows: Sequence[Row], key: str) -> dict[int, list[float]]:
@@ -80,7 +83,8 @@ def lesson(rows: Sequence[Row]) -> str:
         return "No run reached its target: raise budget.steps."
     few = min(epochs, key=epochs.__getitem__)
     fast = min(times_s, key=times_s.__getitem__)
-    words = f"{_describe_critical_batch(_fit_critical_batch(rows))}\nBatches of {few} need the fewest epochs ({epochs[few]:.2g})"
+    critical = _describe_critical_batch(_fit_critical_batch(rows))
+    words = f"{critical}\nBatches of {few} need the fewest epochs ({epochs[few]:.2g})"
     least = format_time(times_s[fast], rows)
     if few == fast:
         return f"{words}, and the least time ({least})."

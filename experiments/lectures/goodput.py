@@ -18,7 +18,8 @@ from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREY, Axis
 from harness.terminal.numbers import written
 
-EVERY, GOODPUT = "checkpoint.every_s", "goodput/frac"
+EVERY = "checkpoint.every_s"
+GOODPUT = "goodput/frac"
 
 
 def exact_goodput(work_s: float, save_s: float, restart_s: float, mtbf_s: float) -> float:
@@ -44,7 +45,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     drawn = [Line(list(goodputs), list(goodputs.values()), "runs, mean over seeds", BLUE, "", marks="filled")]
     if goodputs and (costs := _read_costs(rows[0])):
         intervals = np.geomspace(min(goodputs), max(goodputs), 60)
-        best_s = math.sqrt(2 * costs[0] * costs[2])
+        save_s, _, mtbf_s = costs
+        best_s = math.sqrt(2 * save_s * mtbf_s)
         drawn.append(Line(intervals, [exact_goodput(work_s, *costs) for work_s in intervals], "exact (Daly)", GREY))
         drawn.append(Line([best_s, best_s], [0, exact_goodput(best_s, *costs)], "optimum (Young)", GREY, "dot"))
     x = Axis(f"{name_clock(rows)} seconds of work between checkpoints", log=True, ticks=list(goodputs))

@@ -25,21 +25,19 @@ TIE = 1.05  # throughputs that differ by a smaller factor count as equal
 def pace(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
     """Return the throughput by how the model is shared, and by where the workers run."""
     key = next(name for name in ("hardware.memory.pin_policy", "hardware.pin_policy") if name in rows[0])
-    models = by(rows, "algorithm.sharing", "run/num_workers")
-    by_sharing = {
-        sharing: by(where(rows, "algorithm.sharing", sharing), key, "perf/samples_per_s") for sharing in models
-    }
-    return {
-        MODELS.get(sharing, sharing): {PLACES[policy]: rate for policy, rate in rates.items()}
-        for sharing, rates in by_sharing.items()
-    }
+    throughputs = {}
+    for sharing in by(rows, "algorithm.sharing", "run/num_workers"):
+        rates = by(where(rows, "algorithm.sharing", sharing), key, "perf/samples_per_s")
+        throughputs[MODELS.get(sharing, sharing)] = {PLACES[policy]: rate for policy, rate in rates.items()}
+    return throughputs
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput of each combination."""
-    millions = {
-        f"{model}, {place}": [rate / 1e6] for model, rates in pace(rows).items() for place, rate in rates.items()
-    }
+    millions = {}
+    for model, rates in pace(rows).items():
+        for place, rate in rates.items():
+            millions[f"{model}, {place}"] = [rate / 1e6]
     colours = [ORANGE if name.endswith("hyperthreads") else BLUE for name in millions]
     x = Axis(f"million samples a {name_clock(rows)} second")
     return bars(millions, x, f"Throughput of {rows[0][WORKERS]} workers", colours)

@@ -76,12 +76,12 @@ class Lecture:
 
     def arguments(self, settings: Sequence[str]) -> list[str]:
         """Return the command line of the sweep, with the user's settings last, since the last value counts."""
-        has_hardware = any(setting.startswith("hardware=") for setting in settings)
-        machine = [
-            setting for setting in self.machine if setting.startswith("hardware.num_workers=") or not has_hardware
-        ]
+        machine = self.machine
+        if any(setting.startswith("hardware=") for setting in settings):  # only the numbers of workers stay
+            machine = [setting for setting in machine if setting.startswith("hardware.num_workers=")]
         is_real = any(re.match(r"hardware=(?!sim_)", setting) for setting in settings)
-        return [*COMMON, *machine, *self.sweep, *(self.on_real_hardware if is_real else ()), *settings]
+        for_real_hardware = self.on_real_hardware if is_real else ()
+        return [*COMMON, *machine, *self.sweep, *for_real_hardware, *settings]
 
     def run(self, folder: Path, settings: Sequence[str]) -> int:
         """Run the sweep as `twinclock run -m` does, until one of its parts fails; return the exit status."""
@@ -199,9 +199,12 @@ def by(rows: Sequence[Row], setting: str, key: str) -> dict[Any, float]:
 
     A value is left out if not all of its runs have the key: there is no mean of what only some runs reached.
     """
-    values = list(dict.fromkeys(row.get(setting) for row in rows))
-    by_value = {value: [row.get(key) for row in where(rows, setting, value)] for value in values}
-    return {value: fmean(numbers) for value, numbers in by_value.items() if None not in numbers}  # type: ignore[arg-type]
+    means = {}
+    for value in dict.fromkeys(row.get(setting) for row in rows):
+        numbers: list[Any] = [row.get(key) for row in where(rows, setting, value)]
+        if None not in numbers:
+            means[value] = fmean(numbers)
+    return means
 
 
 def is_simulated(rows: Sequence[Row]) -> bool:

@@ -25,16 +25,14 @@ LOCKS = {
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput under each lock, with a dot for each run."""
-    millions = {
-        name: [row["perf/samples_per_s"] / 1e6 for row in rows if row["algorithm.locking"] == locking]
-        for locking, name in LOCKS.items()
-    }
-    shown = {name: rates for name, rates in millions.items() if rates}
-    colours = [BLUE if name == LOCKS["none"] else GREY for name in shown]
+    millions = {}
+    for locking, name in LOCKS.items():
+        if rates := [row["perf/samples_per_s"] for row in rows if row["algorithm.locking"] == locking]:
+            millions[name] = [rate / 1e6 for rate in rates]
+    colours = [BLUE if name == LOCKS["none"] else GREY for name in millions]
     workers = rows[0]["run/num_workers"]
-    return bars(
-        shown, Axis(f"million samples a {name_clock(rows)} second"), f"{workers} workers update one model", colours
-    )
+    x = Axis(f"million samples a {name_clock(rows)} second")
+    return bars(millions, x, f"{workers} workers update one model", colours)
 
 
 def lesson(rows: Sequence[Row]) -> str:

@@ -46,12 +46,11 @@ SHRUNK = (
 def kept(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
     """Return the MiB that a worker keeps, by algorithm and kind, for the algorithms that measure them."""
     by_part = {name: by(rows, "algorithm", f"mem/{part}_bytes_max") for part, name in PARTS.items()}
-    algorithms = set.intersection(*map(set, by_part.values()))
-    return {
-        algorithm: {name: sizes[algorithm] / MIB for name, sizes in by_part.items()}
-        for algorithm in by(rows, "algorithm", "run/num_workers")
-        if algorithm in algorithms
-    }
+    mebibytes = {}
+    for algorithm in by(rows, "algorithm", "run/num_workers"):
+        if all(algorithm in sizes for sizes in by_part.values()):
+            mebibytes[algorithm] = {name: sizes[algorithm] / MIB for name, sizes in by_part.items()}
+    return mebibytes
 
 
 def _measure_steps_s(rows: Sequence[Row]) -> dict[str, float]:

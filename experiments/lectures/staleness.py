@@ -17,8 +17,11 @@ from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.panels import side_by_side
 from harness.compare.plots.style import BLUE, COLOURS, GREY, Axis
 
-WORKERS, RATE = "run/num_workers", "algorithm.learning_rate"
-STALENESS, EPOCHS, TIME = "async/staleness_mean", "stat/epochs_to_target", "target/time_s"
+WORKERS = "run/num_workers"
+RATE = "algorithm.learning_rate"
+STALENESS = "async/staleness_mean"
+EPOCHS = "stat/epochs_to_target"
+TIME = "target/time_s"
 
 
 class Best(NamedTuple):
@@ -45,23 +48,18 @@ def best(rows: Sequence[Row]) -> dict[int, Best]:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the epochs to the target over the learning rate, and both speedups over the workers."""
-    by_workers, curves = best(rows), []
+    by_workers = best(rows)
+    curves = []
     for (workers, optimum), colour in zip(by_workers.items(), cycle(COLOURS)):
         epochs = dict(sorted(by(where(rows, WORKERS, workers), RATE, EPOCHS).items()))
-        curves.append(
-            Line(list(epochs), list(epochs.values()), f"staleness {optimum.staleness:.0f}", colour, marks="filled")
-        )
+        name = f"staleness {optimum.staleness:.0f}"
+        curves.append(Line(list(epochs), list(epochs.values()), name, colour, marks="filled"))
     tuned = list(by_workers.values())
     throughput = [optimum.samples_per_s / tuned[0].samples_per_s for optimum in tuned]
+    to_target = [tuned[0].time_s / optimum.time_s for optimum in tuned]
     speedups = [
         Line(list(by_workers), throughput, "samples per second", GREY, marks="filled"),
-        Line(
-            list(by_workers),
-            [tuned[0].time_s / optimum.time_s for optimum in tuned],
-            "time to the target",
-            BLUE,
-            marks="filled",
-        ),
+        Line(list(by_workers), to_target, "time to the target", BLUE, marks="filled"),
     ]
     return side_by_side(
         lines(

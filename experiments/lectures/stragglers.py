@@ -15,7 +15,9 @@ from harness.compare.plots.bars import bars
 from harness.compare.plots.style import BLUE, GREY, Axis
 from harness.compare.text.sentences import counted
 
-CONSISTENCY, STRAGGLERS, TIME = "algorithm.consistency", "hardware.stragglers", "target/time_s"
+CONSISTENCY = "algorithm.consistency"
+STRAGGLERS = "hardware.stragglers"
+TIME = "target/time_s"
 
 
 def named(row: Row) -> str:
@@ -26,16 +28,14 @@ def named(row: Row) -> str:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the time to the target of each server, without and with stragglers."""
-    runs_by_name = {name: [row for row in rows if named(row) == name] for name in map(named, rows)}
-    times_ms = {
-        name: [1e3 * row[TIME] for row in runs]
-        for name, runs in runs_by_name.items()
-        if all(TIME in row for row in runs)
-    }
+    times_ms = {}
+    for name in dict.fromkeys(map(named, rows)):
+        runs = [row for row in rows if named(row) == name]
+        if all(TIME in row for row in runs):
+            times_ms[name] = [1e3 * row[TIME] for row in runs]
     colours = [BLUE if name.startswith("async") else GREY for name in times_ms]
-    return bars(
-        times_ms, Axis(f"{name_clock(rows)} ms"), f"Time to the target with {rows[0][WORKERS]} workers", colours
-    )
+    title = f"Time to the target with {rows[0][WORKERS]} workers"
+    return bars(times_ms, Axis(f"{name_clock(rows)} ms"), title, colours)
 
 
 def lesson(rows: Sequence[Row]) -> str:

@@ -16,11 +16,13 @@ from hardware.real.cores.simd import supported
 from harness.compare.plots.bars import bars
 from harness.compare.plots.style import BLUE, Axis
 
-LEVEL, PEAK = "hardware.simd", "hardware.compute.flops_per_s.float32"
+LEVEL = "hardware.simd"
+PEAK = "hardware.compute.flops_per_s.float32"
 WIDTHS = {"default": "128 bits", "avx2": "256 bits (AVX2)", "avx512": "512 bits (AVX-512)", None: "any width"}
 PEAKS = {2.24e10: "128 bits", 4.48e10: "256 bits", 8.96e10: "512 bits"}  # flop/s: 2.8 GHz x 4, 8, 16 lanes x 2 flops
 REAL = ("hardware=cpu", f"{LEVEL}={','.join(supported())}")
 SIMULATED = ("hardware=sim_cpu", "hardware/compute=laptop_core", f"{PEAK}={','.join(map(str, PEAKS))}")
+_HARDWARE = REAL if len(supported()) > 1 else SIMULATED
 
 
 def paces(rows: Sequence[Row]) -> dict[str, list[float]]:
@@ -53,7 +55,7 @@ def lesson(rows: Sequence[Row]) -> str:
 
 
 LECTURE = Lecture(
-    machine=(*(REAL if len(supported()) > 1 else SIMULATED), "hardware.num_workers=1"),
+    machine=(*_HARDWARE, "hardware.num_workers=1"),
     sweep=(
         "algorithm=sgd",
         "algorithm.batch_size=256",

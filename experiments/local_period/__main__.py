@@ -9,6 +9,7 @@ models in the middle of a period is a model that no worker has.
 import math
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -46,10 +47,9 @@ CASES = [
         {"bandwidth_bytes_per_s": bandwidth, "period": period},
         (*COMMON, *SHORT, f"algorithm.period={period}", f"hardware.network.bandwidth_bytes_per_s={bandwidth}"),
     )
-    for bandwidth in BANDWIDTHS
-    for period in PERIODS
+    for bandwidth, period in product(BANDWIDTHS, PERIODS)
 ]
-CASES += [make_case(SKEWED, period, rate, seed) for period in PERIODS for rate in STEPS for seed in SEEDS]
+CASES += [make_case(SKEWED, period, rate, seed) for period, rate, seed in product(PERIODS, STEPS, SEEDS)]
 CASES += [make_case(IID, PERIODS[-1], 0.4, seed) for seed in SEEDS]
 
 

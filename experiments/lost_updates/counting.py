@@ -85,11 +85,13 @@ def expected(setup: Setup) -> torch.Tensor:
     Raises:
         UserError: if it cannot be derived from the settings, or if the dtype cannot count so far.
     """
-    algorithm, kernel, epochs = setup.algorithm, setup.problem.kernel, setup.epochs
+    algorithm = setup.algorithm
+    kernel = setup.problem.kernel
+    epochs = setup.epochs
     if not isinstance(algorithm, SharedModelAlgorithm) or kernel is None or algorithm.batch_size > 1:
         raise UserError("counting needs workers that run a native kernel on a shared model, such as algorithm=hogwild")
-    rule, name = "must be hogwild to count: others run kernels of their own", setup.choices["algorithm"]
-    require(algorithm.takes == "rows", "algorithm", rule, name)
+    rule = "must be hogwild to count: others run kernels of their own"
+    require(algorithm.takes == "rows", "algorithm", rule, setup.choices["algorithm"])
     require(algorithm.layout == "as_given", "algorithm.layout", "must be as_given to count", algorithm.layout)
     order = setup.data.order
     require(order != "permuted", "data.order", "must be index or storage to count", order)

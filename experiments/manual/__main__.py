@@ -128,7 +128,8 @@ def main(kinds: list[str]) -> int:
     for word in kinds:
         require(word in choices, "a kind of examples or a page", f"must be one of {', '.join(choices)}", word)
     chosen_kinds = [kind for kind in KINDS if kind in kinds] or list(KINDS)
-    for page in [page for page in PAGES if page.name in kinds] or PAGES:
+    named_pages = [page for page in PAGES if page.name in kinds]
+    for page in named_pages or PAGES:
         refresh(page, chosen_kinds)
     return 0
 

@@ -51,7 +51,10 @@ class Example(NamedTuple):
                 (settings,) = re.findall(r"^ARGS \?= (.+)", MAKEFILE.read_text(encoding="utf-8"), re.M)
                 line = f"twinclock run {settings}"
             words = shlex.split(line.replace("python run.py", "twinclock run"), comments=True)[1:]
-            yield [argument for word in words for argument in sorted(glob.glob(word, root_dir=folder)) or [word]]
+            arguments: list[str] = []
+            for word in words:  # a pattern that matches no file stays as it is
+                arguments += sorted(glob.glob(word, root_dir=folder)) or [word]
+            yield arguments
 
     def excerpt(self, output: str) -> str:
         """Return the lines of an output that correspond to those of the page.
@@ -64,10 +67,8 @@ class Example(NamedTuple):
         """
         if CUT in self.shown:
             output = re.sub(r", against .*", CUT, output)
-        return (
-            "\n\n".join(_excerpt_paragraph(paragraph.splitlines(), output) for paragraph in self.shown.split("\n\n"))
-            + "\n"
-        )
+        paragraphs = [_excerpt_paragraph(paragraph.splitlines(), output) for paragraph in self.shown.split("\n\n")]
+        return "\n\n".join(paragraphs) + "\n"
 
 
 def examples(page: str) -> list[Example]:
@@ -83,14 +84,16 @@ def write_files(page: str, folder: Path) -> None:
 
 
 def _excerpt_paragraph(shown: list[str], output: str) -> str:
+    """Return the lines of the output that correspond to one paragraph of the page."""
     word = shown[0].split()[0]
     match = re.search(rf"^ *{re.escape(word)}(?: .*)?$(?:\n.+)*", output, re.M)
     if match is None:
         raise ValueError(f"no line of this output begins with {word}:\n{output}")
     heading, *body = (line.rstrip() for line in match[0].splitlines())
     labels = {_read_label(line) for line in shown[1:]}
-    selected = body[: len(shown) - 1] if None in labels else [line for line in body if _read_label(line) in labels]
-    return "\n".join([heading, *selected])
+    if None in labels:  # it is a table, and not a summary
+        return "\n".join([heading, *body[: len(shown) - 1]])
+    return "\n".join([heading, *(line for line in body if _read_label(line) in labels)])
 
 
 def _read_label(line: str) -> str | None:

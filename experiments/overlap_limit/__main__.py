@@ -88,9 +88,9 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of steps over computing, between two bounds, and of the communication that is hidden."""
     ratios = [ratio(rows, bandwidth) for bandwidth in BANDWIDTHS]
     fine = [ratios[0] * (ratios[-1] / ratios[0]) ** (step / 40) for step in range(41)]
-    steps = [
-        Line(fine, bound, colour=GREY, stroke="dot") for bound in ([max(1, x) for x in fine], [1 + x for x in fine])
-    ]
+    all_hidden = [max(1, x) for x in fine]
+    nothing_hidden = [1 + x for x in fine]
+    steps = [Line(fine, bound, colour=GREY, stroke="dot") for bound in (all_hidden, nothing_hidden)]
     hiding = []
     for method, colour in zip(METHODS, (BLUE, SKY, GREEN, RED), strict=True):
         stretched = [stretch(rows, method, bandwidth) for bandwidth in BANDWIDTHS]

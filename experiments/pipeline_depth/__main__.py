@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 import plotly.graph_objects as go
@@ -14,7 +15,8 @@ from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis
 
 WORKERS = (1, 2, 4, 8)
 BATCH, WIDTH = 1024, 256
-LATENCY_S, BYTES_PER_S = 5e-5, 0.941 * 3.125e9  # a link's latency; the payload rate of a 25 Gb/s port
+LATENCY_S = 5e-5  # of a link
+BYTES_PER_S = 0.941 * 3.125e9  # the payload rate of a 25 Gb/s port
 MICRO_BATCHES = (1, 2, 4, 8, 16, 32, 64)
 COMMON = (
     "hardware/compute=cascade_lake_core",  # charges operators one by one, since hardware/compute=fixed ignores stages
@@ -26,7 +28,8 @@ COMMON = (
 )
 FEW = "budget.epochs=1.4"  # two batches
 MANY = "budget.epochs=28"  # forty batches, for which PipeDream fills and drains the pipeline once
-DEEPEST, BUSY = 8, 16
+DEEPEST = 8  # the workers on which the schedules are compared
+BUSY = 16  # the micro-batches with which they are compared
 ORDERS = {
     "model parallel": ("algorithm=model_parallel", FEW),
     "GPipe": ("algorithm/pipeline_schedule=gpipe", FEW),
@@ -48,24 +51,19 @@ CASES = [
             *COMMON,
         ),
     )
-    for workers in WORKERS
-    for micro_batches in MICRO_BATCHES
-] + [
-    Case(
-        {"order": order},
-        (
-            *(
-                ()
-                if settings[0].startswith("algorithm=")
-                else ("algorithm=pipeline", f"algorithm.micro_batches={BUSY}")
-            ),
-            *settings,
-            f"hardware.num_workers={DEEPEST}",
-            *COMMON,
-        ),
-    )
-    for order, settings in ORDERS.items()
+    for workers, micro_batches in product(WORKERS, MICRO_BATCHES)
 ]
+
+
+def _make_order_case(order: str) -> Case:
+    """Return the run of one of `ORDERS`. Those that name no algorithm are schedules of `algorithm=pipeline`."""
+    settings: tuple[str, ...] = ORDERS[order]
+    if not settings[0].startswith("algorithm="):
+        settings = ("algorithm=pipeline", f"algorithm.micro_batches={BUSY}", *settings)
+    return Case({"order": order}, (*settings, f"hardware.num_workers={DEEPEST}", *COMMON))
+
+
+CASES += [_make_order_case(order) for order in ORDERS]
 
 
 def speedup(rows: Sequence[Row], workers: int, micro_batches: int) -> float:
@@ -79,9 +77,8 @@ def predicted(rows: Sequence[Row], workers: int, micro_batches: int) -> float:
 
     A message takes two latencies, since its sender waits for the receiver's notice.
     """
-    alone_s, pieces_s = (
-        BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=m) for m in (1, micro_batches)
-    )
+    alone_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=1)
+    pieces_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=micro_batches)
     message_s = (2 * LATENCY_S + BATCH / micro_batches * 4 * WIDTH / BYTES_PER_S) if workers > 1 else 0
     turn_s = pieces_s / micro_batches / workers + 2 * message_s
     return alone_s / ((micro_batches + workers - 1) * turn_s)
