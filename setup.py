@@ -63,7 +63,10 @@ class Build(build_py):
         return [*super().get_source_files(), *self._hidden_files()]
 
     def _hidden_files(self) -> list[str]:
-        return ["run.py", *(str(file) for each in FOLDERS for file in Path(each).rglob("*") if file.suffix in SUFFIXES)]
+        return [
+            "run.py",
+            *(str(file) for folder in FOLDERS for file in Path(folder).rglob("*") if file.suffix in SUFFIXES),
+        ]
 
 
 class EditableWheel(bdist_wheel):

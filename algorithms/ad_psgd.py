@@ -75,19 +75,19 @@ class ADPSGD(OuterAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem, steps=False)
-        known = replica.gather(replica.weights.read())  # w_i after the last step, at which the gradient is taken
-        pair = Averager(worker, known.clone(), self.mixing, self.leaders(worker.num_workers))
+        current = replica.gather(replica.weights.read())  # w_i after the last step, at which the gradient is taken
+        pair = Averager(worker, current.clone(), self.mixing, self.leaders(worker.num_workers))
         optimizer = replica.optimizer_of(pair.weights, is_whole=True)
         worker.state.track(weights=pair.weights)
         for batch in replica.batches():
-            pair.ask(known)  # an active worker sends w_i to a neighbour, and computes meanwhile
+            pair.ask(current)  # an active worker sends w_i to a neighbour, and computes meanwhile
             replica.backward(batch)
             optimizer.prepare_update()
             pair.wait()
             with worker.asynchronous.turn():  # a passive worker answers no neighbour during its own update
-                pair.move(known)  # w_i <- (w_i + w_j) / 2
+                pair.move(current)  # w_i <- (w_i + w_j) / 2
                 optimizer.update_vector()  # w_i <- w_i - eta g, which a split model keeps in its shards too
-                known.copy_(pair.weights)  # a single worker's model is this vector
+                current.copy_(pair.weights)  # a single worker's model is this vector
             optimizer.finish_update()
             replica.observe(batch)
             worker.timing.synchronize()  # or a passive worker's host would claim all batches, far ahead of its GPU
@@ -128,14 +128,14 @@ class Averager:
     def _find_neighbours(self, mixing: Mixing, ranks: range) -> None:
         (matrix,) = mixing.matrices(len(ranks))
         side = assign_sides(matrix)
-        own = ranks.index(self._worker.rank)
-        others = [int(node) for node in np.flatnonzero(matrix[own]) if side[node] != side[own]]
-        if side[own] == 0:
-            self._asking = [ranks[node] for node in others]
+        own_node = ranks.index(self._worker.rank)
+        partners = [int(node) for node in np.flatnonzero(matrix[own_node]) if side[node] != side[own_node]]
+        if side[own_node] == 0:
+            self._asking = [ranks[node] for node in partners]
         else:
-            self._asked = [ranks[node] for node in others]
+            self._asked = [ranks[node] for node in partners]
         with unset_fake_temporarily():
-            self._chances = torch.from_numpy(matrix[own, others])
+            self._chances = torch.from_numpy(matrix[own_node, partners])
 
     def ask(self, known: torch.Tensor) -> None:
         """Send the weights to a random neighbour and start receiving its weights, if this worker is active."""

@@ -145,17 +145,17 @@ class Algorithm(Component, ABC):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
-        own = vars(cls)
-        cls.tracks_state = own.get("tracks_state", False)  # a subclass may have more state
-        cls.supports_sparse_gradients = own.get("supports_sparse_gradients", False)
-        nearest = next(each for each in cls.__mro__ if vars(each).keys() & {"train", "uses_standard_step"})
+        declared = vars(cls)
+        cls.tracks_state = declared.get("tracks_state", False)  # a subclass may have more state
+        cls.supports_sparse_gradients = declared.get("supports_sparse_gradients", False)
+        nearest = next(base for base in cls.__mro__ if vars(base).keys() & {"train", "uses_standard_step"})
         if "uses_standard_step" not in vars(nearest):
             cls.uses_standard_step = False
         # If only the optimizer changes one model in lockstep, its weights and that state fit any layout.
         has_plain_steps = getattr(cls, "synchronous", False) and cls.uses_standard_step and cls.observes_optimizer
-        cls.reshards = own.get("reshards", bool(has_plain_steps and cls.tracks_state and not cls.decentralised))
+        cls.reshards = declared.get("reshards", bool(has_plain_steps and cls.tracks_state and not cls.decentralised))
         if cls.compared_with != "sgd":
-            cls.is_sgd = own.get("is_sgd", False)
+            cls.is_sgd = declared.get("is_sgd", False)
 
     @property
     def known_settings(self) -> KnownSettings:

@@ -152,8 +152,8 @@ def features_of(samples: torch.Tensor, num_samples: int, num_features: int) -> t
     numbers = samples.numpy().astype(np.int64)
     starts = numbers * num_features // num_samples
     counts = (numbers + 1) * num_features // num_samples - starts
-    before = counts.cumsum() - counts
-    features = np.repeat(starts - before, counts) + np.arange(counts.sum())
+    offsets = counts.cumsum() - counts
+    features = np.repeat(starts - offsets, counts) + np.arange(counts.sum())
     return torch.from_numpy(features.astype(np.int32))
 
 

@@ -56,13 +56,13 @@ class DDP(DataParallel, Float8Settings):
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        answer = super().preflight(problem, num_workers, epochs)
+        preflight = super().preflight(problem, num_workers, epochs)
         if num_workers > 1 or not self.compression.is_exact:  # otherwise torch's wrapper is not used
             problem.traits.refuse_revisited(problem.traits.shapes.keys() - problem.traits.sparse, "DDP")
         notes = check_hook(self.compression, problem, self.bucket_bytes, num_workers)
         if isinstance(self.compression, PowerSGD):  # the first compressed step also allocates PowerSGD's state
-            answer = replace(answer, period=1, startup_steps=WHOLE_STEPS + 1)
-        return self.with_float8(replace(answer, notes=[*answer.notes, *notes]), problem)
+            preflight = replace(preflight, period=1, startup_steps=WHOLE_STEPS + 1)
+        return self.with_float8(replace(preflight, notes=[*preflight.notes, *notes]), problem)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

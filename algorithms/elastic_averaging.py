@@ -144,7 +144,9 @@ class ElasticAveraging(OuterAlgorithm):
         message_bytes = header_bytes + compressor.num_bytes(centre) + buffers.nbytes
         workers = Correspondence(worker, centre.new_empty(message_bytes, dtype=torch.uint8))
         total = upcast_for_sum(centre)  # float32 at least, since each worker's update is small
-        worker.state.track(center=total, buffers=buffers, **{f"known{rank}": each for rank, each in received.items()})
+        worker.state.track(
+            center=total, buffers=buffers, **{f"known{rank}": estimate for rank, estimate in received.items()}
+        )
         for _ in worker.state.intervals():
             round_into_(centre, total)
             for _ in received:

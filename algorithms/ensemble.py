@@ -68,19 +68,21 @@ class Ensemble(GradientAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        own = range(worker.rank, self.members, worker.num_workers)
-        members = [Member(self, worker, problem, member) for member in own]
+        member_numbers = range(worker.rank, self.members, worker.num_workers)
+        members = [Member(self, worker, problem, number) for number in member_numbers]
         # Shape (this worker's members, parameters).
-        weights = torch.stack([flat_parameters(each.model) for each in members])
-        for each, row in zip(members, weights, strict=True):
-            each.bind_weights(row)
-        worker.state.track(weights=weights, **{f"member{index}": each for index, each in enumerate(members)})
+        weights = torch.stack([flat_parameters(member.model) for member in members])
+        for member, row in zip(members, weights, strict=True):
+            member.bind_weights(row)
+        worker.state.track(weights=weights, **{f"member{index}": member for index, member in enumerate(members)})
         has_observed = False
         for _ in worker.state.intervals():
-            for batches in zip_longest(*(each.batches() for each in members)):
-                own_batches = [(each, batch) for each, batch in zip(members, batches, strict=True) if batch is not None]
-                for each, batch in own_batches:
-                    each.step(batch)
+            for batches in zip_longest(*(member.batches() for member in members)):
+                own_batches = [
+                    (member, batch) for member, batch in zip(members, batches, strict=True) if batch is not None
+                ]
+                for member, batch in own_batches:
+                    member.step(batch)
                 worker.observe(weights, sum(len(batch) for _, batch in own_batches), updates=len(own_batches))
                 has_observed = True
                 if worker.state.is_due():

@@ -70,8 +70,8 @@ class FedBuff(WithClients):
         changes = round(epochs * problem.num_samples / rounds.report_samples)
         if changes >= self.buffer_size:
             return Preflight(period=num_workers, rounds=rounds)
-        never = f"algorithm.buffer_size={self.buffer_size} exceeds the run's roughly {changes} client updates"
-        note = f"{never}: the server takes one step, for which the run exceeds budget.epochs={epochs:g}"
+        excess = f"algorithm.buffer_size={self.buffer_size} exceeds the run's roughly {changes} client updates"
+        note = f"{excess}: the server takes one step, for which the run exceeds budget.epochs={epochs:g}"
         return Preflight(notes=[note], period=num_workers, rounds=rounds)
 
     @override

@@ -108,13 +108,15 @@ class Federated(WithClients):
         rule = "must be false unless algorithm/combining=mean, since the control variate is a mean over all clients"
         require(self.combining.is_mean or not self.control_variates, "algorithm.control_variates", rule, True)
         notes = self.combining.check(self.sampled) if self.sampled > 1 else []
-        stay = self.sampled * (1 - self.dropout)
+        staying = self.sampled * (1 - self.dropout)
         taking_part = min(self.sampled, self.count_owners(problem)) * (1 - self.dropout)
         rounds = Rounds(max(1.0, taking_part) * self.mean_work(problem))
-        if stay >= 0.99:
+        if staying >= 0.99:
             return Preflight(notes=notes, period=1, rounds=rounds)
-        few = f"algorithm.dropout={self.dropout:g} leaves {stay:.2g} of {self.sampled} sampled clients on average"
-        return Preflight(notes=[*notes, f"{few}: each round keeps at least one client"], period=1, rounds=rounds)
+        shortfall = (
+            f"algorithm.dropout={self.dropout:g} leaves {staying:.2g} of {self.sampled} sampled clients on average"
+        )
+        return Preflight(notes=[*notes, f"{shortfall}: each round keeps at least one client"], period=1, rounds=rounds)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
@@ -126,13 +128,13 @@ class Federated(WithClients):
                 change, _ = trainer.train(sent, task)
                 return change
             common, control = sent.chunk(2)
-            own = controls.get(task.client)
-            if own is None:
-                own = torch.zeros_like(control)
-            change, distance = trainer.train(common, task, drift=control - own)
+            client_control = controls.get(task.client)
+            if client_control is None:
+                client_control = torch.zeros_like(control)
+            change, distance = trainer.train(common, task, drift=control - client_control)
             # with a learning rate of 0 a client has not moved, so its gradient cannot be estimated
             correction = (common - trainer.weights) / distance - control if distance else torch.zeros_like(control)
-            controls.put(task.client, own + correction)
+            controls.put(task.client, client_control + correction)
             return join_bytes(change, correction)
 
         worker.state.track(controls=controls)
@@ -236,15 +238,15 @@ class Server(Stateful):
     def _collect_changes(self, tasks: Sequence[Task]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Yield the change and the correction of each client, in the order of tasks, and average their buffers."""
         compressor = self._algorithm.compressor
-        like = self.model[0]
+        weights = self.model[0]
         corrections = self.model[1:]
-        change_bytes = compressor.num_bytes(like)
+        change_bytes = compressor.num_bytes(weights)
         sizes = self._clients.sizes[[task.client for task in tasks]]
         received = self._send_tasks(tasks, change_bytes + corrections.nbytes + self._buffers.nbytes)
         running_mean_weights = (sizes / sizes.cumsum()).tolist()
         for answer, weight in zip(received, running_mean_weights, strict=True):
             change, correction = split_bytes(self._buffers.blend(answer, weight), change_bytes)
-            yield compressor.decode(change, like), correction.view(like.dtype).view_as(corrections)
+            yield compressor.decode(change, weights), correction.view(weights.dtype).view_as(corrections)
 
     def _send_tasks(self, tasks: Sequence[Task], answer_bytes: int) -> list[torch.Tensor]:
         """Send the tasks to workers, wait for all answers, and return them in the order of tasks."""

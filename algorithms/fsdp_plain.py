@@ -87,11 +87,11 @@ def _run_forward(model: "ShardedModel[Layer]", batch: Samples, outputs: list[tor
     """Return the loss, and append the last layer's outputs to `outputs`, detached from the layers."""
     if not model.layers:  # the model is not a chain of layers, so the root holds all parameters
         return model.problem.loss(model.root.module, batch)
-    passed, targets = (rows.to(model.gradient.device) for rows in model.problem.rows_of(batch))
+    activations, targets = (rows.to(model.gradient.device) for rows in model.problem.rows_of(batch))
     with model.problem.expecting(model.layers[-1].module, targets):
         for layer, in_place in zip(model.layers, model.in_place, strict=True):
-            passed = outside_of_loss(layer.forward, passed, in_place)
-    outputs.append(passed.detach().requires_grad_())
+            activations = outside_of_loss(layer.forward, activations, in_place)
+    outputs.append(activations.detach().requires_grad_())
     return model.problem.objective(outputs[0], targets)
 
 
@@ -112,9 +112,9 @@ class Layer(LayerShard):
         if gradient is not None and self.outputs.requires_grad:
             self.outputs.backward(gradient)
         self.reduce()
-        passed = self.inputs.grad
+        input_gradient = self.inputs.grad
         del self.inputs, self.outputs
-        return passed
+        return input_gradient
 
     def gather(self, with_gradient: bool = False) -> None:
         """All-gather the layer, and allocate its unsharded gradient if `with_gradient`."""

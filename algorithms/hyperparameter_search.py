@@ -108,7 +108,7 @@ class HyperparameterSearch(GradientAlgorithm):
         self._check_space()
         if self.strategy == "grid":
             ranges = self._parse_ranges()
-            sides = (len(each.numbers) if each.kind == "one_of" else self.grid_points for _, each in ranges)
+            sides = (len(values.numbers) if values.kind == "one_of" else self.grid_points for _, values in ranges)
             MODELS.check(math.prod(sides), "algorithm.grid_points")
         self.jobs(max(1, round(epochs * problem.num_samples)), problem.num_samples)  # this refuses too small a budget
         strategy = f"algorithm.strategy={self.strategy}"
@@ -117,27 +117,29 @@ class HyperparameterSearch(GradientAlgorithm):
         for name, values in searched.items():
             unused[name if name in OWN else f"optimizer.{name}"] = f"algorithm.space.{name}={values}"
         notes = []
-        chosen = f"{strategy} with algorithm.reduction={self.reduction}"
+        halving = f"{strategy} with algorithm.reduction={self.reduction}"
         if self.strategy == "successive_halving" and self.trials <= self.reduction:
-            notes = [f"{chosen} and algorithm.trials={self.trials} has one rung: it is random search"]
+            notes = [f"{halving} and algorithm.trials={self.trials} has one rung: it is random search"]
         if self.strategy == "asha" and self.min_epochs * self.reduction > self.max_epochs * (1 + ROUNDING):
             longest = f"algorithm.max_epochs={self.max_epochs:g}"
-            notes = [f"{chosen}, algorithm.min_epochs={self.min_epochs:g} and {longest} has one rung: no promotions"]
+            notes = [f"{halving}, algorithm.min_epochs={self.min_epochs:g} and {longest} has one rung: no promotions"]
         return Preflight(notes=notes, unused=unused)
 
     def _check_space(self) -> None:
         """Refuse a search space with settings or values that a trial cannot have."""
         require(bool(self._parse_ranges()), "algorithm.space", "must name a setting to search", self.space)
-        numbers = [name for name, value in vars(self.optimizer).items() if isinstance(value, float)]
+        float_settings = [name for name, value in vars(self.optimizer).items() if isinstance(value, float)]
         for name, values in self._parse_ranges():
             field = f"algorithm.space.{name}"
             text = self.space[name]
-            if name not in (*OWN, *numbers):
-                rule = f"must name settings of a trial ({', '.join([*OWN, *numbers])}), got {name!r}"
+            if name not in (*OWN, *float_settings):
+                rule = f"must name settings of a trial ({', '.join([*OWN, *float_settings])}), got {name!r}"
                 raise UserError(f"algorithm.space {rule}: set {field}=null", "algorithm.space")
             if name == "batch_size":
-                whole = values.kind == "one_of" and all(isinstance(each, int) and each >= 1 for each in values.numbers)
-                require(whole, field, "must be one_of(...) integers >= 1", text)
+                are_counts = values.kind == "one_of" and all(
+                    isinstance(number, int) and number >= 1 for number in values.numbers
+                )
+                require(are_counts, field, "must be one_of(...) integers >= 1", text)
             elif name == "learning_rate":
                 require(min(values.numbers) > 0, field, "must be > 0", text)
             else:
@@ -223,11 +225,11 @@ class HyperparameterSearch(GradientAlgorithm):
 
     def of(self, settings: dict[str, Any]) -> tuple[Optimizer, float, int]:
         """Return the optimizer, learning rate and batch size of a trial."""
-        own = {name: settings[name] for name in settings if name not in OWN}
+        optimizer_settings = {name: settings[name] for name in settings if name not in OWN}
         learning_rate = settings.get("learning_rate", self.learning_rate)
         batch_size = settings.get("batch_size", self.batch_size)
-        return replace(self.optimizer, **own), learning_rate, batch_size
+        return replace(self.optimizer, **optimizer_settings), learning_rate, batch_size
 
     def _parse_ranges(self) -> list[tuple[str, Range]]:
-        asked = [(name, text) for name, text in sorted(self.space.items()) if text is not None]
-        return [(name, Range.read(f"algorithm.space.{name}", text)) for name, text in asked]
+        searched = [(name, text) for name, text in sorted(self.space.items()) if text is not None]
+        return [(name, Range.read(f"algorithm.space.{name}", text)) for name, text in searched]

@@ -83,12 +83,12 @@ class Group(Inner, SplitSettings):
     def suggest_savings(self, problem: Problem, num_workers: int, batch_size: int, use: MemoryUse) -> list[Saving]:
         """Return settings of this inner step that save memory, given the number of all workers."""
         size = self.size(num_workers)
-        own = find_split_savings(self, problem, size, batch_size, use)
-        found = [each for each in own if self.setting_names.num_workers not in each.typed]
+        split_savings = find_split_savings(self, problem, size, batch_size, use)
+        savings = [saving for saving in split_savings if self.setting_names.num_workers not in saving.typed]
         settings = self.describe_split(size)
         if settings.uses_axis("shard") and not settings.shard_size:
-            found += suggest_larger_replicas(num_workers, size, use)
-        return found
+            savings += suggest_larger_replicas(num_workers, size, use)
+        return savings
 
 
 def _require_settings(*names: str) -> Callable[[_Class], _Class]:

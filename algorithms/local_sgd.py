@@ -154,8 +154,10 @@ class LocalSGD(OuterAlgorithm):
         period = self.period * (self.group_rounds if self.group_size > 1 else 1)
         notes = self._list_warnings(problem, num_workers, epochs) if num_workers > 1 else []
         count = self.num_replicas(num_workers)
-        first = self._find_first_average(count)
-        return Preflight(self._describe_mesh(count), notes=notes, unused=unused, period=period, first_average=first)
+        first_average = self._find_first_average(count)
+        return Preflight(
+            self._describe_mesh(count), notes=notes, unused=unused, period=period, first_average=first_average
+        )
 
     def _count_first_rounds(self, num_replicas: int) -> int:
         """Return the number of rounds until all replicas average, and not only their groups."""
@@ -183,15 +185,15 @@ class LocalSGD(OuterAlgorithm):
         elif count > 1 and count % self.group_size:
             notes.append(f"{size} does not divide {members}: the last group has {count % self.group_size}")
         rounds = self._count_first_rounds(count)
-        first = self._find_first_average(count)
+        first_average = self._find_first_average(count)
         steps = self.steps_of_replica(problem, num_workers, epochs)
-        if steps < first and not problem.is_fake:
-            which = f"algorithm.period={self.period}" + (f" and algorithm.group_rounds={rounds}" if rounds > 1 else "")
-            late = (
-                f"all workers would average after {first} steps each, and budget.epochs={epochs:g} ends after {steps}"
+        if steps < first_average and not problem.is_fake:
+            settings = f"algorithm.period={self.period}" + (
+                f" and algorithm.group_rounds={rounds}" if rounds > 1 else ""
             )
-            result = ", and the initial model is evaluated" if self.evaluate == "outer" else ""
-            notes.append(f"{which}: {late}: they never do{result}")
+            late = f"all workers would average after {first_average} steps each, and budget.epochs={epochs:g} ends after {steps}"
+            consequence = ", and the initial model is evaluated" if self.evaluate == "outer" else ""
+            notes.append(f"{settings}: {late}: they never do{consequence}")
         return notes
 
     def _require_one_period(self) -> None:

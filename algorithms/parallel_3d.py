@@ -99,8 +99,8 @@ class MeshSettings(SplitSettings, Float8Settings):
         super().__post_init__()
         prefix = self.setting_names.prefix
         check_checkpointing(self.checkpointing, f"{prefix}.checkpointing")
-        given = self.sequence_parallel
-        require(given in (True, False, "auto"), f"{prefix}.sequence_parallel", "must be true, false or auto", given)
+        setting = self.sequence_parallel
+        require(setting in (True, False, "auto"), f"{prefix}.sequence_parallel", "must be true, false or auto", setting)
         require(self.fused in (True, False, "partial"), f"{prefix}.fused", "must be true, false or partial", self.fused)
 
     @override

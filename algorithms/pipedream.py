@@ -89,10 +89,10 @@ class PipeDream(SplitAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         problem = check_layered(problem)
-        held = self._build_stage(worker, problem)
+        own_stages = self._build_stage(worker, problem)
         mesh = WorkerMesh([Axis(worker.num_workers, own_batches=False, name="pipeline")], worker.rank)
-        local = FlatParameters(self, worker, mesh, held.parameters)
-        stage = StashingStage(problem, held, local.gradient, worker, partial(self.autocasting, worker.device))
+        local = FlatParameters(self, worker, mesh, own_stages.parameters)
+        stage = StashingStage(problem, own_stages, local.gradient, worker, partial(self.autocasting, worker.device))
         steps = 0
         dropped = list[int]()
         worker.state.track_model(local.named, stage=local)
@@ -106,10 +106,10 @@ class PipeDream(SplitAlgorithm):
                 stage.await_next()
                 worker.measure("async/staleness", steps - batch.version)
                 steps += 1
-                worker.observe(local.weights, samples=len(batch.samples), part=held.part)
+                worker.observe(local.weights, samples=len(batch.samples), part=own_stages.part)
             stage.close()
         for samples in dropped:
-            worker.observe(local.weights, samples=samples, part=held.part)
+            worker.observe(local.weights, samples=samples, part=own_stages.part)
 
     def _build_stage(self, worker: Worker, problem: Layered) -> HeldStages:
         """Build the model, and keep only this worker's stage."""

@@ -42,10 +42,10 @@ class Buffers:
     def __init__(self, worker: Worker, size_bytes: int) -> None:
         length = size_bytes // 4
         self.others = range(1, worker.num_workers)
-        part = -(-length // worker.num_workers)
+        part_length = -(-length // worker.num_workers)
         self.message = torch.zeros(length, device=worker.device)
-        self.part = torch.zeros(part, device=worker.device)
-        self.whole = torch.zeros(part * worker.num_workers, device=worker.device)
+        self.part = torch.zeros(part_length, device=worker.device)
+        self.whole = torch.zeros(part_length * worker.num_workers, device=worker.device)
         self.all = torch.zeros(length * worker.num_workers, device=worker.device)
         self.questions = torch.zeros(worker.num_workers, device=worker.device)
 
@@ -152,8 +152,8 @@ class Primitives(Algorithm):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        fit = bool(self.sizes_bytes) and all(size > 0 and size % 4 == 0 for size in self.sizes_bytes)
-        require(fit, "algorithm.sizes_bytes", "must be multiples of 4 above 0", self.sizes_bytes)
+        are_valid = bool(self.sizes_bytes) and all(size > 0 and size % 4 == 0 for size in self.sizes_bytes)
+        require(are_valid, "algorithm.sizes_bytes", "must be multiples of 4 above 0", self.sizes_bytes)
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
@@ -168,7 +168,7 @@ class Primitives(Algorithm):
                 time_primitive(worker, primitive, buffers)
             times = [time_primitive(worker, primitive, buffers) for _ in range(self.repetitions)]
             for name in times[0]:
-                worker.measure(f"{key}/{name}", median(each[name] for each in times))
+                worker.measure(f"{key}/{name}", median(timing[name] for timing in times))
             worker.progress.publish()
 
     def _list_measurements(self, num_workers: int) -> Iterator[tuple[int, Primitive]]:

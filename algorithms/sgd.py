@@ -65,9 +65,9 @@ class SGD(GradientAlgorithm):
     def _train_by_kernel(self, worker: Worker, problem: Problem) -> None:
         """Run the SGD loop in a native kernel, for batches of one sample."""
         assert problem.kernel is not None
-        own = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
-        worker.state.track(weights=own.model)
-        run_kernel(problem.kernel, worker, own, lambda: self.learning_rate * self.schedule.at(worker))
+        replica = Alone(worker, flat_parameters(problem.build_model(worker.device, worker.seed)))
+        worker.state.track(weights=replica.model)
+        run_kernel(problem.kernel, worker, replica, lambda: self.learning_rate * self.schedule.at(worker))
 
     @override
     def warm_up(self, problem: Problem) -> None:

@@ -92,8 +92,10 @@ class StreamingDiLoCo(OuterAlgorithm):
         replica = self.replica(worker, problem)
         done = {"steps": 0}
         names = fragments_of([slot.name for slot in replica.whole_layout], self.fragments, self.strided)
-        fragments = [_Fragment(self, replica, replica.weights.select(each), worker) for each in names]
-        worker.state.track(done=done, **{f"fragment{number}": each for number, each in enumerate(fragments)})
+        fragments = [
+            _Fragment(self, replica, replica.weights.select(fragment_names), worker) for fragment_names in names
+        ]
+        worker.state.track(done=done, **{f"fragment{number}": fragment for number, fragment in enumerate(fragments)})
         evaluated = partial(_join_outer_weights, fragments, replica.weights) if self.evaluate == "outer" else None
         for _ in worker.state.intervals():
             for batch in replica.batches():
@@ -170,5 +172,7 @@ class _Fragment(Stateful):
 
 def _join_outer_weights(fragments: list[_Fragment], weights: Weights) -> torch.Tensor:
     """Return the outer weights of all fragments, in the layout of `weights`."""
-    found = {slot.name: each.common[slot.start : slot.stop] for each in fragments for slot in each.weights.layout}
-    return torch.cat([found[slot.name] for slot in weights.layout]) if found else weights.read()
+    by_name = {
+        slot.name: fragment.common[slot.start : slot.stop] for fragment in fragments for slot in fragment.weights.layout
+    }
+    return torch.cat([by_name[slot.name] for slot in weights.layout]) if by_name else weights.read()

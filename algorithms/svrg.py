@@ -90,17 +90,19 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         epoch_steps = math.ceil(problem.num_samples / (self.batch_size * num_workers))
-        answer = replace(super().preflight(problem, num_workers, epochs), period=(1 + self.inner_epochs) * epoch_steps)
+        preflight = replace(
+            super().preflight(problem, num_workers, epochs), period=(1 + self.inner_epochs) * epoch_steps
+        )
         if isinstance(problem.kernel, SparseLinearKernel) and problem.kernel.loss_code == HINGE:
             raise UserError(
                 "algorithm=svrg needs a smooth loss, unlike the hinge loss: set problem.squared=true, or use "
                 "algorithm=hogwild"
             )
         if epochs > 1:
-            return answer
-        few = f"budget.epochs={epochs:g} is spent on the first full gradient, and no step is made: a round takes"
-        steps = f"1 + algorithm.inner_epochs = {1 + self.inner_epochs} epochs"
-        return replace(answer, notes=[*answer.notes, f"{few} {steps}"])
+            return preflight
+        no_step = f"budget.epochs={epochs:g} is spent on the first full gradient, and no step is made: a round takes"
+        round_length = f"1 + algorithm.inner_epochs = {1 + self.inner_epochs} epochs"
+        return replace(preflight, notes=[*preflight.notes, f"{no_step} {round_length}"])
 
 
 class _ByTorch(Gradients):

@@ -48,15 +48,15 @@ class PlainZero1(ShardedOptimizerState):
         module = problem.build_model(worker.device, worker.seed)
         weights, layout = pad_weights(module, self.optimizer, worker.num_workers)
         model = FlatModel(self, problem, module, weights, layout, worker=worker, guard=False)
-        own = OptimizerShard(self, model, worker)
+        shard = OptimizerShard(self, model, worker)
         learning_rate = self.scaled_learning_rate(worker)
         without_padding = model.weights[: model.layout[-1].stop] if self.optimizer.is_elementwise else module
-        worker.state.track_model(own.named, weights=model.weights, shard=own.weights, optimizer=own.optimizer)
+        worker.state.track_model(shard.named, weights=model.weights, shard=shard.weights, optimizer=shard.optimizer)
         for batch in worker.batches(problem, self.batch_size):
             model.backward(batch)
-            dist.reduce_scatter_single(own.gradient, model.gradient)
-            own.gradient /= worker.num_workers
-            own.step(learning_rate * self.schedule.at(worker))
-            dist.all_gather_single(model.weights, own.weights)
+            dist.reduce_scatter_single(shard.gradient, model.gradient)
+            shard.gradient /= worker.num_workers
+            shard.step(learning_rate * self.schedule.at(worker))
+            dist.all_gather_single(model.weights, shard.weights)
             model.zero_grad()
             worker.observe(without_padding, samples=len(batch))

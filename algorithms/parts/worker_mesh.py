@@ -40,7 +40,7 @@ class WorkerMesh:
         self.rank = rank
         self._averaged = [axis.name for axis in axes if axis.own_batches and (has_one_model or axis.name != "replica")]
         self._sizes = {axis.name: axis.size for axis in axes}
-        self._strides = {axis.name: prod(each.size for each in axes[at + 1 :]) for at, axis in enumerate(axes)}
+        self._strides = {axis.name: prod(inner.size for inner in axes[index + 1 :]) for index, axis in enumerate(axes)}
         self._groups: dict[tuple[int, ...], dist.ProcessGroup] = {}
 
     def size(self, name: str) -> int:
@@ -110,7 +110,7 @@ class WorkerMesh:
 
         A tuple of neighbouring axes becomes one dimension, with the first of their names.
         """
-        dimensions = [(each,) if isinstance(each, str) else each for each in names]
+        dimensions = [(name,) if isinstance(name, str) else name for name in names]
         groups = [self.group(*axes) for axes in dimensions]
         ranks = self.ranks(*(axis for axes in dimensions for axis in axes))
         labels = tuple(axes[0] for axes in dimensions)

@@ -20,29 +20,29 @@ class _AdvisingInner(Protocol):
 
 def find_common_savings(algorithm: "Algorithm", problem: Problem, num_workers: int, use: MemoryUse) -> list[Saving]:
     """Return the savings that apply to any algorithm: a smaller batch, bfloat16, a stateless optimizer, or FSDP."""
-    found = []
+    savings = []
     least = algorithm.least_batch
     size = algorithm.batch_size
     if size > least:
-        fits = max(least, min(use.samples(size), size - 1))
-        saved_bytes = (1 - fits / size) * use.passing_bytes
-        found.append(Saving(f"algorithm.batch_size={fits}", saved_bytes, saved_bytes))
+        smaller_size = max(least, min(use.samples(size), size - 1))
+        saved_bytes = (1 - smaller_size / size) * use.passing_bytes
+        savings.append(Saving(f"algorithm.batch_size={smaller_size}", saved_bytes, saved_bytes))
     if "bfloat16" in problem.dtypes and problem.dtype != "bfloat16":
         activations_too = algorithm.known_settings.param_dtype in (None, problem.dtype)
-        times = 4.0 if problem.dtype == "float64" else 2.0
-        found.append(use.kept_less("problem.dtype=bfloat16", times, passing_too=activations_too))
+        factor = 4.0 if problem.dtype == "float64" else 2.0
+        savings.append(use.kept_less("problem.dtype=bfloat16", factor, passing_too=activations_too))
     optimizer = algorithm.known_settings.optimizer
     if isinstance(optimizer, Optimizer) and not optimizer.is_stateless:
-        found.append(Saving("algorithm/optimizer=sgd", use.state_bytes, use.state_bytes))
+        savings.append(Saving("algorithm/optimizer=sgd", use.state_bytes, use.state_bytes))
     inner = algorithm.known_settings.inner
     if isinstance(inner, _AdvisingInner):
-        found = inner.suggest_savings(problem, num_workers, size, use) + found
+        savings = inner.suggest_savings(problem, num_workers, size, use) + savings
     elif inner is not None:
-        found += suggest_larger_replicas(num_workers, 1, use, option="algorithm/inner=fsdp")
+        savings += suggest_larger_replicas(num_workers, 1, use, option="algorithm/inner=fsdp")
     elif not algorithm.splits_model and num_workers > 1:
         # FSDP shards gradients too, which `kept_bytes` does not include
-        found.append(Saving("algorithm=fsdp", (1 - 1 / num_workers) * use.kept_bytes, use.kept_bytes))
-    return found
+        savings.append(Saving("algorithm=fsdp", (1 - 1 / num_workers) * use.kept_bytes, use.kept_bytes))
+    return savings
 
 
 def suggest_larger_replicas(num_workers: int, shards: int, use: MemoryUse, option: str = "") -> list[Saving]:

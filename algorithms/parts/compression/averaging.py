@@ -69,13 +69,13 @@ class CollectiveAveraging(Averaging, Stateful):
     def begin(self, vector: torch.Tensor) -> Callable[[], None]:
         if not vector.numel() or type(self).average_ is not CollectiveAveraging.average_:
             return super().begin(vector)
-        rest = self._run(vector, async_op=True)
-        work = next(rest)
+        steps = self._run(vector, async_op=True)
+        work = next(steps)
 
         def finish() -> None:
             if work is not None:
                 work.wait()
-            next(rest, None)
+            next(steps, None)
 
         return finish
 
@@ -127,7 +127,7 @@ class MeanOfMessages(CollectiveAveraging):
         messages = [torch.empty_like(message) for _ in range(dist.get_world_size(self._group))]
         yield dist.all_gather(messages, message, group=self._group, async_op=async_op)
         total = upcast_for_sum(vector.zero_())
-        for each in messages:
-            total += self._compressor.decode(each, vector)
+        for received in messages:
+            total += self._compressor.decode(received, vector)
         total /= len(messages)
         round_into_(vector, total)

@@ -81,9 +81,9 @@ def _means(values: torch.Tensor, bins: torch.Tensor, num_bins: int) -> torch.Ten
     sums = values.new_zeros(num_bins)
     counts = values.new_zeros(num_bins)
     sizes = [size for size in (len(values) // _ROW * _ROW, len(values) % _ROW) if size]
-    for part, its_bins in zip(values.split(sizes), bins.split(sizes), strict=True):
+    for part, part_bins in zip(values.split(sizes), bins.split(sizes), strict=True):
         rows = part.view(-1, min(_ROW, len(part)))
-        index = its_bins.view_as(rows).long()
+        index = part_bins.view_as(rows).long()
         ones = rows.new_ones(()).expand_as(rows)
         for total, terms in ((sums, rows), (counts, ones)):
             total += rows.new_zeros(len(rows), num_bins).scatter_add_(1, index, terms).sum(dim=0)

@@ -79,7 +79,7 @@ class BlockTopK(PerTensor):
         if shapes is not None:
             return shapes
         side = self.block_size
-        full = [torch.Size([each[0] * side, side]) for each in cut_shapes(size // side**2, PIECE // side**2)]
+        full = [torch.Size([shape[0] * side, side]) for shape in cut_shapes(size // side**2, PIECE // side**2)]
         return [*full, torch.Size([size % side**2 // side, side]), torch.Size([size % side])]
 
     @override

@@ -75,14 +75,14 @@ class InBuckets(Averaging):
         in_flight = [averaging.begin(bucket) for averaging, bucket in self._buckets(vector)]
 
         def finish() -> None:
-            for each in in_flight:
-                each()
+            for finish_bucket in in_flight:
+                finish_bucket()
 
         return finish
 
     def state_dict(self) -> list[dict[str, Any]]:
         """Return the state of each bucket's averaging."""
-        return [each.state_dict() for each in self._averagings]
+        return [averaging.state_dict() for averaging in self._averagings]
 
     def load_state_dict(self, state: Sequence[dict[str, Any]]) -> None:
         """Restore the result of `state_dict`."""

@@ -65,7 +65,7 @@ class Compression(Component, ABC):
         Args:
             model: the model whose flattened parameters are shaped like the vectors.
         """
-        shapes = [each.shape for each in trainable(model).values()]
+        shapes = [parameter.shape for parameter in trainable(model).values()]
         if type(self).averaging is Compression.averaging:
             return self.averaging_of(shapes, worker)
         return self._averaging(shapes, worker, None)  # an override has called `super()`

@@ -24,8 +24,8 @@ WHOLE_STEPS = 2  # uncompressed steps before PowerSGD begins; torch rebuilds its
 def check_hook(compression: Compression, problem: Problem, bucket_bytes: int, num_workers: int) -> list[str]:
     """Refuse a compression for which torch has no DDP hook. Return notes for the user about a supported one."""
     rule = "must be none, half or power_sgd with algorithm=ddp; algorithm=all_reduce takes any"
-    hooked = isinstance(compression, Uncompressed | Half | PowerSGD)
-    require(hooked, "algorithm/compression", rule, type(compression).__name__)
+    has_hook = isinstance(compression, Uncompressed | Half | PowerSGD)
+    require(has_hook, "algorithm/compression", rule, type(compression).__name__)
     if isinstance(compression, Half):
         precision = compression.precision
         feeds_back = compression.error_feedback
@@ -38,8 +38,8 @@ def check_hook(compression: Compression, problem: Problem, bucket_bytes: int, nu
     size = sum(parameter.nbytes for parameter in trainable(model_to_look_at(problem)).values())
     rule = f"must be at least {size}, the bytes of the model, with algorithm/compression=power_sgd"
     require(bucket_bytes >= size, "algorithm.bucket_bytes", rule, bucket_bytes)
-    whole = f"the first {WHOLE_STEPS} steps send uncompressed gradients, as torch's PowerSGD begins after them"
-    return [f"algorithm/compression=power_sgd with algorithm=ddp: {whole}"] if num_workers > 1 else []
+    reason = f"the first {WHOLE_STEPS} steps send uncompressed gradients, as torch's PowerSGD begins after them"
+    return [f"algorithm/compression=power_sgd with algorithm=ddp: {reason}"] if num_workers > 1 else []
 
 
 def register_hook(parallel: DistributedDataParallel, compression: Compression, seed: int) -> dict[str, Any]:

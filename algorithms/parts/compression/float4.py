@@ -76,7 +76,7 @@ class Float4(Piecewise):
         if self.collective == "all_gather":
             return super()._averaging(shapes, worker, group)
         return InBuckets(
-            cut_shapes(count_elements(shapes), 2**29), 1, lambda one: MeanOfSlices(self, one[0][0], worker, group)
+            cut_shapes(count_elements(shapes), 2**29), 1, lambda bucket: MeanOfSlices(self, bucket[0][0], worker, group)
         )
 
     @override
@@ -113,15 +113,17 @@ class MeanOfSlices(CollectiveAveraging):
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
-        like = vector[: self._slice[0]]
-        sent = self._sender.encode(_padded(vector, self._num_workers * len(like)))
+        template = vector[: self._slice[0]]
+        sent = self._sender.encode(_padded(vector, self._num_workers * len(template)))
         received = torch.empty_like(sent)
         yield dist.all_to_all_single(received, sent, group=self._group, async_op=async_op)
         messages = received.view(self._num_workers, -1)
-        mean = self._compressor._mean(messages, like).to(vector.dtype)
+        mean = self._compressor._mean(messages, template).to(vector.dtype)
         dist.all_gather(list(messages), self._mean_sender.encode(mean), group=self._group)
-        for part, message in zip(vector.split(len(like)), messages, strict=False):  # the last slice may be only padding
-            part.copy_(self._compressor._decode(message, like)[: len(part)])
+        for part, message in zip(
+            vector.split(len(template)), messages, strict=False
+        ):  # the last slice may be only padding
+            part.copy_(self._compressor._decode(message, template)[: len(part)])
 
 
 def _levels(like: torch.Tensor) -> torch.Tensor:

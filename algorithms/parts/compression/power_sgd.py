@@ -89,18 +89,18 @@ class MeanOfMatrices(CollectiveAveraging):
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         corrected = vector if self.feedback is None else self.feedback.corrected(vector)
         wholes, matrices = self._parts(corrected)
-        first = [*wholes, *map(torch.mm, matrices, self._start(matrices))]
-        total = _flat(first)
+        first_parts = [*wholes, *map(torch.mm, matrices, self._start(matrices))]
+        total = _flat(first_parts)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
-        means = self._means(total, first)
+        means = self._means(total, first_parts)
         p = [torch.linalg.qr(mean.to(find_sum_dtype(mean.dtype))).Q.to(mean.dtype) for mean in means[len(wholes) :]]
-        own = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
+        local_q = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
-            self.feedback.record(corrected, self._joined(wholes, p, own))
-        if own:
-            total = _flat(own)
+            self.feedback.record(corrected, self._joined(wholes, p, local_q))
+        if local_q:
+            total = _flat(local_q)
             dist.all_reduce(total, group=self._group)
-            self._q = self._means(total, own)
+            self._q = self._means(total, local_q)
         vector.copy_(self._joined(means[: len(wholes)], p, self._q))
 
     def _start(self, matrices: list[torch.Tensor]) -> list[torch.Tensor]:
@@ -119,15 +119,17 @@ class MeanOfMatrices(CollectiveAveraging):
 
     def _joined(self, wholes: list[torch.Tensor], p: list[torch.Tensor], q: list[torch.Tensor]) -> torch.Tensor:
         """Reconstruct the flat vector from the uncompressed tensors and the factors."""
-        whole = iter(wholes)
-        product = map(torch.mm, p, (each.T for each in q))
-        return torch.cat([next(product if factors else whole).reshape(-1) for factors in self._in_factors])
+        uncompressed = iter(wholes)
+        products = map(torch.mm, p, (right.T for right in q))
+        return torch.cat(
+            [next(products if is_factorized else uncompressed).reshape(-1) for is_factorized in self._in_factors]
+        )
 
     def _means(self, total: torch.Tensor, parts: list[torch.Tensor]) -> list[torch.Tensor]:
         """Turn the sum of all workers' flattened tensors into the mean of each, in place."""
         total /= dist.get_world_size(self._group)
         split = total.split([part.numel() for part in parts])
-        return [each.view(part.shape) for each, part in zip(split, parts, strict=True)]
+        return [mean.view(part.shape) for mean, part in zip(split, parts, strict=True)]
 
 
 def _flat(parts: list[torch.Tensor]) -> torch.Tensor:

@@ -122,8 +122,8 @@ class QSGD(Piecewise):
     def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         norm, codes = split_bytes(message, like.element_size())
         level = unpack_bits(codes, self.bits, len(like)).to(like.dtype) - self._levels
-        rough = math.sqrt(len(like)) / self._levels
-        tau = 1 if self.unbiased else 1 + min(rough**2, rough)
+        coarseness = math.sqrt(len(like)) / self._levels
+        tau = 1 if self.unbiased else 1 + min(coarseness**2, coarseness)
         return level * (norm.view(like.dtype) / (self._levels * tau))
 
     @property

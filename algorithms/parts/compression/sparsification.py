@@ -127,5 +127,5 @@ class _EvenlySpaced(RandomK):
     @override
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
         size = len(vector)
-        kept = self._kept(vector)
-        return (torch.arange(kept, device=vector.device) * size // kept + seed.to(vector.device)) % size
+        count = self._kept(vector)
+        return (torch.arange(count, device=vector.device) * size // count + seed.to(vector.device)) % size

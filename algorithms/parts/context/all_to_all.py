@@ -26,7 +26,7 @@ def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
     """Compute the attention of this rank's queries, which are one chunk, to the keys of all ranks."""
     call = call.prepared()
     size = group.size()
-    query, key, value = (_Exchange.apply(_divisible(each, size), group, _HEADS, _POSITIONS) for each in call[:3])
+    query, key, value = (_Exchange.apply(_divisible(tensor, size), group, _HEADS, _POSITIONS) for tensor in call[:3])
     mask = call.attn_mask
     if mask is not None and mask.shape[_HEADS] > 1:
         mask = mask.chunk(size, _HEADS)[group.rank()]

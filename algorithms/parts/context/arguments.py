@@ -28,7 +28,7 @@ POSITIONS = "positions_of"  # the attribute of a module that numbers positions i
 
 def find_positioned_modules(modules: Iterable[nn.Module]) -> list[nn.Module]:
     """Return the modules that have the attribute `positions_of`."""
-    return [each for each in modules if hasattr(type(each), POSITIONS) or POSITIONS in vars(each)]
+    return [module for module in modules if hasattr(type(module), POSITIONS) or POSITIONS in vars(module)]
 
 
 def cut_arguments(arguments: Arguments, chunks: Chunks, length: int) -> Arguments:

@@ -35,7 +35,9 @@ class Call(NamedTuple):
         tensors = [*self[:3], None if mask is None else mask[(None,) * (4 - mask.dim())]]
         if torch.is_autocast_enabled(device) and self.query.dtype != torch.float64:
             dtype = torch.get_autocast_dtype(device)
-            tensors = [each.to(dtype) if each is not None and each.is_floating_point() else each for each in tensors]
+            tensors = [
+                tensor.to(dtype) if tensor is not None and tensor.is_floating_point() else tensor for tensor in tensors
+            ]
         return Call._make([*tensors, *self[4:]])
 
 

@@ -65,22 +65,28 @@ def check_context(
         needs = ranks if plan.cuts_tokens else f"a built-in model or a decoder, and its plain loss, with {field}"
         raise UserError(f"{names.prefix}.sequence_parallel=true needs {needs}: set it to false")
     notes = [f"{field} was not tried on this model, since a whole sequence does not fit"] if sizes is None else []
-    whole = f"{field} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
-    return notes + ([] if plan.cuts_tokens else [f"{whole} (docs/guides/splitting.md)"])
+    partly_split = (
+        f"{field} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
+    )
+    return notes + ([] if plan.cuts_tokens else [f"{partly_split} (docs/guides/splitting.md)"])
 
 
 def _known_sizes(problem: Any) -> Sizes:
     config = getattr(shapes_of(problem), "config", None)
-    text = config.get_text_config() if config is not None and hasattr(config, "get_text_config") else None
-    heads = [problem.heads] if getattr(problem, "heads", None) else list_layer_values(text, "num_attention_heads")
+    text_config = config.get_text_config() if config is not None and hasattr(config, "get_text_config") else None
+    heads = (
+        [problem.heads] if getattr(problem, "heads", None) else list_layer_values(text_config, "num_attention_heads")
+    )
     return Sizes(problem.tokens_per_sample or 0, frozenset(heads or [0]))
 
 
 def _check_sizes(sizes: Sizes, shape: MeshSizes, chunks: Chunks, names: SettingNames) -> None:
     field = f"{names.prefix}.mesh.context"
-    each = len(chunks.numbers())
+    chunks_per_rank = len(chunks.numbers())
     if sizes.length % chunks.count:
-        fewer = max(size for size in range(1, shape.context) if size == 1 or sizes.length % (each * size) == 0)
+        fewer = max(
+            size for size in range(1, shape.context) if size == 1 or sizes.length % (chunks_per_rank * size) == 0
+        )
         split = f"{field}={shape.context} cuts a sequence into {chunks.count} chunks"
         fix = f"use a length that is a multiple of {chunks.count}, or set {field}={fewer}"
         raise UserError(f"{split}, which must divide its {sizes.length} positions: {fix}")

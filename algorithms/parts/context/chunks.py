@@ -47,8 +47,8 @@ class Chunks:
 
     def cut(self, whole: Tensor, dim: int = 1) -> Tensor:
         """Return a copy of this rank's positions of a tensor."""
-        length, over = divmod(whole.shape[dim], self.count)
-        if over:
+        length, remainder = divmod(whole.shape[dim], self.count)
+        if remainder:
             split = f"algorithm.mesh.context={self.size} cuts a sequence into {self.count} chunks"
             raise UserError(f"{split}, and a batch has {whole.shape[dim]} positions: pad them to a multiple of that")
         return torch.cat([whole.narrow(dim, number * length, length) for number in self.numbers()], dim)
@@ -72,8 +72,8 @@ class _Join(torch.autograd.Function):
         gathered = own.new_empty(chunks.size * len(own), *own.shape[1:])
         dist.all_gather_single(gathered, own.contiguous(), group)
         parts: dict[int, Tensor] = {}
-        for rank, its in enumerate(gathered.chunk(chunks.size)):
-            parts.update(zip(chunks.numbers(rank), its.chunk(len(chunks.numbers()), 1), strict=True))
+        for rank, received in enumerate(gathered.chunk(chunks.size)):
+            parts.update(zip(chunks.numbers(rank), received.chunk(len(chunks.numbers()), 1), strict=True))
         return torch.cat([parts[number] for number in range(chunks.count)], 1)
 
     @staticmethod

@@ -49,7 +49,9 @@ def find_sizes(problem: Problem, chunks: Chunks) -> Sizes | None:
         for name in names:
             block = model.get_submodule(name)
             block.forward = partial(dry_run.block, name, block, block.forward)
-            for zeros in (each for each in block.parameters() if each.is_floating_point() and not each.any()):
+            for zeros in (
+                parameter for parameter in block.parameters() if parameter.is_floating_point() and not parameter.any()
+            ):
                 # zero-initialised weights would hide what their layer does after training begins
                 zeros.data = 0.1 * torch.randn_like(zeros)
         if problem.loss(model, first_samples(problem)).isnan():
@@ -80,8 +82,8 @@ class _DryRun:
         if not isinstance(whole, Tensor) or whole.shape[:2] != hidden.shape[:2]:
             refuse_context(f"blocks that return a tensor with the positions of their input, and {name} does not")
         if self.length % self._chunks.count == 0:  # otherwise the caller refuses this sequence length
-            own = self._again(module, forward, hidden, (args[1:], kwargs))
-            self._compare(own, self._chunks.cut(whole), "mixes positions outside of attention")
+            local = self._again(module, forward, hidden, (args[1:], kwargs))
+            self._compare(local, self._chunks.cut(whole), "mixes positions outside of attention")
         self._recorded.clear()
         if name == self._names[-1]:
             self._passed = None
@@ -101,9 +103,9 @@ class _DryRun:
         return self._passed[1]
 
     def _again(self, module: nn.Module, forward: Callable[..., Any], hidden: Tensor, others: Any) -> Any:
-        before = {each: getattr(each, POSITIONS) for each in find_positioned_modules(module.modules())}
-        for each in before:
-            vars(each)[POSITIONS] = self._chunks.positions
+        originals = {child: getattr(child, POSITIONS) for child in find_positioned_modules(module.modules())}
+        for child in originals:
+            vars(child)[POSITIONS] = self._chunks.positions
         try:
             args, kwargs = cut_arguments(others, self._chunks, self.length)
             return hidden_of(with_attention(self._replay, forward, self._chunks.cut(hidden), *args, **kwargs))
@@ -115,11 +117,11 @@ class _DryRun:
             cause = summarize_error(error)
             refuse_context(f"blocks that can compute a part of a sequence, and {self._name} fails ({cause})")
         finally:
-            for each, function in before.items():
-                vars(each)[POSITIONS] = function
+            for child, function in originals.items():
+                vars(child)[POSITIONS] = function
 
     def _record(self, call: Call) -> Tensor:
-        if not all(each.dim() == 4 and each.shape[2] == self.length for each in call[:3]):
+        if not all(tensor.dim() == 4 and tensor.shape[2] == self.length for tensor in call[:3]):
             shape = f"(batch, heads, {self.length} positions, head size)"
             refuse_context(f"self-attention of the shape {shape}, and {self._name} has keys of {tuple(call.key.shape)}")
         self.heads.add(call.query.shape[1])
@@ -134,8 +136,8 @@ class _DryRun:
         if (mask is None) != (expected is None) or (mask is not None and not torch.equal(mask, expected)):  # type: ignore[arg-type]
             fix = "use is_causal=True, or pass the mask to the block"
             refuse_context(f"the mask of the whole sequence, and {self._name} makes its own", fix)
-        for own, full in zip(call[:3], whole[:3], strict=True):
-            self._compare(own, self._chunks.cut(full, 2), "encodes or mixes positions before attention")
+        for local, full in zip(call[:3], whole[:3], strict=True):
+            self._compare(local, self._chunks.cut(full, 2), "encodes or mixes positions before attention")
         return self._chunks.cut(output.transpose(1, 2)).transpose(1, 2)
 
     def _compare(self, found: Tensor, expected: Tensor, fault: str) -> None:

@@ -61,49 +61,51 @@ def _cpu_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor) ->
 
 
 def _flash(call: Call) -> Sequence[Tensor]:
-    found = _aten._scaled_dot_product_flash_attention(*call[:3], call.dropout_p, call.is_causal, scale=call.scale)
-    return *found[:2], *found[6:8]
+    outputs = _aten._scaled_dot_product_flash_attention(*call[:3], call.dropout_p, call.is_causal, scale=call.scale)
+    return *outputs[:2], *outputs[6:8]
 
 
 def _flash_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
     lengths = None, None, call.query.shape[2], call.key.shape[2]
-    given = gradient, *call[:3], output, sums.contiguous(), *lengths, call.dropout_p, call.is_causal, *seeds
-    return _aten._scaled_dot_product_flash_attention_backward(*given, scale=call.scale)
+    arguments = gradient, *call[:3], output, sums.contiguous(), *lengths, call.dropout_p, call.is_causal, *seeds
+    return _aten._scaled_dot_product_flash_attention_backward(*arguments, scale=call.scale)
 
 
 def _efficient(call: Call) -> Sequence[Tensor]:
-    given = *_for_each_head(call), True, call.dropout_p, call.is_causal
-    output, sums, *seeds = _aten._scaled_dot_product_efficient_attention(*given, scale=call.scale)
+    arguments = *_for_each_head(call), True, call.dropout_p, call.is_causal
+    output, sums, *seeds = _aten._scaled_dot_product_efficient_attention(*arguments, scale=call.scale)
     return output, sums[..., : output.shape[2]], *seeds
 
 
 def _efficient_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
     sums = pad(sums, (0, -sums.shape[2] % _ALIGNED), value=torch.inf).contiguous()
-    wanted = [True, True, True, False]
-    given = gradient, *_for_each_head(call), output, sums, *seeds, call.dropout_p, wanted, call.is_causal
-    return _of_groups(call, *_aten._scaled_dot_product_efficient_attention_backward(*given, scale=call.scale)[:3])
+    needs_gradient = [True, True, True, False]
+    arguments = gradient, *_for_each_head(call), output, sums, *seeds, call.dropout_p, needs_gradient, call.is_causal
+    return _of_groups(call, *_aten._scaled_dot_product_efficient_attention_backward(*arguments, scale=call.scale)[:3])
 
 
 def _formula(call: Call) -> Sequence[Tensor]:
     scores, _, _, value = _scores(call)
     sums = scores.logsumexp(-1).clamp(min=torch.finfo(scores.dtype).min)
-    kept = torch.rand_like(scores) >= call.dropout_p if call.dropout_p else scores.new_ones((), dtype=torch.bool)
-    return _dropped((scores - sums[..., None]).exp(), kept, call) @ value, sums, kept
+    keep_mask = torch.rand_like(scores) >= call.dropout_p if call.dropout_p else scores.new_ones((), dtype=torch.bool)
+    return _dropped((scores - sums[..., None]).exp(), keep_mask, call) @ value, sums, keep_mask
 
 
 def _formula_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, kept: Tensor) -> Sequence[Tensor]:
     scores, query, key, value = _scores(call)
     weights = (scores - sums[..., None]).exp()
     gradient = gradient.to(scores.dtype)
-    of_weights = _dropped(gradient @ value.mT, kept, call)
-    of_scores = weights * (of_weights - (gradient * output).sum(-1, keepdim=True)) * (call.scale or 0.0)
-    return _of_groups(call, of_scores @ key, of_scores.mT @ query, _dropped(weights, kept, call).mT @ gradient)
+    weights_gradient = _dropped(gradient @ value.mT, kept, call)
+    scores_gradient = weights * (weights_gradient - (gradient * output).sum(-1, keepdim=True)) * (call.scale or 0.0)
+    return _of_groups(
+        call, scores_gradient @ key, scores_gradient.mT @ query, _dropped(weights, kept, call).mT @ gradient
+    )
 
 
 def _scores(call: Call) -> tuple[Tensor, Tensor, Tensor, Tensor]:
     """Return the masked scores, and the query, key and value of each head, in float32 at least."""
     *tensors, mask = _for_each_head(call)
-    query, key, value = (each.to(torch.promote_types(each.dtype, torch.float32)) for each in tensors)
+    query, key, value = (tensor.to(torch.promote_types(tensor.dtype, torch.float32)) for tensor in tensors)
     scores = query @ key.mT * call.scale
     if call.is_causal:
         mask = scores.new_full(scores.shape[2:], -torch.inf).triu(1)
@@ -119,10 +121,10 @@ def _for_each_head(call: Call) -> tuple[Any, ...]:
     query = call.query
     mask = call.attn_mask
     groups = call.query.shape[1] // call.key.shape[1]
-    key, value = (each.repeat_interleave(groups, 1) if groups > 1 else each for each in call[1:3])
+    key, value = (tensor.repeat_interleave(groups, 1) if groups > 1 else tensor for tensor in call[1:3])
     return query, key, value, None if mask is None else mask.expand(*query.shape[:3], -1)
 
 
 def _of_groups(call: Call, of_query: Tensor, *repeated: Tensor) -> Sequence[Tensor]:
     """Return a call's gradients, summing the repeated keys' and values' gradients over each group of heads."""
-    return of_query, *(each.unflatten(1, (call.key.shape[1], -1)).sum(2) for each in repeated)
+    return of_query, *(gradient.unflatten(1, (call.key.shape[1], -1)).sum(2) for gradient in repeated)

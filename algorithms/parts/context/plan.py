@@ -67,7 +67,7 @@ def is_built_in(problem: Problem) -> bool:
     """Return whether the model is the built-in transformer, which needs no dry run."""
     if not isinstance(problem, LanguageModel) or type(model := shapes_of(problem)) is not nn.Sequential:
         return False
-    return type(problem).build_model is LanguageModel.build_model and all(type(each) in _BUILT_IN for each in model)
+    return type(problem).build_model is LanguageModel.build_model and all(type(layer) in _BUILT_IN for layer in model)
 
 
 @cached_on_problem
@@ -79,12 +79,12 @@ def context_plan(problem: Problem) -> ContextPlan:
     """
     model = shapes_of(problem)
     if is_built_in(problem):
-        names = tuple(name for name, each in model.named_children() if isinstance(each, Block))
+        names = tuple(name for name, layer in model.named_children() if isinstance(layer, Block))
         return ContextPlan(names, _is_mean_of_tokens(problem))
     trace = trace_of(problem)
     if not trace.called:  # a fake `nn.Sequential` is not traced
-        with dry_run_model(problem) as tried:
-            trace = record_trace(problem, tried)
+        with dry_run_model(problem) as dry_model:
+            trace = record_trace(problem, dry_model)
     attending = {stack[-1] for stack in trace.attends if stack[-1:] not in ((), ("",))}
     if not attending:
         needs = "blocks that call torch's scaled_dot_product_attention"
@@ -110,13 +110,17 @@ def _is_mean_of_tokens(problem: Problem) -> bool:
 def _blocks_around(attending: set[str], model: nn.Module, trace: Trace) -> tuple[str, ...]:
     """Return the blocks from the first to the last with attention, in the innermost list that holds all attention."""
     path = min(attending).split(".")
-    above = [".".join(path[:depth]) for depth in reversed(range(len(path)))]
-    parents = [name for name in above if not name or all(each.startswith(f"{name}.") for each in attending)]
+    ancestors = [".".join(path[:depth]) for depth in reversed(range(len(path)))]
+    parents = [name for name in ancestors if not name or all(attender.startswith(f"{name}.") for attender in attending)]
     lists = [name for name in parents if isinstance(model.get_submodule(name), nn.ModuleList | nn.Sequential)]
     parent = lists[0] if lists and len(attending) == 1 else parents[0]
     called = [name for name in trace.called if name and name.rpartition(".")[0] == parent]
-    found = [at for at, name in enumerate(called) if any(f"{each}.".startswith(f"{name}.") for each in attending)]
-    if not found:
+    indices = [
+        index
+        for index, name in enumerate(called)
+        if any(f"{attender}.".startswith(f"{name}.") for attender in attending)
+    ]
+    if not indices:
         needs = f"blocks that are called, and {min(attending)} lies in none"
         refuse_context(needs, fix="keep the blocks in one nn.ModuleList")
-    return tuple(called[found[0] : found[-1] + 1])
+    return tuple(called[indices[0] : indices[-1] + 1])

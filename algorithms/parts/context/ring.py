@@ -39,15 +39,15 @@ class Ring:
     def __call__(self, call: Call) -> Tensor:
         """Compute the attention of this rank's queries to the keys of all ranks."""
         call = call.prepared()
-        sizes = [each.shape[-1] for each in call[:3]]
+        sizes = [tensor.shape[-1] for tensor in call[:3]]
         query, key, value = (  # the kernels need one head size for query, key and value
-            pad(each, (0, max(sizes) - size)) if size < max(sizes) else each
-            for each, size in zip(call[:3], sizes, strict=True)
+            pad(tensor, (0, max(sizes) - size)) if size < max(sizes) else tensor
+            for tensor, size in zip(call[:3], sizes, strict=True)
         )
         scale = sizes[0] ** -0.5 if call.scale is None else call.scale
         with torch.autocast(query.device.type, enabled=False):
-            given = query, torch.stack([key, value]), call.attn_mask, call.dropout_p, call.is_causal, scale
-            output = _RingAttention.apply(self, *given).transpose(1, 2)
+            arguments = query, torch.stack([key, value]), call.attn_mask, call.dropout_p, call.is_causal, scale
+            output = _RingAttention.apply(self, *arguments).transpose(1, 2)
         return output[..., : sizes[2]] if sizes[2] < max(sizes) else output
 
     def pass_on(self, tensor: Tensor) -> Arrival:
@@ -57,7 +57,7 @@ class Ring:
     def calls(self, step: int, call: Call) -> Iterator[tuple[int, int, Call]]:
         """Yield the attention calls of one ring step, each with the indices of its query chunk and key chunk."""
         source = (self.chunks.rank - step) % self.chunks.size
-        queries, keys, values = (each.chunk(2, 2) for each in call[:3])
+        queries, keys, values = (tensor.chunk(2, 2) for tensor in call[:3])
         for i, row in enumerate(self.chunks.numbers()):
             for j, column in enumerate(self.chunks.numbers(source)):
                 if column <= row or not call.is_causal:
@@ -98,7 +98,7 @@ class _RingAttention(torch.autograd.Function):
         ctx.kernel = kernel
         ctx.options = options
         ctx.state_size = len(states[0])
-        ctx.save_for_backward(query, own, mask, output, sums, *(each for state in states for each in state))
+        ctx.save_for_backward(query, own, mask, output, sums, *(tensor for state in states for tensor in state))
         return output
 
     @staticmethod
@@ -106,26 +106,28 @@ class _RingAttention(torch.autograd.Function):
     def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor | None, ...]:
         ring = ctx.ring
         query, present, mask, output, sums, *saved = ctx.saved_tensors
-        gradients, outputs = (each.transpose(1, 2).chunk(2, 2) for each in (gradient.contiguous(), output))
-        of_query = torch.zeros_like(query, dtype=sums.dtype)
+        gradients, outputs = (tensor.transpose(1, 2).chunk(2, 2) for tensor in (gradient.contiguous(), output))
+        query_gradient = torch.zeros_like(query, dtype=sums.dtype)
         states = iter(saved)
-        behind = None
+        trailing = None
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
             terms = []
             for i, j, call in ring.calls(step, Call(query, present[0], present[1], mask, *ctx.options)):
                 state = [next(states) for _ in range(ctx.state_size)]
-                of_chunk, *of_keys = ctx.kernel.backward(call, gradients[i], outputs[i], sums[i], *state)
-                of_query.chunk(2, 2)[i].add_(of_chunk)
-                terms.append((j, of_keys))
-            summed = torch.zeros_like(present) if behind is None else behind.wait()
-            for j, of_keys in terms:
-                for total, term in zip(summed.chunk(2, 3)[j], of_keys, strict=True):
+                chunk_gradient, *key_value_gradients = ctx.kernel.backward(
+                    call, gradients[i], outputs[i], sums[i], *state
+                )
+                query_gradient.chunk(2, 2)[i].add_(chunk_gradient)
+                terms.append((j, key_value_gradients))
+            summed = torch.zeros_like(present) if trailing is None else trailing.wait()
+            for j, key_value_gradients in terms:
+                for total, term in zip(summed.chunk(2, 3)[j], key_value_gradients, strict=True):
                     total.add_(term)
-            behind = ring.pass_on(summed)
+            trailing = ring.pass_on(summed)
             present = arrival.wait() if arrival else present
-        assert behind is not None
-        return None, of_query.to(query.dtype), behind.wait(), None, *(None for _ in ctx.options)
+        assert trailing is not None
+        return None, query_gradient.to(query.dtype), trailing.wait(), None, *(None for _ in ctx.options)
 
 
 def _combined(

@@ -53,14 +53,14 @@ class ContextSplit:
         """Apply context parallelism to a model in place. Tensor parallelism must be applied first."""
         blocks = list(map(model.get_submodule, self._plan.blocks))
         cuts_tokens = self._plan.cuts_tokens
-        inside = {each for module in ([model] if cuts_tokens else blocks) for each in module.modules()}
+        inside = {child for module in ([model] if cuts_tokens else blocks) for child in module.modules()}
         self._separate_streams_(model, inside)
         for module in find_positioned_modules(inside):
             vars(module)[POSITIONS] = self._chunks.positions
         length = self._problem.tokens_per_sample if cuts_tokens else None
         for block in blocks:
-            given = self._chunks, self._attend, length, self._arguments.get(block)
-            block.forward = partial(_forward, *given, block.forward)
+            arguments = self._chunks, self._attend, length, self._arguments.get(block)
+            block.forward = partial(_forward, *arguments, block.forward)
         if not cuts_tokens:
             blocks[0].register_forward_pre_hook(partial(_cut_input, self._chunks))
             blocks[-1].register_forward_hook(partial(_joined_output, self._chunks, self._group))
@@ -78,8 +78,10 @@ class ContextSplit:
         if self._cut_layers is None and not self._plan.cuts_tokens:
             model = shapes_of(self._problem)
             *blocks, last = map(model.get_submodule, self._plan.blocks)
-            layers = enumerate(set(each.modules()) for each in chain_of(model))
-            self._cut_layers = {number for number, own in layers if last not in own and not own.isdisjoint(blocks)}
+            layers = enumerate(set(module.modules()) for module in chain_of(model))
+            self._cut_layers = {
+                number for number, modules in layers if last not in modules and not modules.isdisjoint(blocks)
+            }
         return self._chunks.cut(output) if self._cut_layers is None or layer in self._cut_layers else output
 
     def _separate_streams_(self, model: nn.Module, inside: set[nn.Module]) -> None:

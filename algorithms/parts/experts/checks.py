@@ -13,28 +13,26 @@ from harness.problems.outline import shapes_of
 def check_experts(problem: Problem, size: int, names: SettingNames = ALGORITHM_NAMES) -> None:
     """Refuse a model whose experts cannot be divided among `size` workers."""
     field = f"{names.prefix}.mesh.expert"
-    found = experts_in(shapes_of(problem))
-    if not found:
+    layers = experts_in(shapes_of(problem))
+    if not layers:
         kinds = "those of transformers, or harness.problems.experts.modules.RoutedExperts"
         raise Unfit(f"{field}={size} needs routed experts ({kinds}), and the model has none: set {field}=1")
-    for name, module in found.items():
+    for name, module in layers.items():
         if module.num_experts % size:
-            fewer = gcd(size, *(each.num_experts for each in found.values()))
+            fewer = gcd(size, *(layer.num_experts for layer in layers.values()))
             rule = f"must divide the {module.num_experts} experts of {name}"
             raise UserError(f"{field} {rule}, got {size}: set {field}={fewer}")
         if name.endswith(".base_layer"):
             fix = f"list only linear layers in problem.lora_modules, such as [q_proj,v_proj], or set {field}=1"
             raise UserError(f"{field}={size} cannot divide experts that have LoRA adapters: {fix}")
     trace = trace_of(problem)
-    around = {name[:end] for name in found for end in range(len(name)) if name[end] == "."} | {""}
+    ancestors = {name[:end] for name in layers for end in range(len(name)) if name[end] == "."} | {""}
     for stack in sorted(trace.branches):
-        where = "".join(stack[-1:])
-        if where in around:
-            why = (
-                f"{where or 'the loss or the model'} reads tensor values or random numbers in Python, and may skip them"
-            )
-            raise UserError(f"{field}={size} needs all workers to call the same experts, but {why}: set {field}=1")
+        branching = "".join(stack[-1:])
+        if branching in ancestors:
+            reason = f"{branching or 'the loss or the model'} reads tensor values or random numbers in Python, and may skip them"
+            raise UserError(f"{field}={size} needs all workers to call the same experts, but {reason}: set {field}=1")
     for name, stacks in trace.readers.items():
         owner = name.rpartition(".")[0]
-        if owner in found and any(owner not in stack for stack in stacks):
+        if owner in layers and any(owner not in stack for stack in stacks):
             raise UserError(f"{field}={size} divides {name}, which is read outside of its module: set {field}=1")

@@ -59,8 +59,8 @@ def through_split_experts(
         tokens = pad(tokens, missing)
         chosen = pad(chosen, missing, value=-1)
         weights = pad(weights, missing)
-    own = [group.cut_positions(each[None])[0] for each in (tokens, chosen, weights)]
-    return group.join_positions(through_split_experts(module, route._replace(sharing=None), *own)[None])[0, :count]
+    local = [group.cut_positions(tensor[None])[0] for tensor in (tokens, chosen, weights)]
+    return group.join_positions(through_split_experts(module, route._replace(sharing=None), *local)[None])[0, :count]
 
 
 class _Pass(NamedTuple):
@@ -103,12 +103,12 @@ class _Pass(NamedTuple):
         wide = torch.promote_types(weights.dtype, torch.float32)  # this dtype holds the indices of experts exactly
         routing = torch.stack([(chosen - span * peers.flatten()[order, None]).to(wide), weights.to(wide)], 1)
         if sent is None:
-            (there,) = _AllToAll.apply(group, sent, received, copied(rows, sources))
+            (remote_rows,) = _AllToAll.apply(group, sent, received, copied(rows, sources))
         else:
-            there, routing = _AllToAll.apply(group, sent, received, copied(rows, sources), routing)
-        there = self.through(hops[1:], span, there, routing[:, 0].long(), routing[:, 1])
-        (there,) = _AllToAll.apply(group, received, sent, there)
-        return added_up(there, sources, len(rows))
+            remote_rows, routing = _AllToAll.apply(group, sent, received, copied(rows, sources), routing)
+        remote_rows = self.through(hops[1:], span, remote_rows, routing[:, 0].long(), routing[:, 1])
+        (remote_rows,) = _AllToAll.apply(group, received, sent, remote_rows)
+        return added_up(remote_rows, sources, len(rows))
 
 
 def _peers(chosen: torch.Tensor, span: int, size: int, once: bool) -> torch.Tensor:
@@ -142,11 +142,16 @@ class _AllToAll(torch.autograd.Function):
     @override
     def forward(ctx: Any, group: Any, sent: Sizes, received: Sizes, *tensors: torch.Tensor) -> tuple[torch.Tensor, ...]:
         ctx.way_back = group, received, sent
-        return tuple(_exchanged(group, sent, received, each) for each in tensors)
+        return tuple(_exchanged(group, sent, received, tensor) for tensor in tensors)
 
     @staticmethod
     @override
     def backward(ctx: Any, *gradients: torch.Tensor) -> tuple[torch.Tensor | None, ...]:
         group, sent, received = ctx.way_back
         pairs = zip(gradients, ctx.needs_input_grad[3:], strict=True)
-        return None, None, None, *(_exchanged(group, sent, received, each) if needs else None for each, needs in pairs)
+        return (
+            None,
+            None,
+            None,
+            *(_exchanged(group, sent, received, gradient) if needs else None for gradient, needs in pairs),
+        )

@@ -24,9 +24,9 @@ class Load(NamedTuple):
     def of(cls, module: Any, skew: float) -> "Load":
         """Return the load of a module of routed experts that is not split yet."""
         config = getattr(module, "config", None)
-        groups, chosen = (getattr(config, key, None) or 1 for key in ("n_group", "topk_group"))
-        is_limited = chosen < groups and module.num_experts % groups == 0
-        return cls(module.num_experts, *((groups, chosen) if is_limited else (1, 1)), skew)
+        groups, chosen_groups = (getattr(config, key, None) or 1 for key in ("n_group", "topk_group"))
+        is_limited = chosen_groups < groups and module.num_experts % groups == 0
+        return cls(module.num_experts, *((groups, chosen_groups) if is_limited else (1, 1)), skew)
 
     def choices(self, span: int, per_token: int) -> float:
         """Return the expected number of a token's choices that fall among `span` neighbouring experts.
@@ -42,11 +42,13 @@ class Load(NamedTuple):
         >>> round(Load(4).reached(2, 2), 3), Load(4, groups=2, chosen_groups=1).reached(2, 2)
         (0.833, 0.5)
         """
-        size = self.experts // self.groups
-        here = -(-span // size)
-        allowed = max(self.chosen_groups * size, per_token)
+        group_size = self.experts // self.groups
+        span_groups = -(-span // group_size)
+        allowed = max(self.chosen_groups * group_size, per_token)
         missed = 0.0
-        for count in range(min(here, self.chosen_groups) + 1):  # `count` of the token's chosen groups lie in the span
-            ways = comb(here, count) * comb(self.groups - here, self.chosen_groups - count)
-            missed += ways * comb(allowed - count * span // here, per_token) / comb(allowed, per_token)
+        for count in range(
+            min(span_groups, self.chosen_groups) + 1
+        ):  # `count` of the token's chosen groups lie in the span
+            ways = comb(span_groups, count) * comb(self.groups - span_groups, self.chosen_groups - count)
+            missed += ways * comb(allowed - count * span // span_groups, per_token) / comb(allowed, per_token)
         return min(self.skew * (1 - missed / comb(self.groups, self.chosen_groups)), 1.0)

@@ -63,9 +63,9 @@ class ExpertSplit:
     def split_(self, model: nn.Module, parameters: Sequence[LocalParameter], held: nn.Module | None = None) -> None:
         """Drop other ranks' experts from the modules that this rank runs, and record the shards in `parameters`."""
         shards = {}
-        kept = set((model if held is None else held).modules())
+        local_modules = set((model if held is None else held).modules())
         for path, module in experts_in(model).items():
-            if module not in kept:
+            if module not in local_modules:
                 continue
             sharing = None if is_within(path, self._sequence_layers) else self._sharing
             shard = shards[module] = DimShard(self._group, 0, module.num_experts)
@@ -75,7 +75,7 @@ class ExpertSplit:
                 setattr(module, name, nn.Parameter(shard.take(full.detach()).clone(), full.requires_grad))
                 if not full.requires_grad:
                     vars(module).setdefault(SHARDS, {})[name] = shard
-        for each in parameters:
-            if each.module in shards:
-                each.shards.append(shards[each.module])
-                each.expert_replicas = self.replicas
+        for parameter in parameters:
+            if parameter.module in shards:
+                parameter.shards.append(shards[parameter.module])
+                parameter.expert_replicas = self.replicas

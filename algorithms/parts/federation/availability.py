@@ -246,8 +246,8 @@ def make_worker_timetable(availability: Availability, num_workers: int, seed: in
         return availability.timetable(num_workers, seed)
     except UserError as error:
         message = str(error)
-        for of_clients, of_workers in _WORKER_WORDS.items():
-            message = message.replace(of_clients, of_workers)
+        for client_words, worker_words in _WORKER_WORDS.items():
+            message = message.replace(client_words, worker_words)
         raise UserError(message) from error
 
 

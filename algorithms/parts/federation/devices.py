@@ -68,9 +68,9 @@ class Classes(Devices):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        known = len(self.shares) == len(self.slowdowns) and all(share > 0 for share in self.shares)
+        has_all_shares = len(self.shares) == len(self.slowdowns) and all(share > 0 for share in self.shares)
         rule = f"must be {len(self.slowdowns)} numbers > 0 that sum to 1, one for each of algorithm.devices.slowdowns"
-        require(known and isclose(sum(self.shares), 1), "algorithm.devices.shares", rule, self.shares)
+        require(has_all_shares and isclose(sum(self.shares), 1), "algorithm.devices.shares", rule, self.shares)
 
     @override
     def slowdown(self, client: int, seed: int) -> float:

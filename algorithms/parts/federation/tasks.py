@@ -81,7 +81,7 @@ def assign_tasks(costs: Sequence[float], num_workers: int, first_rank: int) -> d
     """
     loads = [(0.0, turn) for turn in range(num_workers)]
     ranks = {}
-    for index in sorted(range(len(costs)), key=lambda each: -costs[each]):
+    for index in sorted(range(len(costs)), key=lambda task: -costs[task]):
         load, turn = loads[0]
         heapq.heapreplace(loads, (load + costs[index], turn))
         ranks[index] = (first_rank + turn) % num_workers

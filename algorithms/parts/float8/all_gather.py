@@ -34,9 +34,11 @@ class Float8Shards:
         torch_private.require("FSDP in float8")
         self._recipe = recipe
         self._shards = list[_Shard]()
-        by_parameter = {id(each.parameter): each for each in weights}
-        for module in [each for each in root.modules() if isinstance(each, FSDPModule)]:
-            for state in (each for group in module._get_fsdp_state()._fsdp_param_groups for each in group.fsdp_params):
+        by_parameter = {id(weight.parameter): weight for weight in weights}
+        for module in [child for child in root.modules() if isinstance(child, FSDPModule)]:
+            for state in (
+                member for group in module._get_fsdp_state()._fsdp_param_groups for member in group.fsdp_params
+            ):
                 sharded: Any = state.sharded_param
                 weight = by_parameter.get(id(sharded))
                 mesh = sharded.device_mesh
@@ -51,7 +53,7 @@ class Float8Shards:
         """Compute the scales of the current weights, which all ranks share."""
         if not self._shards:
             return
-        largest = torch.stack(torch._foreach_norm([each.values for each in self._shards], inf)).double()
+        largest = torch.stack(torch._foreach_norm([shard.values for shard in self._shards], inf)).double()
         dist.all_reduce(largest, dist.ReduceOp.MAX, group=self._group)
         factors = self._recipe.factors(largest, E4M3).view(-1, 1, 1)
         for shard, factor in zip(self._shards, factors, strict=True):

@@ -83,11 +83,11 @@ class Restorer:
     def transposed(self, saved: Sequence[Tensor]) -> Cast:
         """Return the operand for the gradient of one weight."""
         self.begin(saved)
-        found = Cast(*saved) if self._gathered is None else self._gathered.transposed()
+        cast = Cast(*saved) if self._gathered is None else self._gathered.transposed()
         self.weights -= 1
         if self.weights <= 0:
             self._gathered = None
-        return found
+        return cast
 
 
 class LastInput:
@@ -105,13 +105,13 @@ class LastInput:
                 pipeline stage receives each pass into the same tensor, and a message does not change its version.
         """
         key = x._version, group, torch.is_grad_enabled(), torch.is_autocast_enabled(x.device.type)
-        kept = self._kept
-        if kept is None or kept[0]() is not x or kept[1] != key or reader in self._readers:
-            self._kept = kept = None  # free the old input before the new one is made
-            self._kept = kept = weakref.ref(x, self._forget), key, Input(recipe, x, group)
+        cached = self._kept
+        if cached is None or cached[0]() is not x or cached[1] != key or reader in self._readers:
+            self._kept = cached = None  # free the old input before the new one is made
+            self._kept = cached = weakref.ref(x, self._forget), key, Input(recipe, x, group)
             self._readers.clear()
         self._readers.add(reader)
-        return kept[2]
+        return cached[2]
 
     def _forget(self, _: object) -> None:
         self._kept = None

@@ -38,8 +38,12 @@ def chosen_layers(model: nn.Module, skipped: Sequence[str]) -> list[str]:
     Args:
         skipped: name patterns of further modules to leave out, together with their submodules.
     """
-    linear = {name: each for name, each in model.named_modules() if _is_linear(each) and ".lora_" not in f".{name}"}
-    names = [name for name, each in list(linear.items())[:-1] if not any(size % MULTIPLE for size in each.weight.shape)]
+    linear = {
+        name: module for name, module in model.named_modules() if _is_linear(module) and ".lora_" not in f".{name}"
+    }
+    names = [
+        name for name, layer in list(linear.items())[:-1] if not any(size % MULTIPLE for size in layer.weight.shape)
+    ]
     names += experts_in(model)
     return [name for name in names if not any(_is_in(name, pattern) for pattern in skipped)]
 
@@ -55,10 +59,10 @@ def check_layers(
         require(any(_is_in(name, pattern) for name in layers), f"{names.prefix}.float8_skip", rule, pattern)
     if chosen_layers(model, skipped):
         return []
-    why = f"it needs a linear layer before the last one, whose sizes are multiples of {MULTIPLE}"
+    reason = f"it needs a linear layer before the last one, whose sizes are multiples of {MULTIPLE}"
     if layers:
-        why = f"{names.prefix}.float8_skip names all of its layers"
-    return [f"{names.prefix}.float8={recipe.name} has no effect: {why}"]
+        reason = f"{names.prefix}.float8_skip names all of its layers"
+    return [f"{names.prefix}.float8={recipe.name} has no effect: {reason}"]
 
 
 class Float8Layers:
@@ -84,12 +88,12 @@ class Float8Layers:
         if self._recipe is None:
             return
         names = set(chosen_layers(shapes_of(self._problem), self._skipped))
-        kept = set((model if held is None else held).modules())
+        local_modules = set((model if held is None else held).modules())
         last = LastInput()
         for name, module in model.named_modules():
-            if name in names and module in kept and are_experts(module):
+            if name in names and module in local_modules and are_experts(module):
                 self._convert_experts_(name, module, self._recipe, last)
-            elif name in names and module in kept:
+            elif name in names and module in local_modules:
                 weight = Float8Weight(module, "weight", is_transposed(module), self._recipe, last)
                 self._weights[f"{name}.weight"] = weight
                 module.forward = _forward_of(weight)
@@ -106,11 +110,11 @@ class Float8Layers:
         """Wrap `passes`, so that each weight is cast once per batch, as in Transformer Engine."""
 
         def run(batch: Samples) -> None:
-            for each in self._weights.values():
-                each.keep_casts()
+            for weight in self._weights.values():
+                weight.keep_casts()
             passes(batch)
-            for each in self._weights.values():
-                each.kept = None
+            for weight in self._weights.values():
+                weight.kept = None
 
         return run if self._weights else passes
 
@@ -123,14 +127,14 @@ class Float8Layers:
         if not (self._weights and self._recipe and self._recipe.is_tensorwise) or paths_differ(self._problem):
             return passes
         readers = trace_of(self._problem).readers
-        uses = Counter(id(each) for _, each in root.named_parameters(remove_duplicate=False))
-        private = [
+        uses = Counter(id(parameter) for _, parameter in root.named_parameters(remove_duplicate=False))
+        unshared = [
             weight
             for name, weight in self._weights.items()
             if uses[id(weight.parameter)] == 1
             and all(stack[-1:] == (name.rpartition(".")[0],) for stack in readers.get(name, ()))
         ]
-        shards = Float8Shards(root, private, self._recipe)
+        shards = Float8Shards(root, unshared, self._recipe)
 
         def run(batch: Samples) -> None:
             shards.agree_on_scales()

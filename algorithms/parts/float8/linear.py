@@ -103,31 +103,37 @@ class _Call:
         self._dtype = given.tensor.dtype
         is_recorded = torch.is_grad_enabled()
         self._for_input, self._for_weight = (
-            is_recorded and each.requires_grad for each in (given.tensor, weight.parameter)
+            is_recorded and tensor.requires_grad for tensor in (given.tensor, weight.parameter)
         )
         self._gradients: dict[str, Operand] = {}  # the output's gradient, for each of the two autograd nodes
 
     def output(self) -> Tensor:
         """Run the forward pass."""
-        given = self._given.pop()
+        layer_input = self._given.pop()
         parameter = self._weight.parameter
         exchange = self._exchange
         rows = exchange.own if exchange else self._shape[:-1]
-        like = make_placeholder(given.tensor, (*rows, parameter.shape[-1 if self._weight.is_transposed else -2]))
+        placeholder = make_placeholder(
+            layer_input.tensor, (*rows, parameter.shape[-1 if self._weight.is_transposed else -2])
+        )
         saved: tuple[Tensor, ...] = ()
-        restorer = given.restorer
-        of_input = None
-        of_weight = None
+        restorer = layer_input.restorer
+        input_node = None
+        weight_node = None
         if self._for_weight:
-            saved = tuple(given.saved())
+            saved = tuple(layer_input.saved())
             restorer.weights = restorer.weights + 1
-            of_weight = Deferred.apply(parameter, like, partial(self._weight_gradient, restorer), saved)
-            if given.overlaps:
-                run_after(of_weight, given.tensor, 1)
+            weight_node = Deferred.apply(parameter, placeholder, partial(self._weight_gradient, restorer), saved)
+            if layer_input.overlaps:
+                run_after(weight_node, layer_input.tensor, 1)
         if self._for_input:
             needed = parameter.detach(), *(saved if restorer.gathers else ())
-            of_input = Deferred.apply(given.tensor, like, partial(self._input_gradient, restorer), needed)
-        return Output.apply(of_input, of_weight, partial(self._forward, given.operand, like.shape), self._receive)
+            input_node = Deferred.apply(
+                layer_input.tensor, placeholder, partial(self._input_gradient, restorer), needed
+            )
+        return Output.apply(
+            input_node, weight_node, partial(self._forward, layer_input.operand, placeholder.shape), self._receive
+        )
 
     def _forward(self, operand: Operand, shape: Sequence[int]) -> Tensor:
         multiply = partial(self._product, right=self._weight.cast(self._weight.parameter.detach(), False))
@@ -136,7 +142,7 @@ class _Call:
             return operand.times(multiply).view(shape)
         whole = operand.piece(0)
         count = exchange.num_pieces
-        return exchange.finish_sum(exchange.begin_sum(multiply(whole.piece(each, count)) for each in range(count)))
+        return exchange.finish_sum(exchange.begin_sum(multiply(whole.piece(number, count)) for number in range(count)))
 
     def _receive(self, gradient: Tensor) -> None:
         recipe = self._weight.recipe

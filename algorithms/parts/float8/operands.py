@@ -98,16 +98,16 @@ class Exchange:
 
     def gathered(self, packed: Sequence[Tensor], dtype: torch.dtype) -> Operand:
         """Start an all-gather of the result of `packed`."""
-        own, *scale = packed
+        local, *scale = packed
         group = self._group
         arriving = []
-        own = own.view(torch.uint8) if scale else own  # gloo does not support float8
+        local = local.view(torch.uint8) if scale else local  # gloo does not support float8
         if group.pieces:
-            whole = own.new_empty((group.size * len(own), own.shape[1]))
-            for piece, part in zip(whole.chunk(self.num_pieces), own.chunk(self.num_pieces), strict=True):
+            whole = local.new_empty((group.size * len(local), local.shape[1]))
+            for piece, part in zip(whole.chunk(self.num_pieces), local.chunk(self.num_pieces), strict=True):
                 arriving.append(dist.all_gather_single(piece, part, group.group, async_op=True))
         else:
-            whole = group.all_positions(own.view(*self.own, -1)).reshape(-1, own.shape[1])
+            whole = group.all_positions(local.view(*self.own, -1)).reshape(-1, local.shape[1])
         return Operand(self._recipe, dtype, Cast(whole.view(dtype), *scale) if scale else whole, arriving)
 
     def begin_sum(self, terms: Iterator[Tensor]) -> Tensor:
@@ -119,11 +119,11 @@ class Exchange:
         if not group.sequence_parallel:
             self._sums.append(dist.all_reduce(first, group=group.group, async_op=True))
             return first.view(*self.whole, -1)
-        own = first.new_empty((*self.own, first.shape[-1]))
-        for number, part in enumerate(own.view(-1, own.shape[-1]).chunk(self.num_pieces)):
+        local = first.new_empty((*self.own, first.shape[-1]))
+        for number, part in enumerate(local.view(-1, local.shape[-1]).chunk(self.num_pieces)):
             first = next(terms).contiguous() if number else first
             self._sums.append(dist.reduce_scatter_single(part, first, group=group.group, async_op=True))
-        return own
+        return local
 
     def finish_sum(self, own: Tensor) -> Tensor:
         """Return the result of `begin_sum` once it is complete."""

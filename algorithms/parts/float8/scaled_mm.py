@@ -52,7 +52,7 @@ def by_kernel(
 ) -> Tensor:
     """Compute `scaled_mm` with torch's kernel, which supports tensorwise and rowwise scales."""
     is_tensorwise = left_scale.numel() == right_scale.numel() == 1
-    scales = [each.reshape(()) if is_tensorwise else each.contiguous() for each in (left_scale, right_scale)]
+    scales = [scale.reshape(()) if is_tensorwise else scale.contiguous() for scale in (left_scale, right_scale)]
     return torch.ops.aten._scaled_mm(left, right, *scales, out_dtype=dtype)
 
 

@@ -42,9 +42,9 @@ def add_float8(
 ) -> Preflight:
     """Return a preflight with a float8 recipe and its warnings."""
     if recipe is None:
-        idle = [f"{names.prefix}.float8_skip has no effect: {names.prefix}.float8 is false"] if skipped else []
-        return replace(preflight, notes=[*preflight.notes, *idle])
+        no_effect = [f"{names.prefix}.float8_skip has no effect: {names.prefix}.float8 is false"] if skipped else []
+        return replace(preflight, notes=[*preflight.notes, *no_effect])
     from algorithms.parts.float8.layers import check_layers  # noqa: PLC0415 - it imports FSDP, which is slow
 
-    idle = check_layers(problem, recipe, skipped, names)
-    return replace(preflight, notes=[*preflight.notes, *idle], float8=None if idle else recipe.name)
+    no_effect = check_layers(problem, recipe, skipped, names)
+    return replace(preflight, notes=[*preflight.notes, *no_effect], float8=None if no_effect else recipe.name)

@@ -52,9 +52,11 @@ def notes_of_blocks(problem: Problem) -> list[str]:
     model = model_to_look_at(problem)
     if find_blocks(model, problem)[1] or not trace.branches or not list(model.children()):
         return []
-    where = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"
+    branching = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"
     effect = "the model is gathered all at once, and nothing is checkpointed"
-    return [f"{where} reads tensor values or random numbers in Python, so ranks may call different modules: {effect}"]
+    return [
+        f"{branching} reads tensor values or random numbers in Python, so ranks may call different modules: {effect}"
+    ]
 
 
 def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:

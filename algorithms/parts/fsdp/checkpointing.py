@@ -25,7 +25,7 @@ class ForwardState:
     """
 
     def __init__(self, module: nn.Module, copying: Callable[[], AbstractContextManager[Any]] = nullcontext) -> None:
-        owned = [(each, *buffer) for each in module.modules() for buffer in each.named_buffers(recurse=False)]
+        owned = [(owner, *buffer) for owner in module.modules() for buffer in owner.named_buffers(recurse=False)]
         self._copying = copying if owned else nullcontext
         with self._copying():
             self._buffers = [(owner, name, buffer.detach().clone()) for owner, name, buffer in owned]
@@ -70,7 +70,7 @@ def checkpoint_blocks_(
     options: dict[str, Any] = {"context_fn": partial(selective_contexts, is_compiled)} if kind == "selective" else {}
     run = partial(checkpoint, use_reentrant=False, early_stop=early_stop, **options)
     for block in blocks:
-        if any(CHUNKED in vars(each) for each in block.modules()):  # a chunked loss keeps no logits
+        if any(CHUNKED in vars(module) for module in block.modules()):  # a chunked loss keeps no logits
             continue
         if kind == "attention":
             block.forward = partial(recomputing_attention, block.forward)
@@ -81,7 +81,7 @@ def checkpoint_blocks_(
             block.forward = partial(_checkpoint_with_state, run, state, block.forward)
         else:
             block.forward = partial(run, block.forward)
-        if any(type(each).__module__.startswith("transformers.") for each in block.modules()):
+        if any(type(module).__module__.startswith("transformers.") for module in block.modules()):
             block.forward = partial(_without_cache, block.forward)
 
 

@@ -52,7 +52,7 @@ class InputCasts:
 
     def attach_(self, model: nn.Module, blocks: Sequence[nn.Module]) -> ExitStack:
         """Register the casts ahead of all present hooks, and return a context whose end removes them."""
-        functions: dict[nn.Module, str | None] = {each: _name_forward(each) for each in blocks}
+        functions: dict[nn.Module, str | None] = {block: _name_forward(block) for block in blocks}
         functions[model] = _MODEL
         functions |= dict.fromkeys(filter(_is_torch_layer, model.modules()))
         hooks = ExitStack()
@@ -93,23 +93,23 @@ def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None)
         model, blocks = find_blocks(built, problem)
         _cast_parameters_(model, dtype)
         cast_outputs_(model, getattr(torch, problem.dtype))
-        kept: list[Input] = []
+        uncast: list[Input] = []
         rounded: list[Input] = []
-        casts = InputCasts(dtype, kept)
+        casts = InputCasts(dtype, uncast)
         with casts.attach_(model, blocks):
             if not _completes_pass(problem, model, autocast):
                 return InputPlan()  # the run reports the error
             # An input that is kept may reach further blocks.
-            while undecided := [each for each in casts.seen if each not in kept and each not in rounded]:
-                kept += undecided
+            while undecided := [key for key in casts.seen if key not in uncast and key not in rounded]:
+                uncast += undecided
                 if _completes_pass(problem, model, autocast):
                     continue
-                del kept[-len(undecided) :]
-                for each in undecided:
-                    kept.append(each)
+                del uncast[-len(undecided) :]
+                for key in undecided:
+                    uncast.append(key)
                     if not _completes_pass(problem, model, autocast):
-                        rounded.append(kept.pop())
-    return InputPlan(tuple(kept), tuple(rounded))
+                        rounded.append(uncast.pop())
+    return InputPlan(tuple(uncast), tuple(rounded))
 
 
 def notes_of_inputs(problem: Problem, param_dtype: str | None, autocast: str | None) -> list[str]:
@@ -126,16 +126,19 @@ def _name_forward(module: nn.Module) -> str:
 
 
 def _is_torch_layer(module: nn.Module) -> bool:
-    files = {kind.__module__ for kind in type(module).__mro__}.difference(_NO_LAYERS)
-    return any(each.startswith("torch.nn.modules.") for each in files) and next(module.parameters(), None) is not None
+    module_names = {kind.__module__ for kind in type(module).__mro__}.difference(_NO_LAYERS)
+    return (
+        any(name.startswith("torch.nn.modules.") for name in module_names)
+        and next(module.parameters(), None) is not None
+    )
 
 
 def _cast_parameters_(model: nn.Module, dtype: torch.dtype) -> None:
     """Give a model the dtypes that FSDP gathers. Parameters of one shape share memory, as in a large model."""
     by_shape: dict[torch.Size, torch.Tensor] = {}
-    for each in model.parameters():
-        if each.is_floating_point() and (each.ndim or not each.requires_grad):
-            each.data = by_shape.setdefault(each.shape, each.data.to(dtype))
+    for parameter in model.parameters():
+        if parameter.is_floating_point() and (parameter.ndim or not parameter.requires_grad):
+            parameter.data = by_shape.setdefault(parameter.shape, parameter.data.to(dtype))
 
 
 def _completes_pass(problem: Problem, model: nn.Module, autocast: str | None) -> bool:

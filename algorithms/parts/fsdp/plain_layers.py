@@ -104,9 +104,9 @@ class ShardedModel(Generic[Kind]):
                     modules = find_units(chain_of(model, inputs_like(problem, 1, META).shape[1:]))
                 self.in_place = overwrite_inputs(problem, modules)
             self._owned = owned_parameters(modules, local_parameters(model))
-            lists = [nn.ParameterList(each.tensor for each in owned) for owned in self._owned]
-            nothing = next(iter(trainable(model).values())).new_empty(0)
-        vectors = [flat_parameters(each) if each else nothing for each in lists]
+            lists = [nn.ParameterList(parameter.tensor for parameter in owned) for owned in self._owned]
+            empty = next(iter(trainable(model).values())).new_empty(0)
+        vectors = [flat_parameters(parameters) if parameters else empty for parameters in lists]
         shards = self.shards = JoinedShards(vectors, worker.rank, worker.num_workers)
         if shards.flat.is_meta:
             with worker.clock.paused():
@@ -115,10 +115,10 @@ class ShardedModel(Generic[Kind]):
                 built.fill_(model)  # fills the frozen parameters, which are not sharded
         self.gradient = torch.zeros_like(shards.flat)
         marks = worker.sees_values and not settings.optimizer.is_plain
-        cut = zip(
+        layer_arguments = zip(
             [*modules, model], shards.flat.split(shards.sizes), self.gradient.split(shards.sizes), lists, strict=True
         )
-        *self.layers, self.root = [kind(*each, marks) for each in cut]
+        *self.layers, self.root = [kind(*arguments, marks) for arguments in layer_arguments]
         with worker.clock.paused():
             layout = shard_layout_(self._owned, shards.sizes)
             parameters = list(chain.from_iterable(self._owned))
@@ -179,9 +179,9 @@ def owned_parameters(modules: Sequence[nn.Module], parameters: Sequence[LocalPar
     """Return one list for each module with the parameters that only it has, and a last list with all others."""
     held_by = find_holders(modules)
     owned: list[list[LocalParameter]] = [[] for _ in range(len(modules) + 1)]
-    for each in parameters:
-        found = held_by.get(each.tensor, [])
-        owned[found[0] if len(found) == 1 else -1].append(each)
+    for parameter in parameters:
+        holders = held_by.get(parameter.tensor, [])
+        owned[holders[0] if len(holders) == 1 else -1].append(parameter)
     return owned
 
 
@@ -193,9 +193,9 @@ def shard_layout_(owned: Sequence[Sequence[LocalParameter]], sizes: Sequence[int
     assert world is not None
     for parameters, size in zip(owned, sizes, strict=True):
         first = dist.get_rank() * size
-        for each, slot in zip(parameters, slots_of(parameters), strict=True):
+        for parameter, slot in zip(parameters, slots_of(parameters), strict=True):
             start, stop = (min(max(end, first), first + size) for end in (slot.start, slot.stop))
-            each.shards.append(FlatShard(world, each.shape, slice(start - slot.start, stop - slot.start)))
+            parameter.shards.append(FlatShard(world, parameter.shape, slice(start - slot.start, stop - slot.start)))
             layout.append(slot._replace(start=offset + start - first, stop=offset + stop - first))
         offset += size
     return layout

@@ -26,9 +26,9 @@ _ATTENTION = functional.scaled_dot_product_attention, functional.multi_head_atte
 
 def selective_contexts(is_compiled: bool = False) -> tuple[DispatchMode, DispatchMode]:
     """Return the contexts of a checkpointed forward pass and of its recomputation, as torch's `context_fn` does."""
-    kept: deque[Any] = deque()
+    outputs: deque[Any] = deque()
     context = _SelectingCompiled if is_compiled else _Selecting
-    return context(kept, reuses=False), context(kept, reuses=True)
+    return context(outputs, reuses=False), context(outputs, reuses=True)
 
 
 class _Selecting(DispatchMode):

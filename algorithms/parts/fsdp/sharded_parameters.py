@@ -45,17 +45,17 @@ class ShardedParameters(LocalWeights):
         self._root = root
         self._footprint = footprint
         self._parameters = parameters
-        self._tensors = [each.tensor for each in parameters]
+        self._tensors = [parameter.tensor for parameter in parameters]
         self._device = worker.device
         self.data_groups = [group for group in sharding.mesh.get_all_groups() if group.size() > 1]
-        self._scalars = [index for index, each in enumerate(parameters) if not each.shape]
+        self._scalars = [index for index, parameter in enumerate(parameters) if not parameter.shape]
         with worker.clock.paused():
             shards = self.data_groups[-1] if sharding.mesh.size(-1) > 1 else None
-            for each in parameters:
-                each.shards += shards_of_dtensor(each.tensor)
-            self._frozen = [_local(each) for each in root.parameters() if not each.requires_grad]
+            for parameter in parameters:
+                parameter.shards += shards_of_dtensor(parameter.tensor)
+            self._frozen = [_local(tensor) for tensor in root.parameters() if not tensor.requires_grad]
         # `.data` has its own version counter, so that updating a replicated scalar does not look like a model's write
-        self._weights = [_local(each).detach() if each.ndim else each.data for each in self._tensors]
+        self._weights = [_local(tensor).detach() if tensor.ndim else tensor.data for tensor in self._tensors]
         self._watch = worker.watch if worker.watch.is_on else None
         if self._watch is not None:
             _watch_blocks(self._watch, root, self.data_groups)
@@ -79,18 +79,18 @@ class ShardedParameters(LocalWeights):
         unused = self._used.unused_by_all(self.data_groups, self._device) if self._used else ()
         gradients = []
         marked = []
-        for each, tensor, weight in zip(self._parameters, self._tensors, self._weights, strict=True):
-            if tensor.grad is None or each.name in unused:
-                marked.append(each.name)
+        for parameter, tensor, weight in zip(self._parameters, self._tensors, self._weights, strict=True):
+            if tensor.grad is None or parameter.name in unused:
+                marked.append(parameter.name)
                 gradients.append(torch.full_like(weight, -0.0))
             else:  # a computed -0.0 must not be mistaken for the mark of an unused parameter
                 gradients.append(
-                    _local(tensor.grad) + 0.0 if each.tied_ranks or not each.shape else _local(tensor.grad)
+                    _local(tensor.grad) + 0.0 if parameter.tied_ranks or not parameter.shape else _local(tensor.grad)
                 )
             tensor.grad = None
             # FSDP has divided by the number of the experts' replicas, and not by the number of all batches
-            if each.expert_replicas is not None:
-                gradients[-1] *= each.expert_replicas.size() / prod(group.size() for group in self.data_groups)
+            if parameter.expert_replicas is not None:
+                gradients[-1] *= parameter.expert_replicas.size() / prod(group.size() for group in self.data_groups)
         if self._watch is not None:
             self._watch.note_path(" ".join(["step", *marked]))
         if self._scalars:
@@ -119,7 +119,7 @@ class _UsedParameters:
     """Records which gathered parameters get a gradient. FSDP hides this by reducing zeros for unused ones."""
 
     def __init__(self, parameters: Sequence[LocalParameter], root: nn.Module) -> None:
-        self._names = [each.name for each in parameters]
+        self._names = [parameter.name for parameter in parameters]
         self._unhooked = list(parameters)
         self._used = set[str]()
         for module in root.modules():
@@ -135,23 +135,25 @@ class _UsedParameters:
 
     def _hook_gathered(self, *_: Any) -> None:
         """Register hooks on parameters that are gathered for the first time. FSDP reuses these objects afterwards."""
-        for each in [each for each in self._unhooked if not isinstance(each.tensor, DTensor)]:
-            each.tensor.register_hook(lambda grad, name=each.name: None if grad is None else self._used.add(name))
-            self._unhooked.remove(each)
+        for parameter in [parameter for parameter in self._unhooked if not isinstance(parameter.tensor, DTensor)]:
+            parameter.tensor.register_hook(
+                lambda grad, name=parameter.name: None if grad is None else self._used.add(name)
+            )
+            self._unhooked.remove(parameter)
 
 
 def _watch_blocks(watch: ModelWatch, root: nn.Module, groups: Sequence[dist.ProcessGroup]) -> None:
     """Report the gathered parameters and the order of the blocks to `watch`, since collectives do not reveal them."""
     watch.expect_one_path(not any(group.rank() for group in groups), prod(group.size() for group in groups))
-    new = {name for name, module in root.named_modules() if isinstance(module, FSDPModule)}
+    uncalled = {name for name, module in root.named_modules() if isinstance(module, FSDPModule)}
 
     def called(name: str, *_: Any) -> None:
         watch.note_path(name)
-        if name in new:  # FSDP reuses these gathered parameter objects from now on
-            new.remove(name)
+        if name in uncalled:  # FSDP reuses these gathered parameter objects from now on
+            uncalled.remove(name)
             watch.parameters.add_copies()
 
-    for name in new:
+    for name in uncalled:
         root.get_submodule(name).register_forward_pre_hook(partial(called, name))
 
 

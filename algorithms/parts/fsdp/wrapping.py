@@ -76,7 +76,9 @@ class Sharding:
     def apply_(self, root: nn.Module, blocks: Sequence[nn.Module]) -> list[nn.Module]:
         """Shard a module in place, and return the blocks that are gathered separately from the root."""
         replicated = {
-            each for each in root.parameters() if not (each.ndim and (each.requires_grad or self.shard_frozen))
+            parameter
+            for parameter in root.parameters()
+            if not (parameter.ndim and (parameter.requires_grad or self.shard_frozen))
         }
         self._prepare_(root, replicated)
         sharded = [block for block in find_untied_blocks(blocks, root) if not replicated.issuperset(block.parameters())]
@@ -111,13 +113,13 @@ class Sharding:
 
         If the number of experts is not divisible by the number of ranks, each expert's weights are sharded.
         """
-        found = dict[nn.Parameter, Any]()
+        placements = dict[nn.Parameter, Any]()
         ranks = mesh.size()
         own_mesh = FSDPMeshInfo(mesh, shard_mesh_dim=0)
-        for each in (parameter for module in experts for parameter in module.parameters()):
-            shard = Shard(int(len(each) % ranks > 0 and each.shape[1] % ranks == 0))
-            found[each] = shard if mesh is self.mesh else ShardPlacementResult(shard, own_mesh)
-        return found
+        for weight in (parameter for module in experts for parameter in module.parameters()):
+            shard = Shard(int(len(weight) % ranks > 0 and weight.shape[1] % ranks == 0))
+            placements[weight] = shard if mesh is self.mesh else ShardPlacementResult(shard, own_mesh)
+        return placements
 
     def _prepare_(self, root: nn.Module, replicated: set[nn.Parameter]) -> None:
         for parameter in root.parameters():
@@ -149,7 +151,7 @@ def cast_outputs_(model: nn.Module, dtype: torch.dtype) -> None:
 
 
 def _cast(dtype: torch.dtype, tree: Any) -> Any:
-    return tree_map_only(torch.Tensor, lambda each: each.to(dtype) if each.is_floating_point() else each, tree)
+    return tree_map_only(torch.Tensor, lambda tensor: tensor.to(dtype) if tensor.is_floating_point() else tensor, tree)
 
 
 def _without_views(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
@@ -161,10 +163,12 @@ def _without_views(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> A
 
 def _anchored(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
     """Link a block's outputs to its inputs, so that a rank which skips the block's work joins its collectives."""
-    inputs = [each for each in tensors_in((args, kwargs)) if each.requires_grad]
-    for each in inputs:
-        if isinstance(each.grad_fn, FunctionCtx):  # FSDP's own node, whose zeros would count as a use of earlier blocks
-            each.grad_fn.set_materialize_grads(False)
+    inputs = [tensor for tensor in tensors_in((args, kwargs)) if tensor.requires_grad]
+    for tensor in inputs:
+        if isinstance(
+            tensor.grad_fn, FunctionCtx
+        ):  # FSDP's own node, whose zeros would count as a use of earlier blocks
+            tensor.grad_fn.set_materialize_grads(False)
 
     def anchored(output: torch.Tensor) -> torch.Tensor:
         anchors = inputs or [torch.empty(0, requires_grad=True)]

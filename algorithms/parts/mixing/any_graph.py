@@ -140,7 +140,7 @@ class Networkx(DrawnGraphs):
         except TypeError:  # the nodes have several types
             nodes = list(drawn)
         ranks = {node: rank for rank, node in enumerate(nodes)}
-        edges = [(ranks[one], ranks[other]) for one, other in drawn.edges()]
+        edges = [(ranks[sender], ranks[receiver]) for sender, receiver in drawn.edges()]
         graph = _join_nodes(num_workers, edges, drawn.is_directed())
         is_random = "seed" in inspect.signature(self._find_function()).parameters
         return graph if is_random else self._shuffle_nodes(graph, random)

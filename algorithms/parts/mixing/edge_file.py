@@ -55,8 +55,10 @@ def read_edges(path: str, field: str) -> EdgeList:
     first = 0 if any(0 in edge for edge in edges) else 1
     num_nodes = max(max(edge) for edge in edges) - first + 1
     if table.count is not None and table.count < num_nodes:
-        named = f"its edges name the nodes {first} to {first + num_nodes - 1}"
-        raise UserError(f"{source} begins with a count of {table.count} nodes, but {named}: correct the count", field)
+        node_range = f"its edges name the nodes {first} to {first + num_nodes - 1}"
+        raise UserError(
+            f"{source} begins with a count of {table.count} nodes, but {node_range}: correct the count", field
+        )
     has_weights = any(row.cells[2:] not in ([], ["{}"]) for row in table.rows)
     may_have_row_numbers = not table.is_named and _may_have_row_numbers(table, edges)
     edges_from_zero = [(sender - first, receiver - first) for sender, receiver in edges]

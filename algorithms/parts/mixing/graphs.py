@@ -127,23 +127,23 @@ def _pair(num_workers: int, degree: int, random: np.random.Generator) -> list[se
     graph: list[set[int]] = [set() for _ in range(num_workers)]
     ends = np.repeat(np.arange(num_workers), degree)
     while len(ends):
-        left = []
-        for one, other in random.permutation(ends).reshape(-1, 2).tolist():
-            if one == other or other in graph[one]:
-                left += [one, other]
+        unpaired = []
+        for first, second in random.permutation(ends).reshape(-1, 2).tolist():
+            if first == second or second in graph[first]:
+                unpaired += [first, second]
             else:
-                graph[one].add(other)
-                graph[other].add(one)
-        if len(left) == len(ends):
+                graph[first].add(second)
+                graph[second].add(first)
+        if len(unpaired) == len(ends):
             return None
-        ends = np.array(left, dtype=int)
+        ends = np.array(unpaired, dtype=int)
     return graph
 
 
 def _is_connected(graph: list[set[int]]) -> bool:
-    seen = set()
+    visited = set()
     reached = {0}
     while reached:
-        seen |= reached
-        reached = {neighbour for rank in reached for neighbour in graph[rank]} - seen
-    return len(seen) == len(graph)
+        visited |= reached
+        reached = {neighbour for rank in reached for neighbour in graph[rank]} - visited
+    return len(visited) == len(graph)

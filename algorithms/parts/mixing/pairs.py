@@ -11,7 +11,7 @@ def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     (matrix,) = mixing.matrices(num_workers)
     side = assign_sides(matrix)
     joined = np.argwhere(np.triu(matrix, 1))
-    left_out = sum(side[one] == side[other] for one, other in joined)
+    left_out = sum(side[first] == side[second] for first, second in joined)
     edges = "edges of algorithm/mixing join workers of one side (active or passive)"
     note = f"{left_out} of {len(joined)} {edges} and are left out"
     gap = spectral_gap([expected_exchange(matrix)])
@@ -55,12 +55,12 @@ def expected_exchange(matrix: np.ndarray) -> np.ndarray:
 
 def _distances(matrix: np.ndarray) -> list[int]:
     """Return the number of edges from rank 0 to each worker; -1 if there is no path."""
-    found = [-1] * len(matrix)
+    distances = [-1] * len(matrix)
     reached = [0]
     distance = 0
     while reached:
         for rank in reached:
-            found[rank] = distance
+            distances[rank] = distance
         distance += 1
-        reached = [rank for rank, known in enumerate(found) if known < 0 and matrix[rank, reached].any()]
-    return found
+        reached = [rank for rank, hops in enumerate(distances) if hops < 0 and matrix[rank, reached].any()]
+    return distances
