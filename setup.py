@@ -52,7 +52,7 @@ class Build(build_py):
             needed += f" and os.path.isdir({str(HERE / 'twinclock_imports')!a})"
         else:
             super().run()
-            for file in self._hidden_files():
+            for file in self._list_hidden_files():
                 (built / "twinclock_source" / file).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, built / "twinclock_source" / file)
         runpy.run_path(str(HERE / "twinclock_imports/stubs.py"))["write_stubs"](HERE, built / "twinclock-stubs")
@@ -60,9 +60,9 @@ class Build(build_py):
 
     def get_source_files(self) -> list[str]:
         """Return the files of a source distribution."""
-        return [*super().get_source_files(), *self._hidden_files()]
+        return [*super().get_source_files(), *self._list_hidden_files()]
 
-    def _hidden_files(self) -> list[str]:
+    def _list_hidden_files(self) -> list[str]:
         return [
             "run.py",
             *(str(file) for folder in FOLDERS for file in Path(folder).rglob("*") if file.suffix in SUFFIXES),

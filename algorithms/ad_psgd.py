@@ -193,8 +193,8 @@ class Averager:
             return bool(request[-1] == 0)
         return read_values(self._worker, request[-1:], request) == [0]
 
-    def _average_with(self, source: int, theirs: torch.Tensor) -> None:
+    def _average_with(self, source: int, received: torch.Tensor) -> None:
         with self._worker.asynchronous.turn():
             answer = self.weights.clone()
-            self.weights.add_(theirs - answer, alpha=0.5)
+            self.weights.add_(received - answer, alpha=0.5)
         dist.send(answer, source, tag=ANSWER)

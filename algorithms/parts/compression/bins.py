@@ -45,8 +45,8 @@ class Bins(PerTensor):
         return quantize_to_bins(piece.reshape(-1), self.bits)
 
     @override
-    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        return dequantize_bins(message[None], like.numel(), self.bits, like.dtype).view_as(like)
+    def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        return dequantize_bins(message[None], template.numel(), self.bits, template.dtype).view_as(template)
 
 
 def quantized_bytes(size: int, bits: int, dtype: torch.dtype) -> int:
@@ -65,7 +65,7 @@ def quantize_to_bins(values: torch.Tensor, bits: int) -> torch.Tensor:
     deviation, mean = torch.std_mean(exact, correction=min(1, len(values) - 1))
     step = (_DEVIATIONS / num_bins * deviation).clamp_min(torch.finfo(exact.dtype).tiny)
     bins = (exact - mean).div_(step).add_(num_bins // 2).round_().nan_to_num_().clamp_(0, num_bins - 1).to(torch.uint8)
-    return join_bytes(_means(exact, bins, num_bins).to(values.dtype), pack_bits(bins, bits))
+    return join_bytes(_average_bins(exact, bins, num_bins).to(values.dtype), pack_bits(bins, bits))
 
 
 def dequantize_bins(messages: torch.Tensor, size: int, bits: int, dtype: torch.dtype) -> torch.Tensor:
@@ -76,7 +76,7 @@ def dequantize_bins(messages: torch.Tensor, size: int, bits: int, dtype: torch.d
     return means.gather(1, bins.long())
 
 
-def _means(values: torch.Tensor, bins: torch.Tensor, num_bins: int) -> torch.Tensor:
+def _average_bins(values: torch.Tensor, bins: torch.Tensor, num_bins: int) -> torch.Tensor:
     """Return the mean of the values in each bin; 0 for an empty bin."""
     sums = values.new_zeros(num_bins)
     counts = values.new_zeros(num_bins)

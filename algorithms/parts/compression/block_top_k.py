@@ -91,91 +91,95 @@ class BlockTopK(PerTensor):
         """Return a message: the selected values, then the low 8 bits of their indices, then the high 4 bits."""
         blocks = self._blocks(piece)
         if self.dct:
-            blocks = _dct(blocks.shape[-2], piece) @ blocks @ _dct(blocks.shape[-1], piece).T
+            blocks = _make_dct(blocks.shape[-2], piece) @ blocks @ _make_dct(blocks.shape[-1], piece).T
         rows = blocks.reshape(-1, blocks.shape[-2] * blocks.shape[-1])  # (blocks, entries)
-        indices = rows.abs().topk(self._kept(piece)[1], sorted=False).indices
+        indices = rows.abs().topk(self._count_sent(piece)[1], sorted=False).indices
         values, indices = rows.gather(1, indices).view(-1), indices.view(-1)
         sent = values.view(torch.uint8) if self.bits is None else quantize_to_bins(values, self.bits)
         return torch.cat([sent, (indices & 255).to(torch.uint8), pack_bits(indices >> 8, 4)])
 
     @override
-    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        return self._mean(message[None], like)
+    def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        return self._mean(message[None], template)
 
     @override
-    def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        values, indices = self._entries(messages, like)
-        shape = self._blocks(like).shape
-        values = values.to(find_sum_dtype(like.dtype))
-        rows = like.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
+    def _mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        values, indices = self._read_entries(messages, template)
+        shape = self._blocks(template).shape
+        values = values.to(find_sum_dtype(template.dtype))
+        rows = template.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
         if len(messages) > 1:
-            senders = len(messages) if self.mean_over == "workers" else _sums(torch.ones_like(values), indices, rows)
-            values = _sums(values, indices, rows) / senders
-        blocks = rows.scatter_(1, indices, values.to(like.dtype)).view(shape)
+            senders = (
+                len(messages) if self.mean_over == "workers" else _sum_by_index(torch.ones_like(values), indices, rows)
+            )
+            values = _sum_by_index(values, indices, rows) / senders
+        blocks = rows.scatter_(1, indices, values.to(template.dtype)).view(shape)
         if self.dct:
-            blocks = _dct(shape[-2], like).T @ blocks @ _dct(shape[-1], like)
-        return blocks.transpose(1, 2).reshape(like.shape)
+            blocks = _make_dct(shape[-2], template).T @ blocks @ _make_dct(shape[-1], template)
+        return blocks.transpose(1, 2).reshape(template.shape)
 
-    def _entries(self, messages: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    def _read_entries(self, messages: torch.Tensor, template: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the values and the indices in messages, each of shape (blocks, senders * k)."""
-        num_blocks, k = self._kept(like)
-        sent, low, high = messages.split(self._sizes(like), dim=1)
+        num_blocks, k = self._count_sent(template)
+        sent, low, high = messages.split(self._sizes(template), dim=1)
         size = num_blocks * k
         values = (
-            viewed_rows(sent, like.dtype) if self.bits is None else dequantize_bins(sent, size, self.bits, like.dtype)
+            viewed_rows(sent, template.dtype)
+            if self.bits is None
+            else dequantize_bins(sent, size, self.bits, template.dtype)
         )
         indices = unpacked_rows(high, 4, size).long() << 8 | low
 
-        def by_block(entries: torch.Tensor) -> torch.Tensor:
+        def group_by_block(entries: torch.Tensor) -> torch.Tensor:
             return entries.view(-1, num_blocks, k).transpose(0, 1).reshape(num_blocks, -1)
 
-        return by_block(values), by_block(indices)
+        return group_by_block(values), group_by_block(indices)
 
-    def _grid(self, piece: torch.Tensor) -> tuple[int, int, int, int]:
+    def _find_grid(self, piece: torch.Tensor) -> tuple[int, int, int, int]:
         """Return (blocks down the tensor, rows per block, blocks across the tensor, columns per block)."""
         height = len(piece) if piece.shape[1:].numel() > 1 else 1  # a single column is a vector too
         width = piece.numel() // height
         is_long = height == 1 and not (self.dct or self.same_fraction)
-        rows = _side(height, self.block_size)
-        columns = _side(width, self.block_size ** (2 if is_long else 1))
+        rows = _find_block_side(height, self.block_size)
+        columns = _find_block_side(width, self.block_size ** (2 if is_long else 1))
         return height // rows, rows, width // columns, columns
 
     def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
         """Return a view of shape (blocks down, blocks across, rows of a block, columns of a block)."""
-        down, rows, across, columns = self._grid(piece)
+        down, rows, across, columns = self._find_grid(piece)
         return piece.view(down, rows, across, columns).transpose(1, 2)
 
-    def _kept(self, piece: torch.Tensor) -> tuple[int, int]:
+    def _count_sent(self, piece: torch.Tensor) -> tuple[int, int]:
         """Return the number of blocks, and the number of entries that are sent from each block."""
-        down, rows, across, columns = self._grid(piece)
+        down, rows, across, columns = self._find_grid(piece)
         k = max(1, round(self.k * rows * columns / self.block_size**2)) if self.same_fraction else self.k
         return down * across, min(k, rows * columns)
 
     def _sizes(self, piece: torch.Tensor) -> list[int]:
         """Return the sizes in bytes of the three parts of a message."""
-        size = math.prod(self._kept(piece))
+        size = math.prod(self._count_sent(piece))
         values = size * piece.element_size() if self.bits is None else quantized_bytes(size, self.bits, piece.dtype)
         return [values, size, -(-size // 2)]
 
 
 @cache
-def _side(length: int, most: int) -> int:
+def _find_block_side(length: int, most: int) -> int:
     """Return the side of a block: the largest divisor of a length that does not exceed a limit.
 
-    >>> _side(128, 64), _side(100, 64), _side(10, 64)
+    >>> _find_block_side(128, 64), _find_block_side(100, 64), _find_block_side(10, 64)
     (64, 50, 10)
     """
     return max(side for side in range(1, most + 1) if length % side == 0)
 
 
-def _dct(size: int, like: torch.Tensor) -> torch.Tensor:
+def _make_dct(size: int, template: torch.Tensor) -> torch.Tensor:
     """Return the matrix of the orthonormal DCT-II, with one frequency in each row."""
-    index = torch.arange(size, dtype=find_sum_dtype(like.dtype), device=like.device)
+    index = torch.arange(size, dtype=find_sum_dtype(template.dtype), device=template.device)
     matrix = torch.outer(index * (math.pi / size), index + 0.5).cos_()
-    return torch.nn.functional.normalize(matrix, dim=1).to(like.dtype)
+    return torch.nn.functional.normalize(matrix, dim=1).to(template.dtype)
 
 
-def _sums(values: torch.Tensor, indices: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
+def _sum_by_index(values: torch.Tensor, indices: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
     """Return for each value the sum of all values in its row that have the same index, added in a fixed order."""
     total = torch.zeros_like(rows, dtype=values.dtype)
     if total.is_cuda:  # on a GPU `scatter_add_` uses atomics, so workers would round differently

@@ -67,12 +67,12 @@ class InBuckets(Averaging):
     @override
     @inner_work
     def average_(self, vector: torch.Tensor) -> None:
-        for averaging, bucket in self._buckets(vector):
+        for averaging, bucket in self._split_into_buckets(vector):
             averaging.average_(bucket)
 
     @override
     def begin(self, vector: torch.Tensor) -> Callable[[], None]:
-        in_flight = [averaging.begin(bucket) for averaging, bucket in self._buckets(vector)]
+        in_flight = [averaging.begin(bucket) for averaging, bucket in self._split_into_buckets(vector)]
 
         def finish() -> None:
             for finish_bucket in in_flight:
@@ -89,5 +89,5 @@ class InBuckets(Averaging):
         for averaging, saved in zip(self._averagings, state, strict=True):
             averaging.load_state_dict(saved)
 
-    def _buckets(self, vector: torch.Tensor) -> list[tuple[CollectiveAveraging, torch.Tensor]]:
+    def _split_into_buckets(self, vector: torch.Tensor) -> list[tuple[CollectiveAveraging, torch.Tensor]]:
         return list(zip(self._averagings, vector.split(self._sizes), strict=True)) if self._sizes else []

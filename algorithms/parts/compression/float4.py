@@ -57,19 +57,21 @@ class Float4(Piecewise):
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the exponent of each block, then the index of each element among the 15 levels."""
         blocks = self._blocks(piece)
-        levels = _levels(piece)
+        levels = _make_levels(piece)
         largest = blocks.abs().amax(dim=1).float()
         # Rounds to the nearest power of two: 1.5 is midway between 1 and 2.
         nearest = (largest * (4 / 3)).log2().floor()
         exponents = (nearest + _BIAS).nan_to_num(255).clamp(1, 255).to(torch.uint8)
-        codes = torch.bucketize(blocks / _scales(exponents, piece), (levels[1:] + levels[:-1]) / 2, out_int32=True)
+        codes = torch.bucketize(
+            blocks / _decode_scales(exponents, piece), (levels[1:] + levels[:-1]) / 2, out_int32=True
+        )
         return join_bytes(exponents, pack_bits(codes.view(-1)[: len(piece)], 4))
 
     @override
-    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        exponents, codes = message.tensor_split([self._num_blocks(like)])
-        values = _levels(like).index_select(0, unpack_bits(codes, 4, len(like)).int())
-        return self._blocks(values).mul_(_scales(exponents, like)).view(-1)[: len(like)]
+    def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        exponents, codes = message.tensor_split([self._num_blocks(template)])
+        values = _make_levels(template).index_select(0, unpack_bits(codes, 4, len(template)).int())
+        return self._blocks(values).mul_(_decode_scales(exponents, template)).view(-1)[: len(template)]
 
     @override
     def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
@@ -91,7 +93,7 @@ class Float4(Piecewise):
     def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
         """Reshape a piece to one block per row, padding the last block with zeros."""
         size = min(self.block_size, len(piece))
-        return _padded(piece, self._num_blocks(piece) * size).view(-1, size)
+        return _pad_to(piece, self._num_blocks(piece) * size).view(-1, size)
 
 
 class MeanOfSlices(CollectiveAveraging):
@@ -114,7 +116,7 @@ class MeanOfSlices(CollectiveAveraging):
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         template = vector[: self._slice[0]]
-        sent = self._sender.encode(_padded(vector, self._num_workers * len(template)))
+        sent = self._sender.encode(_pad_to(vector, self._num_workers * len(template)))
         received = torch.empty_like(sent)
         yield dist.all_to_all_single(received, sent, group=self._group, async_op=async_op)
         messages = received.view(self._num_workers, -1)
@@ -126,16 +128,16 @@ class MeanOfSlices(CollectiveAveraging):
             part.copy_(self._compressor._decode(message, template)[: len(part)])
 
 
-def _levels(like: torch.Tensor) -> torch.Tensor:
+def _make_levels(template: torch.Tensor) -> torch.Tensor:
     """Return -1, -1/2, ..., -1/64, 0, 1/64, ..., 1."""
-    index = torch.arange(-_POWERS, _POWERS + 1, dtype=like.dtype, device=like.device)
+    index = torch.arange(-_POWERS, _POWERS + 1, dtype=template.dtype, device=template.device)
     return index.sign() * (index.abs() - _POWERS).exp2()
 
 
-def _scales(exponents: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+def _decode_scales(exponents: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
     """Return the largest level of each block, shape (blocks, 1)."""
-    return (exponents.float() - _BIAS).exp2().to(like.dtype)[:, None]
+    return (exponents.float() - _BIAS).exp2().to(template.dtype)[:, None]
 
 
-def _padded(vector: torch.Tensor, size: int) -> torch.Tensor:
+def _pad_to(vector: torch.Tensor, size: int) -> torch.Tensor:
     return vector if len(vector) == size else pad(vector, (0, size - len(vector)))

@@ -41,18 +41,18 @@ class Piecewise(LossyCompressor):
         """Return the message of a piece."""
 
     @abstractmethod
-    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        """Decode a piece from its message, in the shape of `like`."""
+    def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        """Decode a piece from its message, in the shape of `template`."""
 
-    def _add_(self, total: torch.Tensor, message: torch.Tensor, like: torch.Tensor, alpha: int = 1) -> None:
+    def _add_(self, total: torch.Tensor, message: torch.Tensor, template: torch.Tensor, alpha: int = 1) -> None:
         """Add `alpha` times the decoded message to `total`, whose dtype may be wider than `like.dtype`."""
-        total.add_(self._decode(message, like), alpha=alpha)
+        total.add_(self._decode(message, template), alpha=alpha)
 
-    def _mean(self, messages: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
+    def _mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
         """Decode messages of shape (workers, bytes) and return their mean, summed in at least float32."""
-        total = torch.zeros_like(like, dtype=find_sum_dtype(like.dtype))
+        total = torch.zeros_like(template, dtype=find_sum_dtype(template.dtype))
         for message in messages:
-            self._add_(total, message, like)
+            self._add_(total, message, template)
         return total.div_(len(messages))
 
     def _is_whole(self, size: int, group: dist.ProcessGroup | None = None) -> bool:
@@ -77,14 +77,14 @@ class Piecewise(LossyCompressor):
     def num_bytes(self, vector: torch.Tensor) -> int:
         if self._is_whole(len(vector)):
             return self._num_bytes(vector)
-        return sum(map(self._num_bytes, _views(vector, self._pieces(len(vector)))))
+        return sum(map(self._num_bytes, _view_pieces(vector, self._pieces(len(vector)))))
 
     @override
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         if self._is_whole(len(vector)):
             return self._encode(vector, generator)
-        pieces = _views(vector, self._pieces(len(vector)))
-        return _joined([self._of_pieces._encode(piece, generator) for piece in pieces], vector)
+        pieces = _view_pieces(vector, self._pieces(len(vector)))
+        return _join_messages([self._of_pieces._encode(piece, generator) for piece in pieces], vector)
 
     @override
     def _encode_as_declared(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
@@ -98,11 +98,13 @@ class Piecewise(LossyCompressor):
             return self._decode(message, like)
         return self._decode_pieces(message, like, self._pieces(len(like)))
 
-    def _decode_pieces(self, message: torch.Tensor, like: torch.Tensor, shapes: Sequence[torch.Size]) -> torch.Tensor:
+    def _decode_pieces(
+        self, message: torch.Tensor, template: torch.Tensor, shapes: Sequence[torch.Size]
+    ) -> torch.Tensor:
         """Decode the joined messages of pieces with these shapes."""
-        vector = torch.empty_like(like)
-        pieces = _views(vector, shapes)
-        for piece, part in zip(pieces, _parts(self, message, pieces), strict=True):
+        vector = torch.empty_like(template)
+        pieces = _view_pieces(vector, shapes)
+        for piece, part in zip(pieces, _split_messages(self, message, pieces), strict=True):
             piece.copy_(self._of_pieces._decode(part, piece))
         return vector
 
@@ -176,11 +178,11 @@ class PieceSender(Sender):
             return super().encode(vector)
         corrected = vector if self.feedback is None else self.feedback.add_(vector)
         messages = []
-        for piece in _views(corrected, compressor._pieces(len(vector)) if shapes is None else shapes):
+        for piece in _view_pieces(corrected, compressor._pieces(len(vector)) if shapes is None else shapes):
             messages.append(compressor._of_pieces._encode(piece, self._generator))
             if self.feedback is not None:
                 compressor._of_pieces._add_(piece, messages[-1], piece, alpha=-1)
-        return _joined(messages, vector)
+        return _join_messages(messages, vector)
 
     @override
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
@@ -215,8 +217,8 @@ class MeanOfPieces(CollectiveAveraging):
         message = self._sender.encode(vector)
         messages = message.new_empty(dist.get_world_size(self._group), len(message))
         yield dist.all_gather(list(messages), message, group=self._group, async_op=async_op)
-        pieces = _views(vector, self._pieces)
-        for piece, part in zip(pieces, _parts(self._compressor, messages, pieces), strict=True):
+        pieces = _view_pieces(vector, self._pieces)
+        for piece, part in zip(pieces, _split_messages(self._compressor, messages, pieces), strict=True):
             piece.copy_(self._compressor._mean(part, piece))
 
 
@@ -226,17 +228,17 @@ def _has_own_messages(compressor: Piecewise) -> bool:
     return any(getattr(type(compressor), name) is not getattr(Piecewise, name) for name in names)
 
 
-def _views(vector: torch.Tensor, shapes: Sequence[torch.Size]) -> list[torch.Tensor]:
+def _view_pieces(vector: torch.Tensor, shapes: Sequence[torch.Size]) -> list[torch.Tensor]:
     """Return views of a vector's pieces in their shapes, leaving out empty pieces."""
     shapes = [shape for shape in shapes if prod(shape)]
     parts = vector.split([prod(shape) for shape in shapes]) if shapes else ()
     return [part.view(shape) for part, shape in zip(parts, shapes, strict=True)]
 
 
-def _parts(compressor: Piecewise, message: torch.Tensor, pieces: list[torch.Tensor]) -> Sequence[torch.Tensor]:
+def _split_messages(compressor: Piecewise, message: torch.Tensor, pieces: list[torch.Tensor]) -> Sequence[torch.Tensor]:
     """Split messages along their last dimension into one message per piece."""
     return message.split([compressor._num_bytes(piece) for piece in pieces], dim=-1) if pieces else ()
 
 
-def _joined(messages: list[torch.Tensor], vector: torch.Tensor) -> torch.Tensor:
+def _join_messages(messages: list[torch.Tensor], vector: torch.Tensor) -> torch.Tensor:
     return torch.cat(messages) if messages else vector.new_empty(0, dtype=torch.uint8)

@@ -57,7 +57,7 @@ class PowerSGD(Compression):
 
     def is_smaller(self, shape: Sequence[int]) -> bool:
         """Return whether the factors of a parameter are smaller than the parameter."""
-        rows, columns = _matrix(shape)
+        rows, columns = _find_matrix_shape(shape)
         return self.matrix_rank * (rows + columns) < rows * columns
 
 
@@ -81,26 +81,26 @@ class MeanOfMatrices(CollectiveAveraging):
         self._compression = compression
         self._generator = torch.Generator().manual_seed(worker.seed)  # all workers draw the same Q
         self.feedback = ErrorFeedback() if compression.error_feedback else None
-        self._shapes = [_matrix(shape) for shape in shapes]
+        self._shapes = [_find_matrix_shape(shape) for shape in shapes]
         self._in_factors = [compression.is_smaller(shape) for shape in shapes]
         self._q: list[torch.Tensor] = []
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         corrected = vector if self.feedback is None else self.feedback.corrected(vector)
-        wholes, matrices = self._parts(corrected)
+        wholes, matrices = self._split_vector(corrected)
         first_parts = [*wholes, *map(torch.mm, matrices, self._start(matrices))]
-        total = _flat(first_parts)
+        total = _concatenate(first_parts)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
-        means = self._means(total, first_parts)
+        means = self._split_into_means(total, first_parts)
         p = [torch.linalg.qr(mean.to(find_sum_dtype(mean.dtype))).Q.to(mean.dtype) for mean in means[len(wholes) :]]
         local_q = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
             self.feedback.record(corrected, self._joined(wholes, p, local_q))
         if local_q:
-            total = _flat(local_q)
+            total = _concatenate(local_q)
             dist.all_reduce(total, group=self._group)
-            self._q = self._means(total, local_q)
+            self._q = self._split_into_means(total, local_q)
         vector.copy_(self._joined(means[: len(wholes)], p, self._q))
 
     def _start(self, matrices: list[torch.Tensor]) -> list[torch.Tensor]:
@@ -110,7 +110,7 @@ class MeanOfMatrices(CollectiveAveraging):
         sizes = [(matrix.shape[1], self._compression.matrix_rank) for matrix in matrices]
         return [torch.randn(size, generator=self._generator).to(matrices[0]) for size in sizes]
 
-    def _parts(self, vector: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
+    def _split_vector(self, vector: torch.Tensor) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
         """Return two lists of views: the tensors that are sent uncompressed, and the tensors that are factorized."""
         parts = vector.split([rows * columns for rows, columns in self._shapes])
         views = [part.view(shape) for part, shape in zip(parts, self._shapes, strict=True)]
@@ -125,21 +125,21 @@ class MeanOfMatrices(CollectiveAveraging):
             [next(products if is_factorized else uncompressed).reshape(-1) for is_factorized in self._in_factors]
         )
 
-    def _means(self, total: torch.Tensor, parts: list[torch.Tensor]) -> list[torch.Tensor]:
+    def _split_into_means(self, total: torch.Tensor, parts: list[torch.Tensor]) -> list[torch.Tensor]:
         """Turn the sum of all workers' flattened tensors into the mean of each, in place."""
         total /= dist.get_world_size(self._group)
         split = total.split([part.numel() for part in parts])
         return [mean.view(part.shape) for mean, part in zip(split, parts, strict=True)]
 
 
-def _flat(parts: list[torch.Tensor]) -> torch.Tensor:
+def _concatenate(parts: list[torch.Tensor]) -> torch.Tensor:
     return torch.cat([part.reshape(-1) for part in parts])
 
 
-def _matrix(shape: Sequence[int]) -> tuple[int, int]:
+def _find_matrix_shape(shape: Sequence[int]) -> tuple[int, int]:
     """Return the shape (n, m) of a parameter that is flattened to a matrix.
 
-    >>> _matrix((8, 3, 5, 5)), _matrix((7,)), _matrix(())
+    >>> _find_matrix_shape((8, 3, 5, 5)), _find_matrix_shape((7,)), _find_matrix_shape(())
     ((8, 75), (7, 1), (1, 1))
     """
     return prod(shape[:1]), prod(shape[1:])

@@ -78,9 +78,9 @@ class Sign(Piecewise):
         return join_bytes(piece.abs().mean().view(1), pack_bits(piece >= 0, 1))
 
     @override
-    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        scale, signs = split_bytes(message, like.element_size())
-        return (2 * unpack_bits(signs, 1, len(like)).to(like.dtype) - 1) * scale.view(like.dtype)
+    def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        scale, signs = split_bytes(message, template.element_size())
+        return (2 * unpack_bits(signs, 1, len(template)).to(template.dtype) - 1) * scale.view(template.dtype)
 
 
 @dataclass(frozen=True)
@@ -112,19 +112,19 @@ class QSGD(Piecewise):
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return a message: the norm, then the levels, shifted to be positive."""
         norm = piece.norm()
-        chance = self._uniform(piece, generator)
+        chance = self._draw_uniform(piece, generator)
         exact = piece.abs() * (self._levels / norm.clamp_min(torch.finfo(piece.dtype).tiny))
         # Rounding errors could push a value past the last level.
         level = (exact + chance).floor().clamp_max(self._levels)
         return join_bytes(norm.view(1), pack_bits(level * piece.sign() + self._levels, self.bits))
 
     @override
-    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        norm, codes = split_bytes(message, like.element_size())
-        level = unpack_bits(codes, self.bits, len(like)).to(like.dtype) - self._levels
-        coarseness = math.sqrt(len(like)) / self._levels
+    def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        norm, codes = split_bytes(message, template.element_size())
+        level = unpack_bits(codes, self.bits, len(template)).to(template.dtype) - self._levels
+        coarseness = math.sqrt(len(template)) / self._levels
         tau = 1 if self.unbiased else 1 + min(coarseness**2, coarseness)
-        return level * (norm.view(like.dtype) / (self._levels * tau))
+        return level * (norm.view(template.dtype) / (self._levels * tau))
 
     @property
     def _levels(self) -> int:
@@ -135,16 +135,16 @@ class QSGD(Piecewise):
     def _of_pieces(self) -> Piecewise:
         return _QSGDOfPieces(self.error_feedback, self.bits, self.unbiased)
 
-    def _uniform(self, like: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+    def _draw_uniform(self, template: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return random numbers in [0, 1). They are drawn on the host, so that they are the same on every device."""
-        return move_to_device(torch.rand(len(like), generator=generator, dtype=like.dtype), like.device)
+        return move_to_device(torch.rand(len(template), generator=generator, dtype=template.dtype), template.device)
 
 
 class _QSGDOfPieces(QSGD):
     """QSGD that draws its random numbers on the device, because the host would take seconds for a large model."""
 
     @override
-    def _uniform(self, like: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        if like.device != generator.device:
-            generator = torch.Generator(like.device).manual_seed(int(torch.randint(2**62, (), generator=generator)))
-        return torch.rand(len(like), generator=generator, dtype=like.dtype, device=like.device)
+    def _draw_uniform(self, template: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
+        if template.device != generator.device:
+            generator = torch.Generator(template.device).manual_seed(int(torch.randint(2**62, (), generator=generator)))
+        return torch.rand(len(template), generator=generator, dtype=template.dtype, device=template.device)

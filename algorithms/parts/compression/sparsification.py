@@ -36,20 +36,20 @@ class _Sparse(Piecewise):
     fraction: Fraction
 
     @abstractmethod
-    def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    def _read_entries(self, message: torch.Tensor, template: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the indices and the values in a message."""
 
     @override
-    def _decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
-        indices, values = self._entries(message, like)
-        return torch.zeros_like(like).index_copy_(0, indices, values)
+    def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+        indices, values = self._read_entries(message, template)
+        return torch.zeros_like(template).index_copy_(0, indices, values)
 
     @override
-    def _add_(self, total: torch.Tensor, message: torch.Tensor, like: torch.Tensor, alpha: int = 1) -> None:
-        indices, values = self._entries(message, like)
+    def _add_(self, total: torch.Tensor, message: torch.Tensor, template: torch.Tensor, alpha: int = 1) -> None:
+        indices, values = self._read_entries(message, template)
         total.index_add_(0, indices, values.to(total.dtype), alpha=alpha)
 
-    def _kept(self, piece: torch.Tensor) -> int:
+    def _count_sent(self, piece: torch.Tensor) -> int:
         return max(1, round(self.fraction * len(piece)))
 
 
@@ -59,18 +59,18 @@ class TopK(_Sparse):
 
     @override
     def _num_bytes(self, piece: torch.Tensor) -> int:
-        return self._kept(piece) * (piece.element_size() + 4)
+        return self._count_sent(piece) * (piece.element_size() + 4)
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return a message: the selected values, then their indices."""
-        indices = piece.abs().topk(self._kept(piece), sorted=False).indices
+        indices = piece.abs().topk(self._count_sent(piece), sorted=False).indices
         return join_bytes(piece[indices], indices.to(torch.int32))
 
     @override
-    def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        values, indices = split_bytes(message, self._kept(like) * like.element_size())
-        return indices.view(torch.int32).long(), values.view(like.dtype)
+    def _read_entries(self, message: torch.Tensor, template: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        values, indices = split_bytes(message, self._count_sent(template) * template.element_size())
+        return indices.view(torch.int32).long(), values.view(template.dtype)
 
 
 @dataclass(frozen=True)
@@ -99,7 +99,7 @@ class RandomK(_Sparse):
 
     @override
     def _num_bytes(self, piece: torch.Tensor) -> int:
-        return self._kept(piece) * piece.element_size() + SEED_BYTES
+        return self._count_sent(piece) * piece.element_size() + SEED_BYTES
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
@@ -111,14 +111,14 @@ class RandomK(_Sparse):
         return join_bytes(values, seed.to(values.device))
 
     @override
-    def _entries(self, message: torch.Tensor, like: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    def _read_entries(self, message: torch.Tensor, template: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         values, seed = split_bytes(message, len(message) - SEED_BYTES)
-        return self._indices(seed.view(torch.int64), like), values.view(like.dtype)
+        return self._indices(seed.view(torch.int64), template), values.view(template.dtype)
 
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
         # a fake tensor has no value to use as a seed
         generator = torch.Generator().manual_seed(int(seed) if type(seed) is torch.Tensor else 0)
-        return torch.randperm(len(vector), generator=generator)[: self._kept(vector)].to(vector.device)
+        return torch.randperm(len(vector), generator=generator)[: self._count_sent(vector)].to(vector.device)
 
 
 class _EvenlySpaced(RandomK):
@@ -127,5 +127,5 @@ class _EvenlySpaced(RandomK):
     @override
     def _indices(self, seed: torch.Tensor, vector: torch.Tensor) -> torch.Tensor:
         size = len(vector)
-        count = self._kept(vector)
+        count = self._count_sent(vector)
         return (torch.arange(count, device=vector.device) * size // count + seed.to(vector.device)) % size

@@ -26,7 +26,7 @@ def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
     """Compute the attention of this rank's queries, which are one chunk, to the keys of all ranks."""
     call = call.prepared()
     size = group.size()
-    query, key, value = (_Exchange.apply(_divisible(tensor, size), group, _HEADS, _POSITIONS) for tensor in call[:3])
+    query, key, value = (_Exchange.apply(_repeat_heads(tensor, size), group, _HEADS, _POSITIONS) for tensor in call[:3])
     mask = call.attn_mask
     if mask is not None and mask.shape[_HEADS] > 1:
         mask = mask.chunk(size, _HEADS)[group.rank()]
@@ -34,12 +34,12 @@ def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
     return _Exchange.apply(output, group, _POSITIONS, _HEADS)
 
 
-def _divisible(tensor: Tensor, size: int) -> Tensor:
+def _repeat_heads(tensor: Tensor, size: int) -> Tensor:
     repeats = lcm(tensor.shape[_HEADS], size) // tensor.shape[_HEADS]
     return tensor.repeat_interleave(repeats, _HEADS) if repeats > 1 else tensor
 
 
-def _exchanged(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:
+def _exchange(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:
     """Run an all-to-all that splits a tensor along dimension `cut`, and concatenates the parts along `joined`.
 
     In memory the result has positions before heads, like the inputs and outputs of a linear layer.
@@ -58,9 +58,9 @@ class _Exchange(torch.autograd.Function):
     def forward(ctx: Any, tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:
         ctx.back = group, joined, cut
         # Autograd forbids in-place writes to a view that is created here.
-        return _exchanged(tensor, group, cut, joined).detach()
+        return _exchange(tensor, group, cut, joined).detach()
 
     @staticmethod
     @override
     def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor, None, None, None]:
-        return _exchanged(gradient, *ctx.back), None, None, None
+        return _exchange(gradient, *ctx.back), None, None, None

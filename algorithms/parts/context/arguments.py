@@ -42,11 +42,11 @@ def cut_arguments(arguments: Arguments, chunks: Chunks, length: int) -> Argument
             return tensor
         return chunks.cut(tensor, 1 if 1 in dims and not is_table else dims[0])
 
-    def of_keyword(name: str, value: Any) -> Any:
+    def cut_keyword(name: str, value: Any) -> Any:
         return value if "mask" in name else tree_map_only(Tensor, cut, value)
 
     args, kwargs = arguments
-    return tree_map_only(Tensor, cut, args), {name: of_keyword(name, value) for name, value in kwargs.items()}
+    return tree_map_only(Tensor, cut, args), {name: cut_keyword(name, value) for name, value in kwargs.items()}
 
 
 def hidden_of(output: Any) -> Any:

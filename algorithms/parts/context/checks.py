@@ -55,7 +55,7 @@ def check_context(
         plan = context_plan(problem)
         if not is_built_in(problem):
             _check_trace(problem, field)
-        sizes = _known_sizes(problem) if problem.is_fake or is_built_in(problem) else find_sizes(problem, chunks)
+        sizes = _read_sizes(problem) if problem.is_fake or is_built_in(problem) else find_sizes(problem, chunks)
     except ContextRefused as error:
         refuse_context(error.needs, error.fix, field)
     if sizes is not None:
@@ -71,7 +71,7 @@ def check_context(
     return notes + ([] if plan.cuts_tokens else [f"{partly_split} (docs/guides/splitting.md)"])
 
 
-def _known_sizes(problem: Any) -> Sizes:
+def _read_sizes(problem: Any) -> Sizes:
     config = getattr(shapes_of(problem), "config", None)
     text_config = config.get_text_config() if config is not None and hasattr(config, "get_text_config") else None
     heads = (

@@ -67,10 +67,10 @@ class _Join(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, own: Tensor, chunks: Chunks, group: dist.ProcessGroup) -> Tensor:
+    def forward(ctx: Any, local: Tensor, chunks: Chunks, group: dist.ProcessGroup) -> Tensor:
         ctx.chunks = chunks
-        gathered = own.new_empty(chunks.size * len(own), *own.shape[1:])
-        dist.all_gather_single(gathered, own.contiguous(), group)
+        gathered = local.new_empty(chunks.size * len(local), *local.shape[1:])
+        dist.all_gather_single(gathered, local.contiguous(), group)
         parts: dict[int, Tensor] = {}
         for rank, received in enumerate(gathered.chunk(chunks.size)):
             parts.update(zip(chunks.numbers(rank), received.chunk(len(chunks.numbers()), 1), strict=True))

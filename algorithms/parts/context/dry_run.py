@@ -74,7 +74,7 @@ class _DryRun:
         self.heads = set[int]()
 
     def block(self, name: str, module: nn.Module, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        hidden = self._input(name, args[0] if args else None)
+        hidden = self._resolve_input(name, args[0] if args else None)
         self._name = name
         self.length = hidden.shape[1]
         output = with_attention(self._record, forward, hidden.clone(), *args[1:], **kwargs)
@@ -82,7 +82,7 @@ class _DryRun:
         if not isinstance(whole, Tensor) or whole.shape[:2] != hidden.shape[:2]:
             refuse_context(f"blocks that return a tensor with the positions of their input, and {name} does not")
         if self.length % self._chunks.count == 0:  # otherwise the caller refuses this sequence length
-            local = self._again(module, forward, hidden, (args[1:], kwargs))
+            local = self._run_split(module, forward, hidden, (args[1:], kwargs))
             self._compare(local, self._chunks.cut(whole), "mixes positions outside of attention")
         self._recorded.clear()
         if name == self._names[-1]:
@@ -91,23 +91,23 @@ class _DryRun:
         self._passed = torch.full_like(whole, torch.nan), whole
         return with_hidden(output, self._passed[0])
 
-    def _input(self, name: str, given: Any) -> Tensor:
-        if not isinstance(given, Tensor) or given.dim() < 3:
+    def _resolve_input(self, name: str, argument: Any) -> Tensor:
+        if not isinstance(argument, Tensor) or argument.dim() < 3:
             shape = "(batch, positions, width)"
             refuse_context(f"blocks whose first argument has the shape {shape}, and that of {name} has not")
         if name == self._names[0] and self._passed is None:
-            return given
-        if self._passed is None or given is not self._passed[0]:
+            return argument
+        if self._passed is None or argument is not self._passed[0]:
             fix = "move what lies between them into a block"
             refuse_context(f"each block to get the output of the one before it, and {name} does not", fix)
         return self._passed[1]
 
-    def _again(self, module: nn.Module, forward: Callable[..., Any], hidden: Tensor, others: Any) -> Any:
+    def _run_split(self, module: nn.Module, forward: Callable[..., Any], hidden: Tensor, arguments: Any) -> Any:
         originals = {child: getattr(child, POSITIONS) for child in find_positioned_modules(module.modules())}
         for child in originals:
             vars(child)[POSITIONS] = self._chunks.positions
         try:
-            args, kwargs = cut_arguments(others, self._chunks, self.length)
+            args, kwargs = cut_arguments(arguments, self._chunks, self.length)
             return hidden_of(with_attention(self._replay, forward, self._chunks.cut(hidden), *args, **kwargs))
         except torch.OutOfMemoryError:
             raise
@@ -140,7 +140,7 @@ class _DryRun:
             self._compare(local, self._chunks.cut(full, 2), "encodes or mixes positions before attention")
         return self._chunks.cut(output.transpose(1, 2)).transpose(1, 2)
 
-    def _compare(self, found: Tensor, expected: Tensor, fault: str) -> None:
+    def _compare(self, actual: Tensor, expected: Tensor, fault: str) -> None:
         tolerance = max(1e-5, torch.finfo(expected.dtype).eps ** 0.5)
-        if found.shape != expected.shape or not (found - expected).norm() <= tolerance * expected.norm():
+        if actual.shape != expected.shape or not (actual - expected).norm() <= tolerance * expected.norm():
             refuse_context(f"blocks that treat each position by itself, and {self._name} {fault}", _POSITIONS)

@@ -37,74 +37,89 @@ def kernel_for(call: Call) -> Kernel:
     query = call.query
     size = call.query.shape[-1]
     if query.device.type == "cpu" and (not call.dropout_p or isinstance(query, FakeTensor)):
-        return Kernel(_cpu, _cpu_backward)
+        return Kernel(_run_cpu, _run_cpu_backward)
     if query.is_cuda and size % 8 == 0:
         is_recent = torch.cuda.get_device_capability(query.device)[0] >= 8
         if is_recent and query.itemsize == 2 and size <= 192 and call.attn_mask is None:
-            return Kernel(_flash, _flash_backward)
+            return Kernel(_run_flash, _run_flash_backward)
         has_dtype = query.dtype == torch.float32 or (is_recent and query.itemsize == 2)
         if has_dtype and (call.attn_mask is None or query.shape[2] % _ALIGNED == 0):
-            return Kernel(_efficient, _efficient_backward)
-    return Kernel(_formula, _formula_backward)
+            return Kernel(_run_efficient, _run_efficient_backward)
+    return Kernel(_run_formula, _run_formula_backward)
 
 
-def _cpu(call: Call) -> Sequence[Tensor]:
+def _run_cpu(call: Call) -> Sequence[Tensor]:
     return _aten._scaled_dot_product_flash_attention_for_cpu(
         *call[:3], call.dropout_p, call.is_causal, attn_mask=call.attn_mask, scale=call.scale
     )
 
 
-def _cpu_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor) -> Sequence[Tensor]:
+def _run_cpu_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor) -> Sequence[Tensor]:
     return _aten._scaled_dot_product_flash_attention_for_cpu_backward(
         gradient, *call[:3], output, sums, call.dropout_p, call.is_causal, attn_mask=call.attn_mask, scale=call.scale
     )
 
 
-def _flash(call: Call) -> Sequence[Tensor]:
+def _run_flash(call: Call) -> Sequence[Tensor]:
     outputs = _aten._scaled_dot_product_flash_attention(*call[:3], call.dropout_p, call.is_causal, scale=call.scale)
     return *outputs[:2], *outputs[6:8]
 
 
-def _flash_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
+def _run_flash_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
     lengths = None, None, call.query.shape[2], call.key.shape[2]
     arguments = gradient, *call[:3], output, sums.contiguous(), *lengths, call.dropout_p, call.is_causal, *seeds
     return _aten._scaled_dot_product_flash_attention_backward(*arguments, scale=call.scale)
 
 
-def _efficient(call: Call) -> Sequence[Tensor]:
-    arguments = *_for_each_head(call), True, call.dropout_p, call.is_causal
+def _run_efficient(call: Call) -> Sequence[Tensor]:
+    arguments = *_expand_to_query_heads(call), True, call.dropout_p, call.is_causal
     output, sums, *seeds = _aten._scaled_dot_product_efficient_attention(*arguments, scale=call.scale)
     return output, sums[..., : output.shape[2]], *seeds
 
 
-def _efficient_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
+def _run_efficient_backward(
+    call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor
+) -> Sequence[Tensor]:
     sums = pad(sums, (0, -sums.shape[2] % _ALIGNED), value=torch.inf).contiguous()
     needs_gradient = [True, True, True, False]
-    arguments = gradient, *_for_each_head(call), output, sums, *seeds, call.dropout_p, needs_gradient, call.is_causal
-    return _of_groups(call, *_aten._scaled_dot_product_efficient_attention_backward(*arguments, scale=call.scale)[:3])
-
-
-def _formula(call: Call) -> Sequence[Tensor]:
-    scores, _, _, value = _scores(call)
-    sums = scores.logsumexp(-1).clamp(min=torch.finfo(scores.dtype).min)
-    keep_mask = torch.rand_like(scores) >= call.dropout_p if call.dropout_p else scores.new_ones((), dtype=torch.bool)
-    return _dropped((scores - sums[..., None]).exp(), keep_mask, call) @ value, sums, keep_mask
-
-
-def _formula_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, kept: Tensor) -> Sequence[Tensor]:
-    scores, query, key, value = _scores(call)
-    weights = (scores - sums[..., None]).exp()
-    gradient = gradient.to(scores.dtype)
-    weights_gradient = _dropped(gradient @ value.mT, kept, call)
-    scores_gradient = weights * (weights_gradient - (gradient * output).sum(-1, keepdim=True)) * (call.scale or 0.0)
-    return _of_groups(
-        call, scores_gradient @ key, scores_gradient.mT @ query, _dropped(weights, kept, call).mT @ gradient
+    arguments = (
+        gradient,
+        *_expand_to_query_heads(call),
+        output,
+        sums,
+        *seeds,
+        call.dropout_p,
+        needs_gradient,
+        call.is_causal,
+    )
+    return _sum_head_groups(
+        call, *_aten._scaled_dot_product_efficient_attention_backward(*arguments, scale=call.scale)[:3]
     )
 
 
-def _scores(call: Call) -> tuple[Tensor, Tensor, Tensor, Tensor]:
+def _run_formula(call: Call) -> Sequence[Tensor]:
+    scores, _, _, value = _compute_scores(call)
+    sums = scores.logsumexp(-1).clamp(min=torch.finfo(scores.dtype).min)
+    keep_mask = torch.rand_like(scores) >= call.dropout_p if call.dropout_p else scores.new_ones((), dtype=torch.bool)
+    return _apply_dropout((scores - sums[..., None]).exp(), keep_mask, call) @ value, sums, keep_mask
+
+
+def _run_formula_backward(
+    call: Call, gradient: Tensor, output: Tensor, sums: Tensor, keep_mask: Tensor
+) -> Sequence[Tensor]:
+    scores, query, key, value = _compute_scores(call)
+    weights = (scores - sums[..., None]).exp()
+    gradient = gradient.to(scores.dtype)
+    weights_gradient = _apply_dropout(gradient @ value.mT, keep_mask, call)
+    scores_gradient = weights * (weights_gradient - (gradient * output).sum(-1, keepdim=True)) * (call.scale or 0.0)
+    return _sum_head_groups(
+        call, scores_gradient @ key, scores_gradient.mT @ query, _apply_dropout(weights, keep_mask, call).mT @ gradient
+    )
+
+
+def _compute_scores(call: Call) -> tuple[Tensor, Tensor, Tensor, Tensor]:
     """Return the masked scores, and the query, key and value of each head, in float32 at least."""
-    *tensors, mask = _for_each_head(call)
+    *tensors, mask = _expand_to_query_heads(call)
     query, key, value = (tensor.to(torch.promote_types(tensor.dtype, torch.float32)) for tensor in tensors)
     scores = query @ key.mT * call.scale
     if call.is_causal:
@@ -112,11 +127,11 @@ def _scores(call: Call) -> tuple[Tensor, Tensor, Tensor, Tensor]:
     return scores if mask is None else scores + mask, query, key, value
 
 
-def _dropped(weights: Tensor, kept: Tensor, call: Call) -> Tensor:
-    return weights * kept / ((1 - call.dropout_p) or 1.0) if call.dropout_p else weights
+def _apply_dropout(weights: Tensor, keep_mask: Tensor, call: Call) -> Tensor:
+    return weights * keep_mask / ((1 - call.dropout_p) or 1.0) if call.dropout_p else weights
 
 
-def _for_each_head(call: Call) -> tuple[Any, ...]:
+def _expand_to_query_heads(call: Call) -> tuple[Any, ...]:
     """Return the query, key, value and mask of a call, with keys and values repeated for each query head."""
     query = call.query
     mask = call.attn_mask
@@ -125,6 +140,6 @@ def _for_each_head(call: Call) -> tuple[Any, ...]:
     return query, key, value, None if mask is None else mask.expand(*query.shape[:3], -1)
 
 
-def _of_groups(call: Call, of_query: Tensor, *repeated: Tensor) -> Sequence[Tensor]:
+def _sum_head_groups(call: Call, query_gradient: Tensor, *repeated: Tensor) -> Sequence[Tensor]:
     """Return a call's gradients, summing the repeated keys' and values' gradients over each group of heads."""
-    return of_query, *(gradient.unflatten(1, (call.key.shape[1], -1)).sum(2) for gradient in repeated)
+    return query_gradient, *(gradient.unflatten(1, (call.key.shape[1], -1)).sum(2) for gradient in repeated)

@@ -90,7 +90,7 @@ def context_plan(problem: Problem) -> ContextPlan:
         needs = "blocks that call torch's scaled_dot_product_attention"
         refuse_context(f"{needs}, and this model has none")
     decoder = decoder_names(model) if decoder_of(model) else None
-    names = tuple(decoder.blocks) if decoder else _blocks_around(attending, model, trace)
+    names = tuple(decoder.blocks) if decoder else _find_attending_blocks(attending, model, trace)
     for name in (
         names if problem.is_fake and hasattr(model, "base_model") else ()
     ):  # such a block needs a dry run, which fake tensors do not allow
@@ -107,7 +107,7 @@ def _is_mean_of_tokens(problem: Problem) -> bool:
     return not (problem.has_own_loss or problem.may_augment or problem.loss_terms.is_weighted)
 
 
-def _blocks_around(attending: set[str], model: nn.Module, trace: Trace) -> tuple[str, ...]:
+def _find_attending_blocks(attending: set[str], model: nn.Module, trace: Trace) -> tuple[str, ...]:
     """Return the blocks from the first to the last with attention, in the innermost list that holds all attention."""
     path = min(attending).split(".")
     ancestors = [".".join(path[:depth]) for depth in reversed(range(len(path)))]

@@ -61,11 +61,11 @@ class Ring:
         for i, row in enumerate(self.chunks.numbers()):
             for j, column in enumerate(self.chunks.numbers(source)):
                 if column <= row or not call.is_causal:
-                    mask = None if call.attn_mask is None else self._mask(call.attn_mask, row, column, queries[i])
+                    mask = None if call.attn_mask is None else self._cut_mask(call.attn_mask, row, column, queries[i])
                     is_causal = call.is_causal and column == row
                     yield i, j, Call(queries[i], keys[j], values[j], mask, call.dropout_p, is_causal, call.scale)
 
-    def _mask(self, whole: Tensor, row: int, column: int, query: Tensor) -> Tensor:
+    def _cut_mask(self, whole: Tensor, row: int, column: int, query: Tensor) -> Tensor:
         """Return the additive attention mask for one query chunk and one key chunk."""
         length = query.shape[2]
         square = whole.expand(-1, -1, *[length * self.chunks.count] * 2)
@@ -80,16 +80,16 @@ class _RingAttention(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, ring: Ring, query: Tensor, own: Tensor, mask: Tensor | None, *options: Any) -> Tensor:
-        kernel = kernel_for(Call(query, own[0], own[1], mask, *options))
-        present = own
+    def forward(ctx: Any, ring: Ring, query: Tensor, key_value: Tensor, mask: Tensor | None, *options: Any) -> Tensor:
+        kernel = kernel_for(Call(query, key_value[0], key_value[1], mask, *options))
+        present = key_value
         results: dict[int, tuple[Tensor, Tensor]] = {}  # the output and log-sum-exp of each query chunk
         states: list[list[Tensor]] = []
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
             for i, _, call in ring.calls(step, Call(query, present[0], present[1], mask, *options)):
                 output, sums, *state = kernel.forward(call)
-                results[i] = _combined(results.get(i), output, sums, call.attn_mask)
+                results[i] = _merge_results(results.get(i), output, sums, call.attn_mask)
                 states.append(state)
             present = arrival.wait() if arrival else present
         output = torch.cat([results[i][0].to(query.dtype).transpose(1, 2) for i in (0, 1)], 1)
@@ -98,7 +98,7 @@ class _RingAttention(torch.autograd.Function):
         ctx.kernel = kernel
         ctx.options = options
         ctx.state_size = len(states[0])
-        ctx.save_for_backward(query, own, mask, output, sums, *(tensor for state in states for tensor in state))
+        ctx.save_for_backward(query, key_value, mask, output, sums, *(tensor for state in states for tensor in state))
         return output
 
     @staticmethod
@@ -130,7 +130,7 @@ class _RingAttention(torch.autograd.Function):
         return None, query_gradient.to(query.dtype), trailing.wait(), None, *(None for _ in ctx.options)
 
 
-def _combined(
+def _merge_results(
     earlier: tuple[Tensor, Tensor] | None, output: Tensor, sums: Tensor, mask: Tensor | None
 ) -> tuple[Tensor, Tensor]:
     """Merge two partial attention results into one output and log-sum-exp, in at least float32."""

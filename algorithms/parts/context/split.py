@@ -63,9 +63,9 @@ class ContextSplit:
             block.forward = partial(_forward, *arguments, block.forward)
         if not cuts_tokens:
             blocks[0].register_forward_pre_hook(partial(_cut_input, self._chunks))
-            blocks[-1].register_forward_hook(partial(_joined_output, self._chunks, self._group))
+            blocks[-1].register_forward_hook(partial(_join_output, self._chunks, self._group))
         elif (decoder := decoder_of(model)) and isinstance(decoder.embeddings, LearnedPositions):
-            decoder.embeddings.positions.register_forward_pre_hook(partial(_own_positions, self._chunks))
+            decoder.embeddings.positions.register_forward_pre_hook(partial(_replace_positions, self._chunks))
 
     def run(self, passes: Callable[[Samples], None], batch: Samples) -> None:
         """Run the passes of a batch, with the inputs and the targets that this rank needs."""
@@ -116,9 +116,9 @@ def _cut_input(chunks: Chunks, _: nn.Module, args: tuple) -> tuple:
     return chunks.cut(args[0]), *args[1:]
 
 
-def _joined_output(chunks: Chunks, group: Any, _: nn.Module, args: tuple, output: Any) -> Any:
+def _join_output(chunks: Chunks, group: Any, _: nn.Module, args: tuple, output: Any) -> Any:
     return with_hidden(output, chunks.join(hidden_of(output), group))
 
 
-def _own_positions(chunks: Chunks, _: nn.Module, args: tuple) -> Tensor:
+def _replace_positions(chunks: Chunks, _: nn.Module, args: tuple) -> Tensor:
     return chunks.positions(args[0].shape[-1], args[0].device).expand_as(args[0])

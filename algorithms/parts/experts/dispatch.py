@@ -52,7 +52,7 @@ def through_split_experts(
     """Return the weighted sum of each token's expert outputs, shape (tokens, width). Other ranks hold some experts."""
     group = route.sharing
     if group is None:
-        return _Pass(module, route, *chosen.shape).through(route.hops, route.load.experts, tokens, chosen, weights)
+        return _Pass(module, route, *chosen.shape).run_hops(route.hops, route.load.experts, tokens, chosen, weights)
     count = len(tokens)
     missing = (0, 0, 0, -len(tokens) % group.size)
     if any(missing):
@@ -71,12 +71,12 @@ class _Pass(NamedTuple):
     num_tokens: int
     per_token: int
 
-    def through(
+    def run_hops(
         self,
         hops: Sequence[dist.ProcessGroup],
         experts: int,
         rows: torch.Tensor,
-        chosen: torch.Tensor,
+        choices: torch.Tensor,
         weights: torch.Tensor,
     ) -> torch.Tensor:
         """Send rows over the remaining hops to the experts 0 .. `experts` - 1, and return the results."""
@@ -85,42 +85,42 @@ class _Pass(NamedTuple):
         senders_tokens = self.num_tokens * load.experts // experts  # the number of tokens that the rows come from
         if not hops:
             expected = senders_tokens * load.choices(experts, self.per_token)
-            return through_experts(self.module, rows, chosen, weights, expected)
+            return through_experts(self.module, rows, choices, weights, expected)
         group = hops[0]
         span = experts // hops[0].size()
-        peers = _peers(chosen, span, group.size(), once)
+        peers = _find_peers(choices, span, group.size(), once)
         order, counts = sorted_choices(peers, group.size())
-        sent, received = _sizes(counts, group)
+        sent, received = _exchange_counts(counts, group)
         expected = senders_tokens * (load.reached if once else load.choices)(span, self.per_token)
         order = first_of(order, group.size() * max(1, round(expected)) if sent is None else sum(sent))
-        sources = order // chosen.shape[1]
+        sources = order // choices.shape[1]
         if once:
-            chosen = chosen[sources]
+            choices = choices[sources]
             weights = copied(weights, sources)
         else:
-            chosen = chosen.flatten()[order, None]
+            choices = choices.flatten()[order, None]
             weights = copied(weights.flatten(), order)[:, None]
         wide = torch.promote_types(weights.dtype, torch.float32)  # this dtype holds the indices of experts exactly
-        routing = torch.stack([(chosen - span * peers.flatten()[order, None]).to(wide), weights.to(wide)], 1)
+        routing = torch.stack([(choices - span * peers.flatten()[order, None]).to(wide), weights.to(wide)], 1)
         if sent is None:
             (remote_rows,) = _AllToAll.apply(group, sent, received, copied(rows, sources))
         else:
             remote_rows, routing = _AllToAll.apply(group, sent, received, copied(rows, sources), routing)
-        remote_rows = self.through(hops[1:], span, remote_rows, routing[:, 0].long(), routing[:, 1])
+        remote_rows = self.run_hops(hops[1:], span, remote_rows, routing[:, 0].long(), routing[:, 1])
         (remote_rows,) = _AllToAll.apply(group, received, sent, remote_rows)
         return added_up(remote_rows, sources, len(rows))
 
 
-def _peers(chosen: torch.Tensor, span: int, size: int, once: bool) -> torch.Tensor:
+def _find_peers(choices: torch.Tensor, span: int, size: int, once: bool) -> torch.Tensor:
     """Return the destination of each choice; `size` if it is not in this group, or repeats an earlier destination."""
-    peers = chosen // span
+    peers = choices // span
     is_left_out = (peers < 0) | (peers >= size)
     if once:
         is_left_out = is_left_out | (peers[:, :, None] == peers[:, None, :]).tril(-1).any(2)
     return peers.masked_fill(is_left_out, size)
 
 
-def _sizes(counts: torch.Tensor, group: dist.ProcessGroup) -> tuple[Sizes, Sizes]:
+def _exchange_counts(counts: torch.Tensor, group: dist.ProcessGroup) -> tuple[Sizes, Sizes]:
     """Return the number of rows that this worker sends to each worker, and the number that it receives from each."""
     if not has_values(counts):
         return None, None
@@ -129,7 +129,7 @@ def _sizes(counts: torch.Tensor, group: dist.ProcessGroup) -> tuple[Sizes, Sizes
     return counts.tolist(), received.tolist()
 
 
-def _exchanged(group: dist.ProcessGroup, sent: Sizes, received: Sizes, rows: torch.Tensor) -> torch.Tensor:
+def _exchange_rows(group: dist.ProcessGroup, sent: Sizes, received: Sizes, rows: torch.Tensor) -> torch.Tensor:
     arrived = rows.new_empty(len(rows) if received is None else sum(received), *rows.shape[1:])
     dist.all_to_all_single(arrived, rows.contiguous(), received, sent, group)
     return arrived
@@ -142,7 +142,7 @@ class _AllToAll(torch.autograd.Function):
     @override
     def forward(ctx: Any, group: Any, sent: Sizes, received: Sizes, *tensors: torch.Tensor) -> tuple[torch.Tensor, ...]:
         ctx.way_back = group, received, sent
-        return tuple(_exchanged(group, sent, received, tensor) for tensor in tensors)
+        return tuple(_exchange_rows(group, sent, received, tensor) for tensor in tensors)
 
     @staticmethod
     @override
@@ -153,5 +153,5 @@ class _AllToAll(torch.autograd.Function):
             None,
             None,
             None,
-            *(_exchanged(group, sent, received, gradient) if needs else None for gradient, needs in pairs),
+            *(_exchange_rows(group, sent, received, gradient) if needs else None for gradient, needs in pairs),
         )

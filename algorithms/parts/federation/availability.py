@@ -76,7 +76,7 @@ class Periodic(Availability):
     @override
     def timetable(self, num_clients: int, seed: int) -> "Timetable":
         phases = np.array([np.random.default_rng([seed, _STREAM, client]).random() for client in range(num_clients)])
-        begins_us = _microseconds(phases * self.period_s)
+        begins_us = _to_microseconds(phases * self.period_s)
         length_us = max(1, round(self.share * self.period_s * _US))
         return Timetable(np.arange(num_clients), begins_us, begins_us + length_us, round(self.period_s * _US))
 
@@ -160,7 +160,9 @@ class Trace(Availability):
         fits = self.repeat_s is None or self.repeat_s >= end_s
         require(fits, "algorithm.availability.repeat_s", f"must be >= {end_s:g}, where {self.path} ends", self.repeat_s)
         repeat_us = None if self.repeat_s is None else round(self.repeat_s * _US)
-        return Timetable(clients.astype(int), _microseconds(times_s[:, 0]), _microseconds(times_s[:, 1]), repeat_us)
+        return Timetable(
+            clients.astype(int), _to_microseconds(times_s[:, 0]), _to_microseconds(times_s[:, 1]), repeat_us
+        )
 
 
 @dataclass(frozen=True)
@@ -258,5 +260,5 @@ def find_contained(clients: np.ndarray, others: Sequence[int] | np.ndarray) -> n
     return flags[clients]
 
 
-def _microseconds(seconds: np.ndarray) -> np.ndarray:
+def _to_microseconds(seconds: np.ndarray) -> np.ndarray:
     return np.round(seconds * _US).astype(np.int64)

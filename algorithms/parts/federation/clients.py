@@ -287,12 +287,12 @@ class ClientTrainer:
     def serve_tasks(self, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
         """Run the server's tasks (`do_tasks`), with the model's buffers attached to the messages in both directions."""
 
-        def with_buffers(message: torch.Tensor, task: Task) -> torch.Tensor:
+        def run_with_buffers(message: torch.Tensor, task: Task) -> torch.Tensor:
             return self.buffers.attach(play(self.buffers.load(message, like.dtype), task))
 
         self._worker.state.track(trainer=self)
         for _ in self._worker.state.intervals():
-            do_tasks(self._worker, self.buffers.attach(like), with_buffers)
+            do_tasks(self._worker, self.buffers.attach(like), run_with_buffers)
 
     def state_dict(self) -> dict[int, Any]:
         """Return this worker's part of the clients' error feedback. All other state arrives with each task."""

@@ -69,8 +69,8 @@ class _Shard:
     def __init__(self, weight: Float8Weight, local: Any) -> None:
         self.weight = weight
         self.values = local.detach()
-        local.fsdp_pre_all_gather = self._before
-        local.fsdp_post_all_gather = self._after
+        local.fsdp_pre_all_gather = self._cast_before_gather
+        local.fsdp_post_all_gather = self._view_after_gather
 
     def allow_gradient(self, state: Any, *_: Any) -> None:
         """Let the gathered parameter have a gradient of the dtype in which the model computes."""
@@ -78,9 +78,11 @@ class _Shard:
         if parameter.grad_dtype == E4M3:
             parameter.grad_dtype = state.param_dtype or state.orig_dtype
 
-    def _before(self, _: Any) -> tuple[tuple[Tensor], None]:
+    def _cast_before_gather(self, _: Any) -> tuple[tuple[Tensor], None]:
         data = self.weight.recipe.cast_by(self.values, self.factor, E4M3).data
         return (data.view(torch.uint8),), None  # gloo does not support float8
 
-    def _after(self, gathered: tuple[Tensor], *_: Any, out: Tensor | None = None) -> tuple[Tensor, tuple] | None:
+    def _view_after_gather(
+        self, gathered: tuple[Tensor], *_: Any, out: Tensor | None = None
+    ) -> tuple[Tensor, tuple] | None:
         return (gathered[0].view(E4M3), ()) if out is None else None  # later all-gathers fill the same storage

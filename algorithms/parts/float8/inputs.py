@@ -42,7 +42,9 @@ class Input:
                 self.restorer = Restorer(exchange)
         else:
             self.operand = Operand(recipe, E4M3, values.reshape(-1, x.shape[-1]))
-        self.tensor = Deferred.apply(x, make_placeholder(x, x.shape), exchange.finish_sum if exchange else _same, ())
+        self.tensor = Deferred.apply(
+            x, make_placeholder(x, x.shape), exchange.finish_sum if exchange else _pass_gradient, ()
+        )
         if exchange:
             waited = self.tensor
             whole = make_placeholder(x, (*exchange.whole, x.shape[-1]))
@@ -117,5 +119,5 @@ class LastInput:
         self._kept = None
 
 
-def _same(gradient: Tensor) -> Tensor:
+def _pass_gradient(gradient: Tensor) -> Tensor:
     return gradient

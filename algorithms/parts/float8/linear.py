@@ -63,25 +63,25 @@ class Float8Weight:
 
     def linear(self, x: Tensor) -> Tensor:
         """Compute the `forward` of an unsplit linear layer in float8."""
-        return self._with_bias(self.times(x))
+        return self._add_bias(self.times(x))
 
     def column(self, group: TensorGroup, x: Tensor) -> Tensor:
         """Compute `column_parallel_linear` in float8."""
-        return self._with_bias(_Call(self, self.last.of(self.recipe, x, group, id(self))).output())
+        return self._add_bias(_Call(self, self.last.of(self.recipe, x, group, id(self))).output())
 
     def row(self, group: TensorGroup, x: Tensor) -> Tensor:
         """Compute `row_parallel_linear` in float8."""
         group.forget()
         if not group.sequence_parallel:
-            return self._with_bias(group.leave(self.times(x)))
+            return self._add_bias(group.leave(self.times(x)))
         exchange = Exchange(self.recipe, group, (len(x), x.shape[1] // group.size, *x.shape[2:]))
-        return self._with_bias(_Call(self, Input(self.recipe, x, None), exchange=exchange).output())
+        return self._add_bias(_Call(self, Input(self.recipe, x, None), exchange=exchange).output())
 
     def times(self, x: Tensor, ends: Tensor | None = None) -> Tensor:
         """Return the matmul of an input with this weight. For experts, `ends` has the end offset of each one's rows."""
         return _Call(self, self.last.of(self.recipe, x, None, id(self)), ends).output()
 
-    def _with_bias(self, y: Tensor) -> Tensor:
+    def _add_bias(self, y: Tensor) -> Tensor:
         return y if self.module.bias is None else y + self.module.bias.to(y.dtype)
 
 
@@ -93,17 +93,17 @@ class _Call:
     """
 
     def __init__(
-        self, weight: Float8Weight, given: Input, ends: Tensor | None = None, exchange: Exchange | None = None
+        self, weight: Float8Weight, layer_input: Input, ends: Tensor | None = None, exchange: Exchange | None = None
     ) -> None:
         self._weight = weight
-        self._given = [given]
+        self._given = [layer_input]
         self._ends = ends
         self._exchange = exchange
-        self._shape = given.tensor.shape
-        self._dtype = given.tensor.dtype
+        self._shape = layer_input.tensor.shape
+        self._dtype = layer_input.tensor.dtype
         is_recorded = torch.is_grad_enabled()
         self._for_input, self._for_weight = (
-            is_recorded and tensor.requires_grad for tensor in (given.tensor, weight.parameter)
+            is_recorded and tensor.requires_grad for tensor in (layer_input.tensor, weight.parameter)
         )
         self._gradients: dict[str, Operand] = {}  # the output's gradient, for each of the two autograd nodes
 
@@ -123,20 +123,22 @@ class _Call:
         if self._for_weight:
             saved = tuple(layer_input.saved())
             restorer.weights = restorer.weights + 1
-            weight_node = Deferred.apply(parameter, placeholder, partial(self._weight_gradient, restorer), saved)
+            weight_node = Deferred.apply(
+                parameter, placeholder, partial(self._compute_weight_gradient, restorer), saved
+            )
             if layer_input.overlaps:
                 run_after(weight_node, layer_input.tensor, 1)
         if self._for_input:
             needed = parameter.detach(), *(saved if restorer.gathers else ())
             input_node = Deferred.apply(
-                layer_input.tensor, placeholder, partial(self._input_gradient, restorer), needed
+                layer_input.tensor, placeholder, partial(self._compute_input_gradient, restorer), needed
             )
         return Output.apply(
             input_node, weight_node, partial(self._forward, layer_input.operand, placeholder.shape), self._receive
         )
 
     def _forward(self, operand: Operand, shape: Sequence[int]) -> Tensor:
-        multiply = partial(self._product, right=self._weight.cast(self._weight.parameter.detach(), False))
+        multiply = partial(self._multiply, right=self._weight.cast(self._weight.parameter.detach(), False))
         exchange = self._exchange
         if exchange is None:
             return operand.times(multiply).view(shape)
@@ -157,15 +159,15 @@ class _Call:
             name: operand for name in (["input"] if self._for_input else []) + (["weight"] if self._for_weight else [])
         }
 
-    def _input_gradient(self, restorer: Restorer, _: Tensor, weight: Tensor, *saved: Tensor) -> Tensor:
+    def _compute_input_gradient(self, restorer: Restorer, _: Tensor, weight: Tensor, *saved: Tensor) -> Tensor:
         restorer.begin(saved)
-        multiply = partial(self._product, right=self._weight.cast(weight, True))
+        multiply = partial(self._multiply, right=self._weight.cast(weight, True))
         return self._gradients.pop("input").times(multiply).view(self._shape)
 
-    def _weight_gradient(self, restorer: Restorer, _: Tensor, *saved: Tensor) -> Tensor:
+    def _compute_weight_gradient(self, restorer: Restorer, _: Tensor, *saved: Tensor) -> Tensor:
         gradient = self._gradients.pop("weight").transposed()
         inputs = restorer.transposed(saved)
-        return self._product(inputs, gradient) if self._weight.is_transposed else self._product(gradient, inputs)
+        return self._multiply(inputs, gradient) if self._weight.is_transposed else self._multiply(gradient, inputs)
 
-    def _product(self, left: Cast, right: Cast) -> Tensor:
+    def _multiply(self, left: Cast, right: Cast) -> Tensor:
         return multiply_scaled(left, right, self._weight.recipe.block, self._dtype, self._ends)

@@ -30,7 +30,7 @@ def multiply_scaled(left: Cast, right: Cast, block: int, dtype: torch.dtype, end
     return SCALED_MM(*operands, block, dtype) if ends is None else _GROUPED(*operands, ends, block, dtype)
 
 
-def _scaled(data: Tensor, scale: Tensor, block: int, dtype: torch.dtype) -> Tensor:
+def _dequantize(data: Tensor, scale: Tensor, block: int, dtype: torch.dtype) -> Tensor:
     """Return the dequantized values of a cast, in at least float32."""
     scale = scale.float().to(wide := torch.promote_types(dtype, torch.float32))
     for dim in (-2, -1):
@@ -44,7 +44,7 @@ def emulate_scaled_mm(
 ) -> Tensor:
     """Return the result of `scaled_mm` without a float8 kernel."""
     with torch.autocast(left.device.type, enabled=False):
-        return (_scaled(left, left_scale, block, dtype) @ _scaled(right, right_scale, block, dtype)).to(dtype)
+        return (_dequantize(left, left_scale, block, dtype) @ _dequantize(right, right_scale, block, dtype)).to(dtype)
 
 
 def by_kernel(
@@ -56,7 +56,7 @@ def by_kernel(
     return torch.ops.aten._scaled_mm(left, right, *scales, out_dtype=dtype)
 
 
-def _on_cuda(
+def _multiply_on_cuda(
     left: Tensor, right: Tensor, left_scale: Tensor, right_scale: Tensor, block: int, dtype: torch.dtype
 ) -> Tensor:
     is_tensorwise = left_scale.numel() == right_scale.numel() == 1
@@ -67,11 +67,11 @@ def _on_cuda(
     return (by_kernel if has_kernel else emulate_scaled_mm)(left, right, left_scale, right_scale, block, dtype)
 
 
-def _emulated_groups(
+def _emulate_grouped_mm(
     left: Tensor, right: Tensor, left_scale: Tensor, right_scale: Tensor, ends: Tensor, block: int, dtype: torch.dtype
 ) -> Tensor:
-    left = _scaled(left, left_scale, block, dtype)
-    right = _scaled(right, right_scale, block, dtype)
+    left = _dequantize(left, left_scale, block, dtype)
+    right = _dequantize(right, right_scale, block, dtype)
     cuts = ends[:-1].tolist()
     with torch.autocast(left.device.type, enabled=False):
         if right.dim() == 3:
@@ -80,19 +80,19 @@ def _emulated_groups(
         return torch.stack([a @ b for a, b in groups]).to(dtype)
 
 
-def _shape(left: Tensor, right: Tensor, _: Tensor, __: Tensor, block: int, dtype: torch.dtype) -> Tensor:
+def _allocate_result(left: Tensor, right: Tensor, _: Tensor, __: Tensor, block: int, dtype: torch.dtype) -> Tensor:
     return left.new_empty((len(left), right.shape[-1]), dtype=dtype)
 
 
-def _shape_of_groups(
+def _allocate_grouped_result(
     left: Tensor, right: Tensor, _: Tensor, __: Tensor, ends: Tensor, block: int, dtype: torch.dtype
 ) -> Tensor:
     return left.new_empty((*ends.shape[: right.dim() == 2], len(left), right.shape[-1]), dtype=dtype)
 
 
 _LIBRARY.impl("scaled_mm", emulate_scaled_mm, "CPU")
-_LIBRARY.impl("scaled_mm", _on_cuda, "CUDA")
-_LIBRARY.impl("scaled_mm", _shape, "Meta")
-_LIBRARY.impl("scaled_grouped_mm", _emulated_groups, "CPU")
-_LIBRARY.impl("scaled_grouped_mm", _emulated_groups, "CUDA")
-_LIBRARY.impl("scaled_grouped_mm", _shape_of_groups, "Meta")
+_LIBRARY.impl("scaled_mm", _multiply_on_cuda, "CUDA")
+_LIBRARY.impl("scaled_mm", _allocate_result, "Meta")
+_LIBRARY.impl("scaled_grouped_mm", _emulate_grouped_mm, "CPU")
+_LIBRARY.impl("scaled_grouped_mm", _emulate_grouped_mm, "CUDA")
+_LIBRARY.impl("scaled_grouped_mm", _allocate_grouped_result, "Meta")

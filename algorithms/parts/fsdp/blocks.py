@@ -37,7 +37,7 @@ def find_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.
         grouped = nn.Sequential(*find_units(model))
         return grouped, list(grouped)
     trace = trace_of(problem)
-    names = set(_block_names(model, "", trace))
+    names = set(_find_block_names(model, "", trace))
     if any(names.isdisjoint(stack) for stack in trace.branches):
         return model, []
     return model, [model.get_submodule(name) for name in sorted(names, key=trace.called.index)]
@@ -78,15 +78,15 @@ def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:
 
 def find_untied_blocks(blocks: Sequence[nn.Module], root: nn.Module) -> list[nn.Module]:
     """Return the blocks that share no parameter with the rest of the root."""
-    everywhere = _registrations(root)
-    return [block for block in blocks if _registrations(block).items() <= everywhere.items()]
+    everywhere = _count_registrations(root)
+    return [block for block in blocks if _count_registrations(block).items() <= everywhere.items()]
 
 
-def _registrations(module: nn.Module) -> Counter[int]:
+def _count_registrations(module: nn.Module) -> Counter[int]:
     return Counter(id(parameter) for _, parameter in module.named_parameters(remove_duplicate=False))
 
 
-def _block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[str]:
+def _find_block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[str]:
     """Yield the names of the elements of the outermost module lists, and of the lists' sibling modules."""
     for key, child in module.named_children():
         name = prefix + key
@@ -97,7 +97,7 @@ def _block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[str]:
         if (branches or not has_list) and _is_self_contained(child, name, trace):
             yield name
         else:
-            yield from _block_names(child, f"{name}.", trace)
+            yield from _find_block_names(child, f"{name}.", trace)
 
 
 def _is_self_contained(module: nn.Module, name: str, trace: Trace) -> bool:

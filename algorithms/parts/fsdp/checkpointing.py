@@ -40,11 +40,11 @@ class ForwardState:
         numpy = np.random.get_state()
         with self._copying():
             copies = [(owner, name, buffer.clone()) for owner, name, buffer in self._buffers]
-        _set(copies, self._python, self._numpy)
+        _set_state(copies, self._python, self._numpy)
         try:
             yield
         finally:
-            _set(present, python, numpy)
+            _set_state(present, python, numpy)
 
 
 def check_checkpointing(kind: bool | str, field: str = "algorithm.checkpointing") -> None:
@@ -82,21 +82,21 @@ def checkpoint_blocks_(
         else:
             block.forward = partial(run, block.forward)
         if any(type(module).__module__.startswith("transformers.") for module in block.modules()):
-            block.forward = partial(_without_cache, block.forward)
+            block.forward = partial(_call_without_cache, block.forward)
 
 
-def _without_cache(forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+def _call_without_cache(forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
     """Call a Hugging Face block without its KV cache, to which a recomputation would append again."""
 
-    def kept(value: Any) -> Any:
+    def drop_cache(value: Any) -> Any:
         return None if type(value).__module__ == "transformers.cache_utils" else value
 
-    return forward(*map(kept, args), **{name: kept(value) for name, value in kwargs.items()})
+    return forward(*map(drop_cache, args), **{name: drop_cache(value) for name, value in kwargs.items()})
 
 
 def _checkpoint_with_state(
     checkpointed: Callable[..., Any],
-    saved: Callable[[], ForwardState],
+    save_state: Callable[[], ForwardState],
     forward: Callable[..., Any],
     /,
     *args: Any,
@@ -107,7 +107,7 @@ def _checkpoint_with_state(
     def run(*inputs: Any) -> Any:
         nonlocal state
         if state is None:
-            state = saved()
+            state = save_state()
             return forward(*inputs, **kwargs)
         with state.replayed():
             return forward(*inputs, **kwargs)
@@ -115,7 +115,7 @@ def _checkpoint_with_state(
     return checkpointed(run, *args)
 
 
-def _set(buffers: Iterable[tuple[nn.Module, str, Any]], python: Any, numpy: Any) -> None:
+def _set_state(buffers: Iterable[tuple[nn.Module, str, Any]], python: Any, numpy: Any) -> None:
     for owner, name, buffer in buffers:
         setattr(owner, name, buffer)
     random.setstate(python)

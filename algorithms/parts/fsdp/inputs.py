@@ -45,9 +45,9 @@ class InputCasts:
         seen: the inputs that have had data of a wider dtype, in the order of calls.
     """
 
-    def __init__(self, dtype: torch.dtype, kept: Collection[Input]) -> None:
+    def __init__(self, dtype: torch.dtype, uncast: Collection[Input]) -> None:
         self._dtype = dtype
-        self._kept = kept
+        self._kept = uncast
         self.seen: dict[Input, None] = {}
 
     def attach_(self, model: nn.Module, blocks: Sequence[nn.Module]) -> ExitStack:

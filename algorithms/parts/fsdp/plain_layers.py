@@ -149,13 +149,13 @@ class ShardedModel(Generic[Kind]):
             weighted = [partial(weighing.loss, number, is_scaled=False) for number in range(passes)]
         if passes == 1:
             yield batch, weighted[0]
-            self._marked = self._marked_in_last_pass()
+            self._marked = self._find_unused()
             return
         total = torch.full_like(self.gradient, MARK)
         marked = []
         for micro_batch, weigh in zip(micro_batches, weighted, strict=True):
             yield micro_batch, weigh
-            marked.append(self._marked_in_last_pass())
+            marked.append(self._find_unused())
             total.add_(self.gradient, alpha=len(micro_batch) / len(batch))
         self.gradient.copy_(total)
         self._marked = set.intersection(*marked)
@@ -164,7 +164,7 @@ class ShardedModel(Generic[Kind]):
         """Clip the gradient by the norm over all shards, and update this worker's shards."""
         self.optimizer.step(learning_rate, self._gradients, self._marked)
 
-    def _marked_in_last_pass(self) -> set[str]:
+    def _find_unused(self) -> set[str]:
         pairs = zip([*self.layers, self.root], self._owned, strict=True)
         return {owned[int(index)].name for layer, owned in pairs for index in layer.unused}
 

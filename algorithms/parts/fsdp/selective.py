@@ -40,9 +40,9 @@ class _Selecting(DispatchMode):
 
     copies_attention = False
 
-    def __init__(self, kept: deque[Any], reuses: bool) -> None:
+    def __init__(self, outputs: deque[Any], reuses: bool) -> None:
         super().__init__()
-        self._kept = kept
+        self._kept = outputs
         self._reuses = reuses
         self._matmuls = 0
 

@@ -53,9 +53,9 @@ class ShardedParameters(LocalWeights):
             shards = self.data_groups[-1] if sharding.mesh.size(-1) > 1 else None
             for parameter in parameters:
                 parameter.shards += shards_of_dtensor(parameter.tensor)
-            self._frozen = [_local(tensor) for tensor in root.parameters() if not tensor.requires_grad]
+            self._frozen = [_get_local(tensor) for tensor in root.parameters() if not tensor.requires_grad]
         # `.data` has its own version counter, so that updating a replicated scalar does not look like a model's write
-        self._weights = [_local(tensor).detach() if tensor.ndim else tensor.data for tensor in self._tensors]
+        self._weights = [_get_local(tensor).detach() if tensor.ndim else tensor.data for tensor in self._tensors]
         self._watch = worker.watch if worker.watch.is_on else None
         if self._watch is not None:
             _watch_blocks(self._watch, root, self.data_groups)
@@ -76,7 +76,7 @@ class ShardedParameters(LocalWeights):
     @override
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
         sum_partial()
-        unused = self._used.unused_by_all(self.data_groups, self._device) if self._used else ()
+        unused = self._used.find_unused_by_all(self.data_groups, self._device) if self._used else ()
         gradients = []
         marked = []
         for parameter, tensor, weight in zip(self._parameters, self._tensors, self._weights, strict=True):
@@ -85,7 +85,9 @@ class ShardedParameters(LocalWeights):
                 gradients.append(torch.full_like(weight, -0.0))
             else:  # a computed -0.0 must not be mistaken for the mark of an unused parameter
                 gradients.append(
-                    _local(tensor.grad) + 0.0 if parameter.tied_ranks or not parameter.shape else _local(tensor.grad)
+                    _get_local(tensor.grad) + 0.0
+                    if parameter.tied_ranks or not parameter.shape
+                    else _get_local(tensor.grad)
                 )
             tensor.grad = None
             # FSDP has divided by the number of the experts' replicas, and not by the number of all batches
@@ -126,7 +128,7 @@ class _UsedParameters:
             if isinstance(module, FSDPModule):
                 module.register_forward_pre_hook(self._hook_gathered)
 
-    def unused_by_all(self, groups: Sequence[dist.ProcessGroup], device: torch.device) -> set[str]:
+    def find_unused_by_all(self, groups: Sequence[dist.ProcessGroup], device: torch.device) -> set[str]:
         uses = torch.tensor([name in self._used for name in self._names], dtype=torch.int32, device=device)
         self._used.clear()
         for group in groups:
@@ -147,15 +149,15 @@ def _watch_blocks(watch: ModelWatch, root: nn.Module, groups: Sequence[dist.Proc
     watch.expect_one_path(not any(group.rank() for group in groups), prod(group.size() for group in groups))
     uncalled = {name for name, module in root.named_modules() if isinstance(module, FSDPModule)}
 
-    def called(name: str, *_: Any) -> None:
+    def note_call(name: str, *_: Any) -> None:
         watch.note_path(name)
         if name in uncalled:  # FSDP reuses these gathered parameter objects from now on
             uncalled.remove(name)
             watch.parameters.add_copies()
 
     for name in uncalled:
-        root.get_submodule(name).register_forward_pre_hook(partial(called, name))
+        root.get_submodule(name).register_forward_pre_hook(partial(note_call, name))
 
 
-def _local(tensor: torch.Tensor) -> torch.Tensor:
+def _get_local(tensor: torch.Tensor) -> torch.Tensor:
     return tensor.to_local() if isinstance(tensor, DTensor) else tensor

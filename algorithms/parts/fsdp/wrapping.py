@@ -84,14 +84,14 @@ class Sharding:
         sharded = [block for block in find_untied_blocks(blocks, root) if not replicated.issuperset(block.parameters())]
         sharded = [block for block in sharded if sum(map(torch.numel, block.parameters())) >= self.min_block_parameters]
         for module in [*sharded, root]:
-            module.register_forward_hook(_anchored if self.paths_differ else _without_views, with_kwargs=True)
+            module.register_forward_hook(_anchor_outputs if self.paths_differ else _copy_views, with_kwargs=True)
             options: dict[str, Any] = {
                 "reshard_after_forward": self.reshard and module is not root,
                 "mp_policy": self.policy,
             }
             experts = experts_in(module)
             if self.expert_mesh is not None and experts:
-                options["shard_placement_fn"] = self._placements(list(experts.values()), self.expert_mesh).get
+                options["shard_placement_fn"] = self._place_experts(list(experts.values()), self.expert_mesh).get
             wrapped = fully_shard(module, mesh=self.mesh, ignored_params=replicated or None, **options)
             wrapped.set_force_sum_reduction_for_comms(True)  # gloo has no `ReduceOp.AVG`
             if self.paths_differ:
@@ -108,7 +108,7 @@ class Sharding:
             block.set_modules_to_backward_prefetch(blocks[max(index - self.prefetch, 0) : index][::-1])
             block._set_unshard_async_op(True)
 
-    def _placements(self, experts: Sequence[nn.Module], mesh: DeviceMesh) -> dict[nn.Parameter, Any]:
+    def _place_experts(self, experts: Sequence[nn.Module], mesh: DeviceMesh) -> dict[nn.Parameter, Any]:
         """Return the placements of experts' parameters.
 
         If the number of experts is not divisible by the number of ranks, each expert's weights are sharded.
@@ -154,14 +154,14 @@ def _cast(dtype: torch.dtype, tree: Any) -> Any:
     return tree_map_only(torch.Tensor, lambda tensor: tensor.to(dtype) if tensor.is_floating_point() else tensor, tree)
 
 
-def _without_views(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
+def _copy_views(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
     """Copy outputs that are views: an in-place operator on a view drops FSDP's backward hook."""
     if isinstance(outputs, torch.Tensor):
         return outputs.clone() if outputs._is_view() else outputs
-    return tree_map_only(torch.Tensor, partial(_without_views, module, args, kwargs), outputs)
+    return tree_map_only(torch.Tensor, partial(_copy_views, module, args, kwargs), outputs)
 
 
-def _anchored(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
+def _anchor_outputs(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
     """Link a block's outputs to its inputs, so that a rank which skips the block's work joins its collectives."""
     inputs = [tensor for tensor in tensors_in((args, kwargs)) if tensor.requires_grad]
     for tensor in inputs:
@@ -170,11 +170,11 @@ def _anchored(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> Any:
         ):  # FSDP's own node, whose zeros would count as a use of earlier blocks
             tensor.grad_fn.set_materialize_grads(False)
 
-    def anchored(output: torch.Tensor) -> torch.Tensor:
+    def anchor_output(output: torch.Tensor) -> torch.Tensor:
         anchors = inputs or [torch.empty(0, requires_grad=True)]
         return _Anchor.apply(output, *anchors) if output.is_floating_point() else output
 
-    return tree_map_only(torch.Tensor, anchored, outputs)
+    return tree_map_only(torch.Tensor, anchor_output, outputs)
 
 
 class _Anchor(torch.autograd.Function):

@@ -56,7 +56,7 @@ class CompressedAveraging(Stateful):
         self._compressor = compressor
         self._generator = generator
         self._known = KnownByDifferences(compressor, vector)
-        self._neighbours_sum = self._for_sums(vector) * sum(row.receives.values())  # h_i in the module docstring
+        self._neighbours_sum = self._upcast_if_many(vector) * sum(row.receives.values())  # h_i in the module docstring
         self._whole_bytes = 0 if whole is None else whole.nbytes
 
     @property
@@ -83,11 +83,11 @@ class CompressedAveraging(Stateful):
             self._neighbours_sum.add_(decoded, alpha=self._row.receives[rank])
         self._vector.add_(torch.add(self._neighbours_sum, self.known, alpha=self._row.own - 1), alpha=self._step)
 
-    def _for_sums(self, vector: torch.Tensor) -> torch.Tensor:
+    def _upcast_if_many(self, vector: torch.Tensor) -> torch.Tensor:
         return upcast_for_sum(vector) if len(self._row.receives) > FEW else vector
 
     def _average_whole(self, whole: torch.Tensor) -> None:
-        change = self._for_sums(whole) * (self._row.own - 1)
+        change = self._upcast_if_many(whole) * (self._row.own - 1)
         for rank, buffer in self._buffers.items():
             change.add_(buffer[: self._whole_bytes].view(whole.dtype), alpha=self._row.receives[rank])
         whole.add_(change, alpha=self._step)

@@ -34,12 +34,12 @@ class Torus(Mixing):
         rows = _rows(num_workers)
         columns = num_workers // rows
 
-        def near(rank: int) -> set[int]:
+        def find_neighbours(rank: int) -> set[int]:
             row, column = divmod(rank, columns)
             beside = {row * columns + (column + hop) % columns for hop in (-1, 1)}
             return (beside | {(row + hop) % rows * columns + column for hop in (-1, 1)}) - {rank}
 
-        return [near(rank) for rank in range(num_workers)]
+        return [find_neighbours(rank) for rank in range(num_workers)]
 
 
 @dataclass(frozen=True)
@@ -112,7 +112,7 @@ class RandomRegular(Mixing):
         require(num_workers * self.degree % 2 == 0, "algorithm.mixing.degree", rule, self.degree)
         random = np.random.default_rng((self.seed, num_workers, self.degree))
         while True:
-            graph = _pair(num_workers, self.degree, random)
+            graph = _pair_edge_ends(num_workers, self.degree, random)
             if graph is not None and _is_connected(graph):
                 return graph
 
@@ -122,7 +122,7 @@ def _rows(num_workers: int) -> int:
     return max(rows for rows in range(1, num_workers + 1) if rows**2 <= num_workers and num_workers % rows == 0)
 
 
-def _pair(num_workers: int, degree: int, random: np.random.Generator) -> list[set[int]] | None:
+def _pair_edge_ends(num_workers: int, degree: int, random: np.random.Generator) -> list[set[int]] | None:
     """Pair the ends of edges at random, and return the graph; None if the remaining ends cannot form edges."""
     graph: list[set[int]] = [set() for _ in range(num_workers)]
     ends = np.repeat(np.arange(num_workers), degree)

@@ -181,7 +181,7 @@ class Mixing(Component, ABC):
             MIXED_WORKERS.check(num_workers, "hardware.num_workers")
             steps = range(self.period(num_workers))
             with self._seed_generators():
-                self._weighed[num_workers] = [_SparseMatrix(_matrix(self, num_workers, step)) for step in steps]
+                self._weighed[num_workers] = [_SparseMatrix(_make_matrix(self, num_workers, step)) for step in steps]
         return self._weighed[num_workers]
 
     def _list_sparse(self, num_workers: int) -> list[_SparseMatrix]:
@@ -263,7 +263,7 @@ def begin_messages(sent: dict[int, torch.Tensor], received: dict[int, torch.Tens
     return dist.batch_isend_irecv(operations) if operations else []
 
 
-def _matrix(mixing: Mixing, num_workers: int, step: int) -> np.ndarray:
+def _make_matrix(mixing: Mixing, num_workers: int, step: int) -> np.ndarray:
     edges = np.zeros((num_workers, num_workers))
     for sender, receivers in enumerate(mixing.receivers(num_workers, step)):
         edges[list(receivers), sender] = 1

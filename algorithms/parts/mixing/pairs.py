@@ -30,8 +30,8 @@ def assign_sides(matrix: np.ndarray) -> list[int]:
     """
     parity = [rank % 2 for rank in range(len(matrix))]
     crossing = np.not_equal.outer(parity, parity) * matrix
-    if min(_distances(crossing)) < 0:
-        return [distance % 2 for distance in _distances(matrix)]
+    if min(_measure_distances(crossing)) < 0:
+        return [distance % 2 for distance in _measure_distances(matrix)]
     return parity
 
 
@@ -53,7 +53,7 @@ def expected_exchange(matrix: np.ndarray) -> np.ndarray:
     return np.eye(len(matrix)) - (np.diag(pairs.sum(axis=1)) - pairs) / 2
 
 
-def _distances(matrix: np.ndarray) -> list[int]:
+def _measure_distances(matrix: np.ndarray) -> list[int]:
     """Return the number of edges from rank 0 to each worker; -1 if there is no path."""
     distances = [-1] * len(matrix)
     reached = [0]
