@@ -34,7 +34,7 @@ class CombinedMessages(CollectiveAveraging):
         super().__init__(group)
         self._combiner = combiner
         self._is_plain = compression.is_off
-        self._sender = compression.require_gathering().sender_of(shapes, worker.generator, group)
+        self._sender = compression.require_gathering().make_sender_for(shapes, worker.generator, group)
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:

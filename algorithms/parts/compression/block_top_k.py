@@ -75,7 +75,7 @@ class BlockTopK(PerTensor):
         return super().require_gathering()
 
     @override
-    def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
+    def _list_pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
         if shapes is not None:
             return shapes
         side = self.block_size
@@ -100,10 +100,10 @@ class BlockTopK(PerTensor):
 
     @override
     def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
-        return self._mean(message[None], template)
+        return self._decode_mean(message[None], template)
 
     @override
-    def _mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+    def _decode_mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
         values, indices = self._read_entries(messages, template)
         shape = self._blocks(template).shape
         values = values.to(find_sum_dtype(template.dtype))

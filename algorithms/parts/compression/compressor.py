@@ -53,7 +53,7 @@ class Compression(Component, ABC):
             UserError: if a group is given, and the subclass overrides only `averaging`, which takes no group.
         """
         if type(self).averaging is Compression.averaging:
-            return self._averaging(shapes, worker, group)
+            return self._build_mean(shapes, worker, group)
         rule = "must override averaging_of(shapes, worker, group), not averaging, to average over some of the workers"
         require(group is None or group is dist.group.WORLD, "algorithm/compression", rule, type(self).__name__)
         stand_in = nn.ParameterList(torch.zeros((), device=worker.device).expand(shape) for shape in shapes)
@@ -68,9 +68,9 @@ class Compression(Component, ABC):
         shapes = [parameter.shape for parameter in trainable(model).values()]
         if type(self).averaging is Compression.averaging:
             return self.averaging_of(shapes, worker)
-        return self._averaging(shapes, worker, None)  # an override has called `super()`
+        return self._build_mean(shapes, worker, None)  # an override has called `super()`
 
-    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+    def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         """Implement `averaging` and `averaging_of`, so that a subclass of a built-in class may override either."""
         name = type(self).__name__
         raise UserError(f"algorithm/compression must define averaging_of(shapes, worker, group), got {name}")
@@ -176,14 +176,14 @@ class Compressor(Compression):
         """
         return Sender(self, generator, error_feedback=False)
 
-    def sender_of(
+    def make_sender_for(
         self, shapes: Sequence[torch.Size], generator: torch.Generator, group: dist.ProcessGroup | None
     ) -> Sender:
         """Return a `sender` that compresses vectors of tensors with these shapes as `averaging_of` does."""
         return self.sender(generator)
 
     @override
-    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+    def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         return MeanOfMessages(self, self.sender(worker.generator), group)
 
 
@@ -206,7 +206,7 @@ class Uncompressed(Compressor):
         return message.view(like.dtype)
 
     @override
-    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+    def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         return WholeMean(group)
 
 

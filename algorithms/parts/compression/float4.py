@@ -74,9 +74,9 @@ class Float4(Piecewise):
         return self._blocks(values).mul_(_decode_scales(exponents, template)).view(-1)[: len(template)]
 
     @override
-    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+    def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         if self.collective == "all_gather":
-            return super()._averaging(shapes, worker, group)
+            return super()._build_mean(shapes, worker, group)
         return InBuckets(
             cut_shapes(count_elements(shapes), 2**29), 1, lambda bucket: MeanOfSlices(self, bucket[0][0], worker, group)
         )
@@ -120,7 +120,7 @@ class MeanOfSlices(CollectiveAveraging):
         received = torch.empty_like(sent)
         yield dist.all_to_all_single(received, sent, group=self._group, async_op=async_op)
         messages = received.view(self._num_workers, -1)
-        mean = self._compressor._mean(messages, template).to(vector.dtype)
+        mean = self._compressor._decode_mean(messages, template).to(vector.dtype)
         dist.all_gather(list(messages), self._mean_sender.encode(mean), group=self._group)
         for part, message in zip(
             vector.split(len(template)), messages, strict=False

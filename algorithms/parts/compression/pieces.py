@@ -48,7 +48,7 @@ class Piecewise(LossyCompressor):
         """Add `alpha` times the decoded message to `total`, whose dtype may be wider than `like.dtype`."""
         total.add_(self._decode(message, template), alpha=alpha)
 
-    def _mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
+    def _decode_mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
         """Decode messages of shape (workers, bytes) and return their mean, summed in at least float32."""
         total = torch.zeros_like(template, dtype=find_sum_dtype(template.dtype))
         for message in messages:
@@ -59,7 +59,7 @@ class Piecewise(LossyCompressor):
         """Return whether a vector of this size is compressed as a single piece."""
         return size > 0 and not is_large(size, group)
 
-    def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
+    def _list_pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
         """Return the shapes of a vector's pieces. `shapes` are the tensors in the vector, if they are known."""
         return cut_shapes(size)
 
@@ -77,13 +77,13 @@ class Piecewise(LossyCompressor):
     def num_bytes(self, vector: torch.Tensor) -> int:
         if self._is_whole(len(vector)):
             return self._num_bytes(vector)
-        return sum(map(self._num_bytes, _view_pieces(vector, self._pieces(len(vector)))))
+        return sum(map(self._num_bytes, _view_pieces(vector, self._list_pieces(len(vector)))))
 
     @override
     def encode(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         if self._is_whole(len(vector)):
             return self._encode(vector, generator)
-        pieces = _view_pieces(vector, self._pieces(len(vector)))
+        pieces = _view_pieces(vector, self._list_pieces(len(vector)))
         return _join_messages([self._of_pieces._encode(piece, generator) for piece in pieces], vector)
 
     @override
@@ -96,7 +96,7 @@ class Piecewise(LossyCompressor):
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
         if self._is_whole(len(like)):
             return self._decode(message, like)
-        return self._decode_pieces(message, like, self._pieces(len(like)))
+        return self._decode_pieces(message, like, self._list_pieces(len(like)))
 
     def _decode_pieces(
         self, message: torch.Tensor, template: torch.Tensor, shapes: Sequence[torch.Size]
@@ -113,21 +113,21 @@ class Piecewise(LossyCompressor):
         return PieceSender(self, generator)
 
     @override
-    def sender_of(
+    def make_sender_for(
         self, shapes: Sequence[torch.Size], generator: torch.Generator, group: dist.ProcessGroup | None
     ) -> Sender:
         size = count_elements(shapes)
         if self._is_whole(size, group) or _has_own_messages(self):
             return self.sender(generator)
-        return PieceSender(self, generator, self._pieces(size, shapes))
+        return PieceSender(self, generator, self._list_pieces(size, shapes))
 
     @override
-    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+    def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         if self._is_whole(count_elements(shapes), group) or _has_own_messages(self):
-            return super()._averaging(shapes, worker, group)
+            return super()._build_mean(shapes, worker, group)
         gathered_bytes = self.num_bytes(torch.empty(SAMPLE, device="meta")) * dist.get_world_size(group)
         size = GATHERED_BYTES * SAMPLE // gathered_bytes
-        pieces = self._pieces(count_elements(shapes), shapes)
+        pieces = self._list_pieces(count_elements(shapes), shapes)
         return InBuckets(pieces, size, lambda bucket: MeanOfPieces(self, bucket, worker.generator, group))
 
 
@@ -146,7 +146,7 @@ class PerTensor(Piecewise):
         return False
 
     @override
-    def _pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
+    def _list_pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
         return cut_shapes(size) if shapes is None else shapes
 
     @property
@@ -178,7 +178,7 @@ class PieceSender(Sender):
             return super().encode(vector)
         corrected = vector if self.feedback is None else self.feedback.add_(vector)
         messages = []
-        for piece in _view_pieces(corrected, compressor._pieces(len(vector)) if shapes is None else shapes):
+        for piece in _view_pieces(corrected, compressor._list_pieces(len(vector)) if shapes is None else shapes):
             messages.append(compressor._of_pieces._encode(piece, self._generator))
             if self.feedback is not None:
                 compressor._of_pieces._add_(piece, messages[-1], piece, alpha=-1)
@@ -219,7 +219,7 @@ class MeanOfPieces(CollectiveAveraging):
         yield dist.all_gather(list(messages), message, group=self._group, async_op=async_op)
         pieces = _view_pieces(vector, self._pieces)
         for piece, part in zip(pieces, _split_messages(self._compressor, messages, pieces), strict=True):
-            piece.copy_(self._compressor._mean(part, piece))
+            piece.copy_(self._compressor._decode_mean(part, piece))
 
 
 def _has_own_messages(compressor: Piecewise) -> bool:

@@ -49,7 +49,7 @@ class PowerSGD(Compression):
     error_feedback: bool
 
     @override
-    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+    def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         averaging_of = partial(MeanOfMatrices, self, worker=worker, group=group)
         return (
             InBuckets(shapes, BUCKET, averaging_of) if is_large(count_elements(shapes), group) else averaging_of(shapes)

@@ -51,7 +51,7 @@ class Half(LossyCompressor):
         return message.view(self.dtype).to(like.dtype)
 
     @override
-    def _averaging(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
+    def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         def averaging_of(bucket: Sequence[torch.Size]) -> MeanInHalf:
             return MeanInHalf(self.sender(worker.generator), self.dtype, group)
 
