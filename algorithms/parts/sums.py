@@ -16,6 +16,6 @@ def upcast_for_sum(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def round_into_(tensor: torch.Tensor, total: torch.Tensor) -> None:
-    """Copy `total`, the result of `widened(tensor)`, back into the tensor."""
+    """Copy `total`, the result of `upcast_for_sum(tensor)`, back into the tensor."""
     if total.dtype != tensor.dtype:
         tensor.copy_(total)

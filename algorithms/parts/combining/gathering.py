@@ -69,6 +69,6 @@ def _may_read_rule(cls: type) -> bool:
         return True
     names: set[str] = set()
     for member in vars(cls).values():
-        if inspect.isfunction(member) and not member.__name__.startswith("__"):  # a dataclass's own name all fields
+        if inspect.isfunction(member) and not member.__name__.startswith("__"):  # `__init__` names every field
             names.update(inspect.unwrap(member).__code__.co_names)
     return not names.isdisjoint({"combining", "find_combining", "super", "train"})

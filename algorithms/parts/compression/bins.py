@@ -51,7 +51,7 @@ class Bins(PerTensor):
 
 def quantized_bytes(size: int, bits: int, dtype: torch.dtype) -> int:
     """Return the size in bytes of the message for `size` elements."""
-    return 2**bits * dtype.itemsize + -(-size * bits // 8)
+    return 2**bits * dtype.itemsize + (size * bits + 7) // 8
 
 
 def quantize_to_bins(values: torch.Tensor, bits: int) -> torch.Tensor:
@@ -80,7 +80,7 @@ def _average_bins(values: torch.Tensor, bins: torch.Tensor, num_bins: int) -> to
     """Return the mean of the values in each bin; 0 for an empty bin."""
     sums = values.new_zeros(num_bins)
     counts = values.new_zeros(num_bins)
-    sizes = [size for size in (len(values) // _ROW * _ROW, len(values) % _ROW) if size]
+    sizes = [size for size in (len(values) // _ROW * _ROW, len(values) % _ROW) if size]  # full rows, and the rest
     for part, part_bins in zip(values.split(sizes), bins.split(sizes), strict=True):
         rows = part.view(-1, min(_ROW, len(part)))
         index = part_bins.view_as(rows).long()

@@ -25,7 +25,8 @@ def pack_bits(codes: torch.Tensor, bits: int) -> torch.Tensor:
         places = torch.arange(bits, dtype=torch.uint8, device=codes.device)
         return pack_bits(((codes.to(torch.uint8)[:, None] >> places) & 1).view(-1), 1)
     per_byte = 8 // bits
-    padded = torch.zeros(-(-len(codes) // per_byte) * per_byte, dtype=torch.uint8, device=codes.device)
+    num_bytes = (len(codes) + per_byte - 1) // per_byte
+    padded = torch.zeros(num_bytes * per_byte, dtype=torch.uint8, device=codes.device)
     padded[: len(codes)] = codes.to(torch.uint8)
     shifts = torch.arange(0, 8, bits, dtype=torch.uint8, device=codes.device)
     return (padded.view(-1, per_byte) << shifts).sum(dim=1, dtype=torch.uint8)

@@ -78,6 +78,7 @@ class BlockTopK(PerTensor):
     def _list_pieces(self, size: int, shapes: Sequence[torch.Size] | None = None) -> Sequence[torch.Size]:
         if shapes is not None:
             return shapes
+        # A flat vector is cut into full blocks, then a block of the remaining rows, then the remaining elements.
         side = self.block_size
         full = [torch.Size([shape[0] * side, side]) for shape in cut_shapes(size // side**2, PIECE // side**2)]
         return [*full, torch.Size([size % side**2 // side, side]), torch.Size([size % side])]
@@ -94,7 +95,8 @@ class BlockTopK(PerTensor):
             blocks = _make_dct(blocks.shape[-2], piece) @ blocks @ _make_dct(blocks.shape[-1], piece).T
         rows = blocks.reshape(-1, blocks.shape[-2] * blocks.shape[-1])  # (blocks, entries)
         indices = rows.abs().topk(self._count_sent(piece)[1], sorted=False).indices
-        values, indices = rows.gather(1, indices).view(-1), indices.view(-1)
+        values = rows.gather(1, indices).view(-1)
+        indices = indices.view(-1)
         sent = values.view(torch.uint8) if self.bits is None else quantize_to_bins(values, self.bits)
         return torch.cat([sent, (indices & 255).to(torch.uint8), pack_bits(indices >> 8, 4)])
 
@@ -109,9 +111,8 @@ class BlockTopK(PerTensor):
         values = values.to(find_sum_dtype(template.dtype))
         rows = template.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
         if len(messages) > 1:
-            senders = (
-                len(messages) if self.mean_over == "workers" else _sum_by_index(torch.ones_like(values), indices, rows)
-            )
+            over_all = self.mean_over == "workers"
+            senders = len(messages) if over_all else _sum_by_index(torch.ones_like(values), indices, rows)
             values = _sum_by_index(values, indices, rows) / senders
         blocks = rows.scatter_(1, indices, values.to(template.dtype)).view(shape)
         if self.dct:
@@ -123,11 +124,10 @@ class BlockTopK(PerTensor):
         num_blocks, k = self._count_sent(template)
         sent, low, high = messages.split(self._sizes(template), dim=1)
         size = num_blocks * k
-        values = (
-            viewed_rows(sent, template.dtype)
-            if self.bits is None
-            else dequantize_bins(sent, size, self.bits, template.dtype)
-        )
+        if self.bits is None:
+            values = viewed_rows(sent, template.dtype)
+        else:
+            values = dequantize_bins(sent, size, self.bits, template.dtype)
         indices = unpacked_rows(high, 4, size).long() << 8 | low
 
         def group_by_block(entries: torch.Tensor) -> torch.Tensor:
@@ -156,10 +156,10 @@ class BlockTopK(PerTensor):
         return down * across, min(k, rows * columns)
 
     def _sizes(self, piece: torch.Tensor) -> list[int]:
-        """Return the sizes in bytes of the three parts of a message."""
+        """Return the sizes in bytes of a message's values, of the low 8 bits of its indices, and of the high 4 bits."""
         size = math.prod(self._count_sent(piece))
         values = size * piece.element_size() if self.bits is None else quantized_bytes(size, self.bits, piece.dtype)
-        return [values, size, -(-size // 2)]
+        return [values, size, math.ceil(size / 2)]
 
 
 @cache

@@ -31,7 +31,7 @@ def is_large(size: int, group: dist.ProcessGroup | None = None) -> bool:
 def cut_shapes(size: int, most: int = PIECE) -> list[torch.Size]:
     """Return the shapes of the pieces of a flat vector.
 
-    >>> [each[0] for each in cut_shapes(10, most=4)]
+    >>> [shape[0] for shape in cut_shapes(10, most=4)]
     [4, 4, 2]
     """
     return [torch.Size([min(most, size - start)]) for start in range(0, size, most)]

@@ -11,6 +11,7 @@ The paper names no collective either. With M workers and messages of b bytes, ea
                                     and rounds the mean again before an all-gather. `begin` overlaps only the first half
 """
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
@@ -51,7 +52,7 @@ class Float4(Piecewise):
 
     @override
     def _num_bytes(self, piece: torch.Tensor) -> int:
-        return self._num_blocks(piece) + -(-len(piece) // 2)
+        return self._num_blocks(piece) + math.ceil(len(piece) / 2)
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
@@ -62,7 +63,7 @@ class Float4(Piecewise):
         # Rounds to the nearest power of two: 1.5 is midway between 1 and 2.
         nearest = (largest * (4 / 3)).log2().floor()
         exponents = (nearest + _BIAS).nan_to_num(255).clamp(1, 255).to(torch.uint8)
-        codes = torch.bucketize(
+        codes = torch.bucketize(  # the boundaries lie midway between the levels
             blocks / _decode_scales(exponents, piece), (levels[1:] + levels[:-1]) / 2, out_int32=True
         )
         return join_bytes(exponents, pack_bits(codes.view(-1)[: len(piece)], 4))
@@ -88,7 +89,7 @@ class Float4(Piecewise):
         return super().require_gathering()
 
     def _num_blocks(self, piece: torch.Tensor) -> int:
-        return -(-len(piece) // self.block_size)
+        return math.ceil(len(piece) / self.block_size)
 
     def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
         """Reshape a piece to one block per row, padding the last block with zeros."""
@@ -109,7 +110,7 @@ class MeanOfSlices(CollectiveAveraging):
         super().__init__(group)
         self._compressor = compressor
         self._num_workers = dist.get_world_size(group)
-        self._slice = torch.Size([-(-size // self._num_workers)])
+        self._slice = torch.Size([math.ceil(size / self._num_workers)])
         self._sender = PieceSender(compressor, worker.generator, [self._slice] * self._num_workers)
         self._mean_sender = PieceSender(compressor, worker.generator, [self._slice])
 
@@ -122,9 +123,8 @@ class MeanOfSlices(CollectiveAveraging):
         messages = received.view(self._num_workers, -1)
         mean = self._compressor._decode_mean(messages, template).to(vector.dtype)
         dist.all_gather(list(messages), self._mean_sender.encode(mean), group=self._group)
-        for part, message in zip(
-            vector.split(len(template)), messages, strict=False
-        ):  # the last slice may be only padding
+        # The last slice may be only padding, so the vector may have fewer parts than there are messages.
+        for part, message in zip(vector.split(len(template)), messages, strict=False):
             part.copy_(self._compressor._decode(message, template)[: len(part)])
 
 

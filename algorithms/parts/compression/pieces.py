@@ -231,13 +231,16 @@ def _has_own_messages(compressor: Piecewise) -> bool:
 def _view_pieces(vector: torch.Tensor, shapes: Sequence[torch.Size]) -> list[torch.Tensor]:
     """Return views of a vector's pieces in their shapes, leaving out empty pieces."""
     shapes = [shape for shape in shapes if prod(shape)]
-    parts = vector.split([prod(shape) for shape in shapes]) if shapes else ()
+    sizes = [prod(shape) for shape in shapes]
+    parts = vector.split(sizes) if sizes else ()
     return [part.view(shape) for part, shape in zip(parts, shapes, strict=True)]
 
 
 def _split_messages(compressor: Piecewise, message: torch.Tensor, pieces: list[torch.Tensor]) -> Sequence[torch.Tensor]:
     """Split messages along their last dimension into one message per piece."""
-    return message.split([compressor._num_bytes(piece) for piece in pieces], dim=-1) if pieces else ()
+    if not pieces:
+        return ()
+    return message.split([compressor._num_bytes(piece) for piece in pieces], dim=-1)
 
 
 def _join_messages(messages: list[torch.Tensor], vector: torch.Tensor) -> torch.Tensor:

@@ -51,9 +51,9 @@ class PowerSGD(Compression):
     @override
     def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         averaging_of = partial(MeanOfMatrices, self, worker=worker, group=group)
-        return (
-            InBuckets(shapes, BUCKET, averaging_of) if is_large(count_elements(shapes), group) else averaging_of(shapes)
-        )
+        if is_large(count_elements(shapes), group):
+            return InBuckets(shapes, BUCKET, averaging_of)
+        return averaging_of(shapes)
 
     def is_smaller(self, shape: Sequence[int]) -> bool:
         """Return whether the factors of a parameter are smaller than the parameter."""
@@ -89,11 +89,13 @@ class MeanOfMatrices(CollectiveAveraging):
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         corrected = vector if self.feedback is None else self.feedback.corrected(vector)
         wholes, matrices = self._split_vector(corrected)
+        # The first message has the uncompressed tensors, and P = M_i Q of each matrix.
         first_parts = [*wholes, *map(torch.mm, matrices, self._start(matrices))]
         total = _concatenate(first_parts)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
         means = self._split_into_means(total, first_parts)
         p = [torch.linalg.qr(mean.to(find_sum_dtype(mean.dtype))).Q.to(mean.dtype) for mean in means[len(wholes) :]]
+        # The second message has Q = M_i' P of each matrix.
         local_q = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
             self.feedback.record(corrected, self._joined(wholes, p, local_q))
@@ -114,16 +116,17 @@ class MeanOfMatrices(CollectiveAveraging):
         """Return two lists of views: the tensors that are sent uncompressed, and the tensors that are factorized."""
         parts = vector.split([rows * columns for rows, columns in self._shapes])
         views = [part.view(shape) for part, shape in zip(parts, self._shapes, strict=True)]
-        split = list(zip(views, self._in_factors, strict=True))
-        return [part for part, factors in split if not factors], [part for part, factors in split if factors]
+        pairs = list(zip(views, self._in_factors, strict=True))
+        wholes = [view for view, is_factorized in pairs if not is_factorized]
+        matrices = [view for view, is_factorized in pairs if is_factorized]
+        return wholes, matrices
 
     def _joined(self, wholes: list[torch.Tensor], p: list[torch.Tensor], q: list[torch.Tensor]) -> torch.Tensor:
         """Reconstruct the flat vector from the uncompressed tensors and the factors."""
         uncompressed = iter(wholes)
         products = map(torch.mm, p, (right.T for right in q))
-        return torch.cat(
-            [next(products if is_factorized else uncompressed).reshape(-1) for is_factorized in self._in_factors]
-        )
+        parts = (next(products if is_factorized else uncompressed) for is_factorized in self._in_factors)
+        return torch.cat([part.reshape(-1) for part in parts])
 
     def _split_into_means(self, total: torch.Tensor, parts: list[torch.Tensor]) -> list[torch.Tensor]:
         """Turn the sum of all workers' flattened tensors into the mean of each, in place."""
