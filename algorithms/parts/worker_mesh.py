@@ -11,6 +11,7 @@ Unlike torch's `DeviceMesh`, this mesh can leave out servers, since only the mem
 """
 
 from collections.abc import Sequence
+from itertools import chain
 from math import prod
 from typing import cast
 
@@ -40,7 +41,8 @@ class WorkerMesh:
         self.rank = rank
         self._averaged = [axis.name for axis in axes if axis.own_batches and (has_one_model or axis.name != "replica")]
         self._sizes = {axis.name: axis.size for axis in axes}
-        self._strides = {axis.name: prod(inner.size for inner in axes[index + 1 :]) for index, axis in enumerate(axes)}
+        sizes = [axis.size for axis in axes]
+        self._strides = {axis.name: prod(sizes[index + 1 :]) for index, axis in enumerate(axes)}
         self._groups: dict[tuple[int, ...], dist.ProcessGroup] = {}
 
     def size(self, name: str) -> int:
@@ -112,7 +114,7 @@ class WorkerMesh:
         """
         dimensions = [(name,) if isinstance(name, str) else name for name in names]
         groups = [self.group(*axes) for axes in dimensions]
-        ranks = self.ranks(*(axis for axes in dimensions for axis in axes))
+        ranks = self.ranks(*chain.from_iterable(dimensions))
         labels = tuple(axes[0] for axes in dimensions)
         with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
             mesh = torch.tensor(ranks, dtype=torch.int).view([group.size() for group in groups])

@@ -44,7 +44,7 @@ def _exchange(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -
 
     In memory the result has positions before heads, like the inputs and outputs of a linear layer.
     """
-    cut = _HEADS + _POSITIONS - cut
+    cut = _HEADS + _POSITIONS - cut  # the transpose below swaps these two dimensions
     joined = _HEADS + _POSITIONS - joined
     sent = tensor.transpose(_HEADS, _POSITIONS).unflatten(cut, (group.size(), -1)).movedim(cut, 0).contiguous()
     received = torch.empty_like(sent)

@@ -35,9 +35,9 @@ class Call(NamedTuple):
         tensors = [*self[:3], None if mask is None else mask[(None,) * (4 - mask.dim())]]
         if torch.is_autocast_enabled(device) and self.query.dtype != torch.float64:
             dtype = torch.get_autocast_dtype(device)
-            tensors = [
-                tensor.to(dtype) if tensor is not None and tensor.is_floating_point() else tensor for tensor in tensors
-            ]
+            for index, tensor in enumerate(tensors):
+                if tensor is not None and tensor.is_floating_point():
+                    tensors[index] = tensor.to(dtype)
         return Call._make([*tensors, *self[4:]])
 
 

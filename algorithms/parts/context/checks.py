@@ -65,32 +65,33 @@ def check_context(
         needs = ranks if plan.cuts_tokens else f"a built-in model or a decoder, and its plain loss, with {field}"
         raise UserError(f"{names.prefix}.sequence_parallel=true needs {needs}: set it to false")
     notes = [f"{field} was not tried on this model, since a whole sequence does not fit"] if sizes is None else []
-    partly_split = (
-        f"{field} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
-    )
-    return notes + ([] if plan.cuts_tokens else [f"{partly_split} (docs/guides/splitting.md)"])
+    note = f"{field} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
+    if not plan.cuts_tokens:
+        notes.append(f"{note} (docs/guides/splitting.md)")
+    return notes
 
 
 def _read_sizes(problem: Any) -> Sizes:
+    """Return the length and the numbers of heads that a problem or its model's config states, without a dry run."""
     config = getattr(shapes_of(problem), "config", None)
-    text_config = config.get_text_config() if config is not None and hasattr(config, "get_text_config") else None
-    heads = (
-        [problem.heads] if getattr(problem, "heads", None) else list_layer_values(text_config, "num_attention_heads")
-    )
+    text = config.get_text_config() if config is not None and hasattr(config, "get_text_config") else None
+    heads = [problem.heads] if getattr(problem, "heads", None) else list_layer_values(text, "num_attention_heads")
     return Sizes(problem.tokens_per_sample or 0, frozenset(heads or [0]))
 
 
 def _check_sizes(sizes: Sizes, shape: MeshSizes, chunks: Chunks, names: SettingNames) -> None:
+    """Refuse a length that the chunks do not divide, and with all-to-alls, heads that the ranks do not divide."""
     field = f"{names.prefix}.mesh.context"
     chunks_per_rank = len(chunks.numbers())
     if sizes.length % chunks.count:
-        fewer = max(
-            size for size in range(1, shape.context) if size == 1 or sizes.length % (chunks_per_rank * size) == 0
-        )
+        fitting = [size for size in range(2, shape.context) if sizes.length % (chunks_per_rank * size) == 0]
+        fewer = max(fitting, default=1)
         split = f"{field}={shape.context} cuts a sequence into {chunks.count} chunks"
         fix = f"use a length that is a multiple of {chunks.count}, or set {field}={fewer}"
         raise UserError(f"{split}, which must divide its {sizes.length} positions: {fix}")
-    for heads in () if chunks.is_balanced else sorted(sizes.heads):
+    if chunks.is_balanced:  # a ring does not divide the heads
+        return
+    for heads in sorted(sizes.heads):
         ranks = shape.context * shape.tensor
         if heads % ranks:
             product = f"{field} x {names.prefix}.mesh.tensor" if shape.tensor > 1 else field
@@ -118,5 +119,5 @@ def _check_trace(problem: Problem, field: str) -> None:
     is_torchs = type(model.get_submodule(owner)).__module__.startswith("torch.nn.")
     if not is_torchs and any(stack[-1:] == (owner,) for stack in trace.branches):
         faults[owner or "the model's `forward`"] = "reads values or random numbers in Python, and may skip a block"
-    for name, fault in faults.items():
+    for name, fault in faults.items():  # only the first fault is reported
         raise UserError(f"{field} cannot split the sequences of this model, since {name} {fault}: set {field}=1")

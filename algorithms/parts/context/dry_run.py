@@ -49,11 +49,10 @@ def find_sizes(problem: Problem, chunks: Chunks) -> Sizes | None:
         for name in names:
             block = model.get_submodule(name)
             block.forward = partial(dry_run.block, name, block, block.forward)
-            for zeros in (
-                parameter for parameter in block.parameters() if parameter.is_floating_point() and not parameter.any()
-            ):
+            for parameter in block.parameters():
                 # zero-initialised weights would hide what their layer does after training begins
-                zeros.data = 0.1 * torch.randn_like(zeros)
+                if parameter.is_floating_point() and not parameter.any():
+                    parameter.data = 0.1 * torch.randn_like(parameter)
         if problem.loss(model, first_samples(problem)).isnan():
             refuse_context(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
         return Sizes(dry_run.length, frozenset(dry_run.heads))
@@ -92,6 +91,7 @@ class _DryRun:
         return with_hidden(output, self._passed[0])
 
     def _resolve_input(self, name: str, argument: Any) -> Tensor:
+        """Return a block's true input in place of the NaN that the model passes on. Refuse any other argument."""
         if not isinstance(argument, Tensor) or argument.dim() < 3:
             shape = "(batch, positions, width)"
             refuse_context(f"blocks whose first argument has the shape {shape}, and that of {name} has not")
@@ -103,6 +103,7 @@ class _DryRun:
         return self._passed[1]
 
     def _run_split(self, module: nn.Module, forward: Callable[..., Any], hidden: Tensor, arguments: Any) -> Any:
+        """Run a block again on this rank's positions, with the recorded attention, and return its hidden states."""
         originals = {child: getattr(child, POSITIONS) for child in find_positioned_modules(module.modules())}
         for child in originals:
             vars(child)[POSITIONS] = self._chunks.positions
@@ -130,6 +131,7 @@ class _DryRun:
         return output.clone()
 
     def _replay(self, call: Call) -> Tensor:
+        """Compare a call of attention with the recorded one, and return this rank's part of the recorded output."""
         whole, output = self._recorded.popleft()
         mask = call.attn_mask
         expected = whole.attn_mask

@@ -2,7 +2,7 @@
 
 The backward pass takes the output and the log-sum-exp over all keys (Dao, FlashAttention-2, arXiv:2307.08691, algorithm
 2). Torch's public function hides both, so this calls its fused kernels. Cases that no fused kernel supports, such as
-dropout on a CPU or float64 on a GPU, are computed from the matrix of scores.
+dropout on a CPU or float64 on a GPU, are computed from the matrix of scores. `sums` is always the log-sum-exp.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,9 +40,10 @@ def kernel_for(call: Call) -> Kernel:
         return Kernel(_run_cpu, _run_cpu_backward)
     if query.is_cuda and size % 8 == 0:
         is_recent = torch.cuda.get_device_capability(query.device)[0] >= 8
-        if is_recent and query.itemsize == 2 and size <= 192 and call.attn_mask is None:
+        runs_in_half = is_recent and query.itemsize == 2
+        if runs_in_half and size <= 192 and call.attn_mask is None:
             return Kernel(_run_flash, _run_flash_backward)
-        has_dtype = query.dtype == torch.float32 or (is_recent and query.itemsize == 2)
+        has_dtype = query.dtype == torch.float32 or runs_in_half
         if has_dtype and (call.attn_mask is None or query.shape[2] % _ALIGNED == 0):
             return Kernel(_run_efficient, _run_efficient_backward)
     return Kernel(_run_formula, _run_formula_backward)
@@ -62,7 +63,7 @@ def _run_cpu_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor
 
 def _run_flash(call: Call) -> Sequence[Tensor]:
     outputs = _aten._scaled_dot_product_flash_attention(*call[:3], call.dropout_p, call.is_causal, scale=call.scale)
-    return *outputs[:2], *outputs[6:8]
+    return *outputs[:2], *outputs[6:8]  # the output and the log-sum-exp, and the seeds for the backward pass
 
 
 def _run_flash_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
@@ -81,20 +82,11 @@ def _run_efficient_backward(
     call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor
 ) -> Sequence[Tensor]:
     sums = pad(sums, (0, -sums.shape[2] % _ALIGNED), value=torch.inf).contiguous()
-    needs_gradient = [True, True, True, False]
-    arguments = (
-        gradient,
-        *_expand_to_query_heads(call),
-        output,
-        sums,
-        *seeds,
-        call.dropout_p,
-        needs_gradient,
-        call.is_causal,
-    )
-    return _sum_head_groups(
-        call, *_aten._scaled_dot_product_efficient_attention_backward(*arguments, scale=call.scale)[:3]
-    )
+    needs_gradient = [True, True, True, False]  # of the query, key, value and mask
+    inputs = _expand_to_query_heads(call)
+    arguments = gradient, *inputs, output, sums, *seeds, call.dropout_p, needs_gradient, call.is_causal
+    gradients = _aten._scaled_dot_product_efficient_attention_backward(*arguments, scale=call.scale)
+    return _sum_head_groups(call, *gradients[:3])
 
 
 def _run_formula(call: Call) -> Sequence[Tensor]:
@@ -133,10 +125,11 @@ def _apply_dropout(weights: Tensor, keep_mask: Tensor, call: Call) -> Tensor:
 
 def _expand_to_query_heads(call: Call) -> tuple[Any, ...]:
     """Return the query, key, value and mask of a call, with keys and values repeated for each query head."""
-    query = call.query
-    mask = call.attn_mask
-    groups = call.query.shape[1] // call.key.shape[1]
-    key, value = (tensor.repeat_interleave(groups, 1) if groups > 1 else tensor for tensor in call[1:3])
+    query, key, value, mask = call[:4]
+    groups = query.shape[1] // key.shape[1]
+    if groups > 1:
+        key = key.repeat_interleave(groups, 1)
+        value = value.repeat_interleave(groups, 1)
     return query, key, value, None if mask is None else mask.expand(*query.shape[:3], -1)
 
 

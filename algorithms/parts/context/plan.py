@@ -91,12 +91,11 @@ def context_plan(problem: Problem) -> ContextPlan:
         refuse_context(f"{needs}, and this model has none")
     decoder = decoder_names(model) if decoder_of(model) else None
     names = tuple(decoder.blocks) if decoder else _find_attending_blocks(attending, model, trace)
-    for name in (
-        names if problem.is_fake and hasattr(model, "base_model") else ()
-    ):  # such a block needs a dry run, which fake tensors do not allow
-        if not any(name in stack for stack in trace.attends):
-            needs = "scaled_dot_product_attention in every block of a prediction"
-            refuse_context(f"{needs}, and {name} does not call it")
+    if problem.is_fake and hasattr(model, "base_model"):
+        for name in names:  # a block without attention needs a dry run, which fake tensors do not allow
+            if not any(name in stack for stack in trace.attends):
+                needs = "scaled_dot_product_attention in every block of a prediction"
+                refuse_context(f"{needs}, and {name} does not call it")
     return ContextPlan(names, bool(decoder) and _is_mean_of_tokens(problem) and not why_no_chain(problem))
 
 
@@ -115,11 +114,10 @@ def _find_attending_blocks(attending: set[str], model: nn.Module, trace: Trace) 
     lists = [name for name in parents if isinstance(model.get_submodule(name), nn.ModuleList | nn.Sequential)]
     parent = lists[0] if lists and len(attending) == 1 else parents[0]
     called = [name for name in trace.called if name and name.rpartition(".")[0] == parent]
-    indices = [
-        index
-        for index, name in enumerate(called)
-        if any(f"{attender}.".startswith(f"{name}.") for attender in attending)
-    ]
+    indices = []  # of the called blocks that hold attention
+    for index, name in enumerate(called):
+        if any(f"{attender}.".startswith(f"{name}.") for attender in attending):
+            indices.append(index)
     if not indices:
         needs = f"blocks that are called, and {min(attending)} lies in none"
         refuse_context(needs, fix="keep the blocks in one nn.ModuleList")

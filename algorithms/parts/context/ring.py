@@ -15,6 +15,7 @@ of keys and values is not modelled.
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 import torch
@@ -68,7 +69,8 @@ class Ring:
     def _cut_mask(self, whole: Tensor, row: int, column: int, query: Tensor) -> Tensor:
         """Return the additive attention mask for one query chunk and one key chunk."""
         length = query.shape[2]
-        square = whole.expand(-1, -1, *[length * self.chunks.count] * 2)
+        whole_length = length * self.chunks.count
+        square = whole.expand(-1, -1, whole_length, whole_length)
         part = square.narrow(2, row * length, length).narrow(3, column * length, length)
         if part.dtype == torch.bool:
             return torch.where(part, 0.0, query.new_full((), -torch.inf)).contiguous()
@@ -98,7 +100,7 @@ class _RingAttention(torch.autograd.Function):
         ctx.kernel = kernel
         ctx.options = options
         ctx.state_size = len(states[0])
-        ctx.save_for_backward(query, key_value, mask, output, sums, *(tensor for state in states for tensor in state))
+        ctx.save_for_backward(query, key_value, mask, output, sums, *chain.from_iterable(states))
         return output
 
     @staticmethod
@@ -109,20 +111,19 @@ class _RingAttention(torch.autograd.Function):
         gradients, outputs = (tensor.transpose(1, 2).chunk(2, 2) for tensor in (gradient.contiguous(), output))
         query_gradient = torch.zeros_like(query, dtype=sums.dtype)
         states = iter(saved)
-        trailing = None
+        trailing = None  # the gradients of keys and values in flight, one step behind them
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
             terms = []
             for i, j, call in ring.calls(step, Call(query, present[0], present[1], mask, *ctx.options)):
                 state = [next(states) for _ in range(ctx.state_size)]
-                chunk_gradient, *key_value_gradients = ctx.kernel.backward(
-                    call, gradients[i], outputs[i], sums[i], *state
-                )
+                chunk_gradient, *kv_gradients = ctx.kernel.backward(call, gradients[i], outputs[i], sums[i], *state)
                 query_gradient.chunk(2, 2)[i].add_(chunk_gradient)
-                terms.append((j, key_value_gradients))
+                terms.append((j, kv_gradients))
+            # Add this rank's terms to the gradients of the present keys and values, and pass those on.
             summed = torch.zeros_like(present) if trailing is None else trailing.wait()
-            for j, key_value_gradients in terms:
-                for total, term in zip(summed.chunk(2, 3)[j], key_value_gradients, strict=True):
+            for j, kv_gradients in terms:
+                for total, term in zip(summed.chunk(2, 3)[j], kv_gradients, strict=True):
                     total.add_(term)
             trailing = ring.pass_on(summed)
             present = arrival.wait() if arrival else present

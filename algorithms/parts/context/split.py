@@ -53,7 +53,8 @@ class ContextSplit:
         """Apply context parallelism to a model in place. Tensor parallelism must be applied first."""
         blocks = list(map(model.get_submodule, self._plan.blocks))
         cuts_tokens = self._plan.cuts_tokens
-        inside = {child for module in ([model] if cuts_tokens else blocks) for child in module.modules()}
+        roots = [model] if cuts_tokens else blocks
+        inside = {module for root in roots for module in root.modules()}  # the modules that see only a rank's positions
         self._separate_streams_(model, inside)
         for module in find_positioned_modules(inside):
             vars(module)[POSITIONS] = self._chunks.positions
@@ -79,9 +80,8 @@ class ContextSplit:
             model = shapes_of(self._problem)
             *blocks, last = map(model.get_submodule, self._plan.blocks)
             layers = enumerate(set(module.modules()) for module in chain_of(model))
-            self._cut_layers = {
-                number for number, modules in layers if last not in modules and not modules.isdisjoint(blocks)
-            }
+            # The output of a layer is cut if the layer holds a block, but not the last one, whose output is gathered.
+            self._cut_layers = {index for index, inner in layers if last not in inner and not inner.isdisjoint(blocks)}
         return self._chunks.cut(output) if self._cut_layers is None or layer in self._cut_layers else output
 
     def _separate_streams_(self, model: nn.Module, inside: set[nn.Module]) -> None:

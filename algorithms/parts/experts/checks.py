@@ -26,11 +26,14 @@ def check_experts(problem: Problem, size: int, names: SettingNames = ALGORITHM_N
             fix = f"list only linear layers in problem.lora_modules, such as [q_proj,v_proj], or set {field}=1"
             raise UserError(f"{field}={size} cannot divide experts that have LoRA adapters: {fix}")
     trace = trace_of(problem)
-    ancestors = {name[:end] for name in layers for end in range(len(name)) if name[end] == "."} | {""}
+    ancestors = {""}  # the names of the modules that contain experts; "" is the model itself
+    for name in layers:
+        ancestors.update(name[:end] for end, character in enumerate(name) if character == ".")
     for stack in sorted(trace.branches):
-        branching = "".join(stack[-1:])
+        branching = stack[-1] if stack else ""
         if branching in ancestors:
-            reason = f"{branching or 'the loss or the model'} reads tensor values or random numbers in Python, and may skip them"
+            subject = branching or "the loss or the model"
+            reason = f"{subject} reads tensor values or random numbers in Python, and may skip them"
             raise UserError(f"{field}={size} needs all workers to call the same experts, but {reason}: set {field}=1")
     for name, stacks in trace.readers.items():
         owner = name.rpartition(".")[0]

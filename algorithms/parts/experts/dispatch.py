@@ -54,6 +54,7 @@ def through_split_experts(
     if group is None:
         return _Pass(module, route, *chosen.shape).run_hops(route.hops, route.load.experts, tokens, chosen, weights)
     count = len(tokens)
+    # All workers of the group have the same tokens, so each one sends an equal part of them.
     missing = (0, 0, 0, -len(tokens) % group.size)
     if any(missing):
         tokens = pad(tokens, missing)
@@ -87,7 +88,8 @@ class _Pass(NamedTuple):
             expected = senders_tokens * load.choices(experts, self.per_token)
             return through_experts(self.module, rows, choices, weights, expected)
         group = hops[0]
-        span = experts // hops[0].size()
+        span = experts // group.size()  # the number of experts that are reached through each worker of this hop
+        # Sort the choices by their destination, and drop those that are not sent.
         peers = _find_peers(choices, span, group.size(), once)
         order, counts = sorted_choices(peers, group.size())
         sent, received = _exchange_counts(counts, group)
@@ -102,7 +104,8 @@ class _Pass(NamedTuple):
             weights = copied(weights.flatten(), order)[:, None]
         wide = torch.promote_types(weights.dtype, torch.float32)  # this dtype holds the indices of experts exactly
         routing = torch.stack([(choices - span * peers.flatten()[order, None]).to(wide), weights.to(wide)], 1)
-        if sent is None:
+        # Dispatch the rows, let the remaining hops compute them, and combine the results.
+        if sent is None:  # fake tensors have no routing to send
             (remote_rows,) = _AllToAll.apply(group, sent, received, copied(rows, sources))
         else:
             remote_rows, routing = _AllToAll.apply(group, sent, received, copied(rows, sources), routing)
@@ -149,9 +152,5 @@ class _AllToAll(torch.autograd.Function):
     def backward(ctx: Any, *gradients: torch.Tensor) -> tuple[torch.Tensor | None, ...]:
         group, sent, received = ctx.way_back
         pairs = zip(gradients, ctx.needs_input_grad[3:], strict=True)
-        return (
-            None,
-            None,
-            None,
-            *(_exchange_rows(group, sent, received, gradient) if needs else None for gradient, needs in pairs),
-        )
+        returned = [_exchange_rows(group, sent, received, gradient) if needs else None for gradient, needs in pairs]
+        return None, None, None, *returned

@@ -25,8 +25,9 @@ class Load(NamedTuple):
         """Return the load of a module of routed experts that is not split yet."""
         config = getattr(module, "config", None)
         groups, chosen_groups = (getattr(config, key, None) or 1 for key in ("n_group", "topk_group"))
-        is_limited = chosen_groups < groups and module.num_experts % groups == 0
-        return cls(module.num_experts, *((groups, chosen_groups) if is_limited else (1, 1)), skew)
+        if chosen_groups < groups and module.num_experts % groups == 0:
+            return cls(module.num_experts, groups, chosen_groups, skew)
+        return cls(module.num_experts, skew=skew)
 
     def choices(self, span: int, per_token: int) -> float:
         """Return the expected number of a token's choices that fall among `span` neighbouring experts.
@@ -43,12 +44,11 @@ class Load(NamedTuple):
         (0.833, 0.5)
         """
         group_size = self.experts // self.groups
-        span_groups = -(-span // group_size)
-        allowed = max(self.chosen_groups * group_size, per_token)
-        missed = 0.0
-        for count in range(
-            min(span_groups, self.chosen_groups) + 1
-        ):  # `count` of the token's chosen groups lie in the span
+        span_groups = (span + group_size - 1) // group_size
+        allowed = max(self.chosen_groups * group_size, per_token)  # the number of experts that a token chooses from
+        missed = 0.0  # the probability of no choice in the span, summed over all ways to choose the groups
+        # `count` of the token's chosen groups lie in the span.
+        for count in range(min(span_groups, self.chosen_groups) + 1):
             ways = comb(span_groups, count) * comb(self.groups - span_groups, self.chosen_groups - count)
             missed += ways * comb(allowed - count * span // span_groups, per_token) / comb(allowed, per_token)
         return min(self.skew * (1 - missed / comb(self.groups, self.chosen_groups)), 1.0)

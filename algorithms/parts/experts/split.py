@@ -55,7 +55,7 @@ class ExpertSplit:
         self.replicas = mesh.group("expert_data")
         self._hops = [self._group]
         in_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))
-        if self._once and 1 < in_host < size:
+        if self._once and 1 < in_host < size:  # a token goes across hosts first, and then within its new host
             ranks = mesh.ranks("expert")
             host, place = divmod(mesh.index("expert"), in_host)
             self._hops = [mesh.group_of(ranks[place::in_host]), mesh.group_of(ranks[host * in_host :][:in_host])]

@@ -10,6 +10,7 @@ weights, and weights whose rows the workers do not divide evenly.
 
 from collections.abc import Sequence
 from functools import partial
+from itertools import chain
 from math import inf
 from typing import Any
 
@@ -36,9 +37,8 @@ class Float8Shards:
         self._shards = list[_Shard]()
         by_parameter = {id(weight.parameter): weight for weight in weights}
         for module in [child for child in root.modules() if isinstance(child, FSDPModule)]:
-            for state in (
-                member for group in module._get_fsdp_state()._fsdp_param_groups for member in group.fsdp_params
-            ):
+            groups = module._get_fsdp_state()._fsdp_param_groups
+            for state in chain.from_iterable(group.fsdp_params for group in groups):
                 sharded: Any = state.sharded_param
                 weight = by_parameter.get(id(sharded))
                 mesh = sharded.device_mesh

@@ -29,7 +29,7 @@ class Input:
 
     def __init__(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> None:
         x = cast_like_autocast(x)
-        self._own = None
+        self._own = None  # this rank's positions, if only they are saved for the backward pass
         self.overlaps = group is not None and group.pieces > 0
         values = x.detach()
         self.restorer = Restorer(None)
@@ -42,9 +42,9 @@ class Input:
                 self.restorer = Restorer(exchange)
         else:
             self.operand = Operand(recipe, E4M3, values.reshape(-1, x.shape[-1]))
-        self.tensor = Deferred.apply(
-            x, make_placeholder(x, x.shape), exchange.finish_sum if exchange else _pass_gradient, ()
-        )
+        # Under tensor parallelism one node begins to sum the input's gradient, and another one waits for the sum.
+        finish = exchange.finish_sum if exchange else _pass_gradient
+        self.tensor = Deferred.apply(x, make_placeholder(x, x.shape), finish, ())
         if exchange:
             waited = self.tensor
             whole = make_placeholder(x, (*exchange.whole, x.shape[-1]))
@@ -107,7 +107,7 @@ class LastInput:
                 pipeline stage receives each pass into the same tensor, and a message does not change its version.
         """
         key = x._version, group, torch.is_grad_enabled(), torch.is_autocast_enabled(x.device.type)
-        cached = self._kept
+        cached = self._kept  # a weak reference to the tensor, its key, and its `Input`
         if cached is None or cached[0]() is not x or cached[1] != key or reader in self._readers:
             self._kept = cached = None  # free the old input before the new one is made
             self._kept = cached = weakref.ref(x, self._forget), key, Input(recipe, x, group)

@@ -38,14 +38,16 @@ def chosen_layers(model: nn.Module, skipped: Sequence[str]) -> list[str]:
     Args:
         skipped: name patterns of further modules to leave out, together with their submodules.
     """
-    linear = {
-        name: module for name, module in model.named_modules() if _is_linear(module) and ".lora_" not in f".{name}"
-    }
-    names = [
-        name for name, layer in list(linear.items())[:-1] if not any(size % MULTIPLE for size in layer.weight.shape)
-    ]
+    linear = [(name, module) for name, module in model.named_modules() if _is_linear(module)]
+    without_adapters = [(name, layer) for name, layer in linear if ".lora_" not in f".{name}"]
+    names = []
+    for name, layer in without_adapters[:-1]:  # the last layer returns the logits
+        if all(size % MULTIPLE == 0 for size in layer.weight.shape):
+            names.append(name)
     names += experts_in(model)
-    return [name for name in names if not any(_is_in(name, pattern) for pattern in skipped)]
+    for pattern in skipped:
+        names = [name for name in names if not _is_in(name, pattern)]
+    return names
 
 
 def check_layers(
@@ -128,12 +130,11 @@ class Float8Layers:
             return passes
         readers = trace_of(self._problem).readers
         uses = Counter(id(parameter) for _, parameter in root.named_parameters(remove_duplicate=False))
-        unshared = [
-            weight
-            for name, weight in self._weights.items()
-            if uses[id(weight.parameter)] == 1
-            and all(stack[-1:] == (name.rpartition(".")[0],) for stack in readers.get(name, ()))
-        ]
+        unshared = []
+        for name, weight in self._weights.items():
+            owner = name.rpartition(".")[0]
+            if uses[id(weight.parameter)] == 1 and all(stack[-1:] == (owner,) for stack in readers.get(name, ())):
+                unshared.append(weight)
         shards = Float8Shards(root, unshared, self._recipe)
 
         def run(batch: Samples) -> None:

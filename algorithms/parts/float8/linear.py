@@ -96,46 +96,41 @@ class _Call:
         self, weight: Float8Weight, layer_input: Input, ends: Tensor | None = None, exchange: Exchange | None = None
     ) -> None:
         self._weight = weight
-        self._given = [layer_input]
+        self._given = [layer_input]  # a list, so that `output` can drop the input
         self._ends = ends
         self._exchange = exchange
         self._shape = layer_input.tensor.shape
         self._dtype = layer_input.tensor.dtype
         is_recorded = torch.is_grad_enabled()
-        self._for_input, self._for_weight = (
-            is_recorded and tensor.requires_grad for tensor in (layer_input.tensor, weight.parameter)
-        )
+        self._for_input = is_recorded and layer_input.tensor.requires_grad  # whether the input needs a gradient
+        self._for_weight = is_recorded and weight.parameter.requires_grad
         self._gradients: dict[str, Operand] = {}  # the output's gradient, for each of the two autograd nodes
 
     def output(self) -> Tensor:
-        """Run the forward pass."""
+        """Run the forward pass, with one autograd node for each gradient that is needed (`nodes.py`)."""
         layer_input = self._given.pop()
         parameter = self._weight.parameter
         exchange = self._exchange
         rows = exchange.own if exchange else self._shape[:-1]
-        placeholder = make_placeholder(
-            layer_input.tensor, (*rows, parameter.shape[-1 if self._weight.is_transposed else -2])
-        )
+        width = parameter.shape[-1 if self._weight.is_transposed else -2]
+        placeholder = make_placeholder(layer_input.tensor, (*rows, width))
         saved: tuple[Tensor, ...] = ()
         restorer = layer_input.restorer
         input_node = None
         weight_node = None
         if self._for_weight:
             saved = tuple(layer_input.saved())
-            restorer.weights = restorer.weights + 1
-            weight_node = Deferred.apply(
-                parameter, placeholder, partial(self._compute_weight_gradient, restorer), saved
-            )
+            restorer.weights += 1
+            compute_gradient = partial(self._compute_weight_gradient, restorer)
+            weight_node = Deferred.apply(parameter, placeholder, compute_gradient, saved)
             if layer_input.overlaps:
                 run_after(weight_node, layer_input.tensor, 1)
         if self._for_input:
-            needed = parameter.detach(), *(saved if restorer.gathers else ())
-            input_node = Deferred.apply(
-                layer_input.tensor, placeholder, partial(self._compute_input_gradient, restorer), needed
-            )
-        return Output.apply(
-            input_node, weight_node, partial(self._forward, layer_input.operand, placeholder.shape), self._receive
-        )
+            needed = (parameter.detach(), *saved) if restorer.gathers else (parameter.detach(),)
+            compute_gradient = partial(self._compute_input_gradient, restorer)
+            input_node = Deferred.apply(layer_input.tensor, placeholder, compute_gradient, needed)
+        compute_output = partial(self._forward, layer_input.operand, placeholder.shape)
+        return Output.apply(input_node, weight_node, compute_output, self._receive)
 
     def _forward(self, operand: Operand, shape: Sequence[int]) -> Tensor:
         multiply = partial(self._multiply, right=self._weight.cast(self._weight.parameter.detach(), False))
@@ -147,6 +142,7 @@ class _Call:
         return exchange.finish_sum(exchange.begin_sum(multiply(whole.piece(number, count)) for number in range(count)))
 
     def _receive(self, gradient: Tensor) -> None:
+        """Keep the output's gradient, as a float8 operand, for the nodes of the input and of the weight."""
         recipe = self._weight.recipe
         dtype = self._weight.recipe.gradient_dtype
         if self._exchange:
@@ -155,9 +151,8 @@ class _Call:
             operand = Operand(recipe, dtype, gradient.reshape(-1, gradient.shape[-1]))
             if self._for_weight:
                 operand.transposed()  # cast before any matmul, so that one fused kernel writes both casts
-        self._gradients = {
-            name: operand for name in (["input"] if self._for_input else []) + (["weight"] if self._for_weight else [])
-        }
+        nodes = {"input": self._for_input, "weight": self._for_weight}
+        self._gradients = {name: operand for name, exists in nodes.items() if exists}
 
     def _compute_input_gradient(self, restorer: Restorer, _: Tensor, weight: Tensor, *saved: Tensor) -> Tensor:
         restorer.begin(saved)

@@ -116,8 +116,8 @@ class Recipe:
 
 
 RECIPES = {
-    each.name: each
-    for each in (
+    recipe.name: recipe
+    for recipe in (
         Recipe("tensorwise", 8.9, gradient_dtype=torch.float8_e5m2),
         Recipe("rowwise", 8.9),
         Recipe("blockwise", 9.0, block=128, weight_rows=128),
@@ -133,7 +133,9 @@ def recipe_of(setting: bool | str, field: str = "algorithm.float8") -> Recipe | 
         UserError: if there is no such recipe.
     """
     require(setting in (False, True, *RECIPES), field, f"must be false, true or one of {', '.join(RECIPES)}", setting)
-    return RECIPES[setting if isinstance(setting, str) else "tensorwise"] if setting else None
+    if not setting:
+        return None
+    return RECIPES[setting if isinstance(setting, str) else "tensorwise"]
 
 
 def largest_of(values: Tensor, dims: tuple[int, ...]) -> Tensor:

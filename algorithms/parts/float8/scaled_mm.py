@@ -32,7 +32,8 @@ def multiply_scaled(left: Cast, right: Cast, block: int, dtype: torch.dtype, end
 
 def _dequantize(data: Tensor, scale: Tensor, block: int, dtype: torch.dtype) -> Tensor:
     """Return the dequantized values of a cast, in at least float32."""
-    scale = scale.float().to(wide := torch.promote_types(dtype, torch.float32))
+    wide = torch.promote_types(dtype, torch.float32)
+    scale = scale.float().to(wide)
     for dim in (-2, -1):
         if scale.shape[dim] not in (1, data.shape[dim]):
             scale = scale.repeat_interleave(block, dim).narrow(dim, 0, data.shape[dim])
@@ -87,7 +88,8 @@ def _allocate_result(left: Tensor, right: Tensor, _: Tensor, __: Tensor, block: 
 def _allocate_grouped_result(
     left: Tensor, right: Tensor, _: Tensor, __: Tensor, ends: Tensor, block: int, dtype: torch.dtype
 ) -> Tensor:
-    return left.new_empty((*ends.shape[: right.dim() == 2], len(left), right.shape[-1]), dtype=dtype)
+    groups = ends.shape[:1] if right.dim() == 2 else ()  # groups of columns give one matrix each
+    return left.new_empty((*groups, len(left), right.shape[-1]), dtype=dtype)
 
 
 _LIBRARY.impl("scaled_mm", emulate_scaled_mm, "CPU")

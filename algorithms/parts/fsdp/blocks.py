@@ -52,11 +52,10 @@ def notes_of_blocks(problem: Problem) -> list[str]:
     model = model_to_look_at(problem)
     if find_blocks(model, problem)[1] or not trace.branches or not list(model.children()):
         return []
-    branching = "".join(min(trace.branches, key=len)[-1:]) or "the loss or the model's `forward`"
-    effect = "the model is gathered all at once, and nothing is checkpointed"
-    return [
-        f"{branching} reads tensor values or random numbers in Python, so ranks may call different modules: {effect}"
-    ]
+    outermost = min(trace.branches, key=len)  # a stack of module names, which may be empty
+    branching = "".join(outermost[-1:]) or "the loss or the model's `forward`"
+    effect = "ranks may call different modules: the model is gathered all at once, and nothing is checkpointed"
+    return [f"{branching} reads tensor values or random numbers in Python, so {effect}"]
 
 
 def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:
@@ -101,5 +100,7 @@ def _find_block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[
 
 
 def _is_self_contained(module: nn.Module, name: str, trace: Trace) -> bool:
+    """Return whether a module is called, keeps no result for later, and is the only reader of its parameters."""
     stacks = [stack for key, _ in module.named_parameters(name) for stack in trace.readers.get(key, ())]
-    return name in trace.called and name not in trace.leaky and all(name in stack for stack in stacks)
+    is_only_reader = all(name in stack for stack in stacks)
+    return name in trace.called and name not in trace.leaky and is_only_reader

@@ -102,6 +102,7 @@ def _checkpoint_with_state(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
+    """Checkpoint `forward`. Its first run saves buffers and generators, and each recomputation begins from them."""
     state = None
 
     def run(*inputs: Any) -> Any:

@@ -62,7 +62,7 @@ class InputCasts:
         return hooks
 
     def _cast_arguments(self, function: str | None, _: nn.Module, args: tuple, kwargs: dict) -> tuple[tuple, dict]:
-        cast_args = tuple(self._cast_argument(function, *each) for each in enumerate(args))
+        cast_args = tuple(self._cast_argument(function, position, value) for position, value in enumerate(args))
         return cast_args, {key: self._cast_argument(function, key, value) for key, value in kwargs.items()}
 
     def _cast_argument(self, function: str | None, key: int | str, value: Any) -> Any:
@@ -99,7 +99,7 @@ def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None)
         with casts.attach_(model, blocks):
             if not _completes_pass(problem, model, autocast):
                 return InputPlan()  # the run reports the error
-            # An input that is kept may reach further blocks.
+            # Leave all new inputs uncast, or else try them one by one. An uncast input may reach further blocks.
             while undecided := [key for key in casts.seen if key not in uncast and key not in rounded]:
                 uncast += undecided
                 if _completes_pass(problem, model, autocast):
@@ -127,10 +127,8 @@ def _name_forward(module: nn.Module) -> str:
 
 def _is_torch_layer(module: nn.Module) -> bool:
     module_names = {kind.__module__ for kind in type(module).__mro__}.difference(_NO_LAYERS)
-    return (
-        any(name.startswith("torch.nn.modules.") for name in module_names)
-        and next(module.parameters(), None) is not None
-    )
+    is_from_torch = any(name.startswith("torch.nn.modules.") for name in module_names)
+    return is_from_torch and next(module.parameters(), None) is not None
 
 
 def _cast_parameters_(model: nn.Module, dtype: torch.dtype) -> None:

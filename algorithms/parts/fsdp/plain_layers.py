@@ -98,6 +98,8 @@ class ShardedModel(Generic[Kind]):
         model = built.model
         modules = []
         self.in_place = []
+
+        # Cut the model into layers, and find the parameters that each one owns.
         with worker.clock.paused():
             if not why_no_chain(problem):
                 with built.with_zeros():
@@ -106,6 +108,8 @@ class ShardedModel(Generic[Kind]):
             self._owned = owned_parameters(modules, local_parameters(model))
             lists = [nn.ParameterList(parameter.tensor for parameter in owned) for owned in self._owned]
             empty = next(iter(trainable(model).values())).new_empty(0)
+
+        # Allocate this worker's shard of each layer, and of its gradient.
         vectors = [flat_parameters(parameters) if parameters else empty for parameters in lists]
         shards = self.shards = JoinedShards(vectors, worker.rank, worker.num_workers)
         if shards.flat.is_meta:
@@ -119,6 +123,8 @@ class ShardedModel(Generic[Kind]):
             [*modules, model], shards.flat.split(shards.sizes), self.gradient.split(shards.sizes), lists, strict=True
         )
         *self.layers, self.root = [kind(*arguments, marks) for arguments in layer_arguments]
+
+        # Find each parameter's elements in the shards, fill them, and build their optimizer.
         with worker.clock.paused():
             layout = shard_layout_(self._owned, shards.sizes)
             parameters = list(chain.from_iterable(self._owned))
@@ -165,8 +171,10 @@ class ShardedModel(Generic[Kind]):
         self.optimizer.step(learning_rate, self._gradients, self._marked)
 
     def _find_unused(self) -> set[str]:
-        pairs = zip([*self.layers, self.root], self._owned, strict=True)
-        return {owned[int(index)].name for layer, owned in pairs for index in layer.unused}
+        unused = set[str]()
+        for layer, owned in zip([*self.layers, self.root], self._owned, strict=True):
+            unused.update(owned[int(index)].name for index in layer.unused)  # a `ParameterList` names by index
+        return unused
 
 
 def allocate_vector(vector: torch.Tensor) -> torch.Tensor:
@@ -194,6 +202,7 @@ def shard_layout_(owned: Sequence[Sequence[LocalParameter]], sizes: Sequence[int
     for parameters, size in zip(owned, sizes, strict=True):
         first = dist.get_rank() * size
         for parameter, slot in zip(parameters, slots_of(parameters), strict=True):
+            # Clamp the parameter's range in the layer to this worker's shard.
             start, stop = (min(max(end, first), first + size) for end in (slot.start, slot.stop))
             parameter.shards.append(FlatShard(world, parameter.shape, slice(start - slot.start, stop - slot.start)))
             layout.append(slot._replace(start=offset + start - first, stop=offset + stop - first))

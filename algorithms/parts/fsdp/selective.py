@@ -50,7 +50,8 @@ class _Selecting(DispatchMode):
         kwargs = kwargs or {}
         is_matmul = func in _MATMULS or func in _COMPILED_MATMULS
         self._matmuls += is_matmul
-        if not (self._matmuls % 2 if is_matmul else func.__name__.startswith("_scaled_dot_product")):
+        is_saved = self._matmuls % 2 == 1 if is_matmul else func.__name__.startswith("_scaled_dot_product")
+        if not is_saved:
             return func(*args, **kwargs)
         if self._reuses and self._kept:
             return kwargs["out"].copy_(self._kept.popleft()) if "out" in kwargs else self._kept.popleft()

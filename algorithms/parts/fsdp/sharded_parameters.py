@@ -84,11 +84,8 @@ class ShardedParameters(LocalWeights):
                 marked.append(parameter.name)
                 gradients.append(torch.full_like(weight, -0.0))
             else:  # a computed -0.0 must not be mistaken for the mark of an unused parameter
-                gradients.append(
-                    _get_local(tensor.grad) + 0.0
-                    if parameter.tied_ranks or not parameter.shape
-                    else _get_local(tensor.grad)
-                )
+                is_summed_below = parameter.tied_ranks or not parameter.shape
+                gradients.append(_get_local(tensor.grad) + 0.0 if is_summed_below else _get_local(tensor.grad))
             tensor.grad = None
             # FSDP has divided by the number of the experts' replicas, and not by the number of all batches
             if parameter.expert_replicas is not None:
@@ -137,7 +134,8 @@ class _UsedParameters:
 
     def _hook_gathered(self, *_: Any) -> None:
         """Register hooks on parameters that are gathered for the first time. FSDP reuses these objects afterwards."""
-        for parameter in [parameter for parameter in self._unhooked if not isinstance(parameter.tensor, DTensor)]:
+        gathered = [parameter for parameter in self._unhooked if not isinstance(parameter.tensor, DTensor)]
+        for parameter in gathered:
             parameter.tensor.register_hook(
                 lambda grad, name=parameter.name: None if grad is None else self._used.add(name)
             )

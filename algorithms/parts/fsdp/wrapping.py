@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import torch
@@ -75,11 +76,7 @@ class Sharding:
 
     def apply_(self, root: nn.Module, blocks: Sequence[nn.Module]) -> list[nn.Module]:
         """Shard a module in place, and return the blocks that are gathered separately from the root."""
-        replicated = {
-            parameter
-            for parameter in root.parameters()
-            if not (parameter.ndim and (parameter.requires_grad or self.shard_frozen))
-        }
+        replicated = {parameter for parameter in root.parameters() if not self._is_sharded(parameter)}
         self._prepare_(root, replicated)
         sharded = [block for block in find_untied_blocks(blocks, root) if not replicated.issuperset(block.parameters())]
         sharded = [block for block in sharded if sum(map(torch.numel, block.parameters())) >= self.min_block_parameters]
@@ -100,6 +97,9 @@ class Sharding:
             self._prefetch_blocks_(sharded)
         return sharded
 
+    def _is_sharded(self, parameter: nn.Parameter) -> bool:
+        return parameter.ndim > 0 and (parameter.requires_grad or self.shard_frozen)
+
     def _prefetch_blocks_(self, blocks: Sequence[Any]) -> None:
         """Let each block prefetch the next ones, in the forward and the backward pass, by asynchronous all-gathers."""
         torch_private.require("FSDP")
@@ -116,8 +116,8 @@ class Sharding:
         placements = dict[nn.Parameter, Any]()
         ranks = mesh.size()
         own_mesh = FSDPMeshInfo(mesh, shard_mesh_dim=0)
-        for weight in (parameter for module in experts for parameter in module.parameters()):
-            shard = Shard(int(len(weight) % ranks > 0 and weight.shape[1] % ranks == 0))
+        for weight in chain.from_iterable(module.parameters() for module in experts):
+            shard = Shard(1 if len(weight) % ranks > 0 and weight.shape[1] % ranks == 0 else 0)
             placements[weight] = shard if mesh is self.mesh else ShardPlacementResult(shard, own_mesh)
         return placements
 
@@ -127,12 +127,8 @@ class Sharding:
                 parameter.data = parameter.data.contiguous()
             if self.master_dtype and parameter.requires_grad and parameter not in replicated:
                 parameter.data = _cast(self.master_dtype, parameter.data)
-            if (
-                self.policy.param_dtype
-                and not self.master_dtype
-                and parameter in replicated
-                and not parameter.requires_grad
-            ):
+            is_frozen_copy = parameter in replicated and not parameter.requires_grad
+            if self.policy.param_dtype and not self.master_dtype and is_frozen_copy:
                 parameter.data = _cast(self.policy.param_dtype, parameter.data)
         for module in root.modules():
             if isinstance(module, nn.Embedding | nn.EmbeddingBag):
@@ -165,9 +161,8 @@ def _anchor_outputs(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> 
     """Link a block's outputs to its inputs, so that a rank which skips the block's work joins its collectives."""
     inputs = [tensor for tensor in tensors_in((args, kwargs)) if tensor.requires_grad]
     for tensor in inputs:
-        if isinstance(
-            tensor.grad_fn, FunctionCtx
-        ):  # FSDP's own node, whose zeros would count as a use of earlier blocks
+        # This is FSDP's own node, whose zeros would count as a use of earlier blocks.
+        if isinstance(tensor.grad_fn, FunctionCtx):
             tensor.grad_fn.set_materialize_grads(False)
 
     def anchor_output(output: torch.Tensor) -> torch.Tensor:
