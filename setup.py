@@ -5,6 +5,7 @@
 
 import runpy
 import shutil
+from itertools import chain
 from pathlib import Path
 
 from setuptools import setup
@@ -42,7 +43,8 @@ class Build(build_py):
 
     def run(self) -> None:
         """Copy the files."""
-        built, line = Path(self.build_lib), AT_START
+        built = Path(self.build_lib)
+        line = AT_START  # the code of `twinclock.pth`, which Python runs at its start if `needed` holds
         needed = "'twinclock_imports' not in repr(sys.meta_path)"  # a virtual environment executes .pth files twice
         shutil.rmtree(built, ignore_errors=True)  # it may have files of an earlier version
         if self.refers_to_clone:
@@ -63,10 +65,8 @@ class Build(build_py):
         return [*super().get_source_files(), *self._list_hidden_files()]
 
     def _list_hidden_files(self) -> list[str]:
-        return [
-            "run.py",
-            *(str(file) for folder in FOLDERS for file in Path(folder).rglob("*") if file.suffix in SUFFIXES),
-        ]
+        files = chain.from_iterable(Path(folder).rglob("*") for folder in FOLDERS)
+        return ["run.py", *(str(file) for file in files if file.suffix in SUFFIXES)]
 
 
 class EditableWheel(bdist_wheel):

@@ -115,8 +115,8 @@ class Averager:
     def __init__(self, worker: Worker, weights: torch.Tensor, mixing: Mixing, ranks: range | None = None) -> None:
         self.weights = weights
         self._worker = worker
-        self._asked: list[int] = []
-        self._asking: list[int] = []
+        self._asked: list[int] = []  # the passive neighbours of an active worker
+        self._asking: list[int] = []  # the active neighbours of a passive worker
         ranks = ranks or range(worker.num_workers)
         if worker.rank in ranks:
             self._find_neighbours(mixing, ranks)
@@ -130,7 +130,7 @@ class Averager:
         side = assign_sides(matrix)
         own_node = ranks.index(self._worker.rank)
         partners = [int(node) for node in np.flatnonzero(matrix[own_node]) if side[node] != side[own_node]]
-        if side[own_node] == 0:
+        if side[own_node] == 0:  # this worker is passive
             self._asking = [ranks[node] for node in partners]
         else:
             self._asked = [ranks[node] for node in partners]
@@ -146,7 +146,7 @@ class Averager:
                 chances = self._chances if all(are_present) else self._chances * torch.tensor(are_present)
                 drawn = int(torch.multinomial(chances, 1, generator=self._worker.generator))
             peer = self._asked[drawn]
-            request = announce(torch.cat([known, known.new_ones(1)]), 1)
+            request = announce(torch.cat([known, known.new_ones(1)]), 1)  # a last value of 0 would say goodbye
             self._works = [dist.irecv(self._answer, peer, tag=ANSWER), dist.isend(request, peer, tag=REQUEST)]
 
     def wait(self) -> None:

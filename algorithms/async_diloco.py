@@ -74,7 +74,7 @@ class AsyncDiLoCo(OuterAlgorithm):
         return 1
 
     @override
-    def train(self, worker: Worker, problem: Problem) -> None:
+    def train(self, worker: Worker, problem: Problem) -> None:  # noqa: C901 - its two local functions are counted too
         replica = self.replica(worker, problem)
         compressor = require_compressor(self.compression, "async_diloco")
         buffers = replica.sent_buffers()

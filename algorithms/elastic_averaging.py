@@ -106,9 +106,8 @@ class ElasticAveraging(OuterAlgorithm):
             whole = replica.gather(weights.read())
             if replica.is_leader:
                 payload = sent.encode(whole, worker.generator)
-                header = whole.new_tensor(
-                    [samples, leaves], dtype=find_sum_dtype(whole.dtype)
-                )  # 16 bits would round `samples`
+                header_dtype = find_sum_dtype(whole.dtype)  # 16 bits would round `samples`
+                header = whole.new_tensor([samples, leaves], dtype=header_dtype)
                 message = buffers.attach(join_bytes(header, payload))
                 dist.send(announce(message, samples, leaves), centre)
 
@@ -144,9 +143,8 @@ class ElasticAveraging(OuterAlgorithm):
         message_bytes = header_bytes + compressor.num_bytes(centre) + buffers.nbytes
         workers = Correspondence(worker, centre.new_empty(message_bytes, dtype=torch.uint8))
         total = upcast_for_sum(centre)  # float32 at least, since each worker's update is small
-        worker.state.track(
-            center=total, buffers=buffers, **{f"known{rank}": estimate for rank, estimate in received.items()}
-        )
+        estimates = {f"known{rank}": estimate for rank, estimate in received.items()}
+        worker.state.track(center=total, buffers=buffers, **estimates)
         for _ in worker.state.intervals():
             round_into_(centre, total)
             for _ in received:

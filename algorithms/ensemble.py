@@ -78,9 +78,8 @@ class Ensemble(GradientAlgorithm):
         has_observed = False
         for _ in worker.state.intervals():
             for batches in zip_longest(*(member.batches() for member in members)):
-                own_batches = [
-                    (member, batch) for member, batch in zip(members, batches, strict=True) if batch is not None
-                ]
+                pairs = zip(members, batches, strict=True)
+                own_batches = [(member, batch) for member, batch in pairs if batch is not None]
                 for member, batch in own_batches:
                     member.step(batch)
                 worker.observe(weights, sum(len(batch) for _, batch in own_batches), updates=len(own_batches))

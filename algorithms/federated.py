@@ -113,10 +113,8 @@ class Federated(WithClients):
         rounds = Rounds(max(1.0, taking_part) * self.mean_work(problem))
         if staying >= 0.99:
             return Preflight(notes=notes, period=1, rounds=rounds)
-        shortfall = (
-            f"algorithm.dropout={self.dropout:g} leaves {staying:.2g} of {self.sampled} sampled clients on average"
-        )
-        return Preflight(notes=[*notes, f"{shortfall}: each round keeps at least one client"], period=1, rounds=rounds)
+        note = f"algorithm.dropout={self.dropout:g} leaves {staying:.2g} of {self.sampled} sampled clients on average"
+        return Preflight(notes=[*notes, f"{note}: each round keeps at least one client"], period=1, rounds=rounds)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -136,10 +136,8 @@ class HyperparameterSearch(GradientAlgorithm):
                 rule = f"must name settings of a trial ({', '.join([*OWN, *float_settings])}), got {name!r}"
                 raise UserError(f"algorithm.space {rule}: set {field}=null", "algorithm.space")
             if name == "batch_size":
-                are_counts = values.kind == "one_of" and all(
-                    isinstance(number, int) and number >= 1 for number in values.numbers
-                )
-                require(are_counts, field, "must be one_of(...) integers >= 1", text)
+                are_counts = all(isinstance(number, int) and number >= 1 for number in values.numbers)
+                require(values.kind == "one_of" and are_counts, field, "must be one_of(...) integers >= 1", text)
             elif name == "learning_rate":
                 require(min(values.numbers) > 0, field, "must be > 0", text)
             else:

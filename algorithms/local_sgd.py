@@ -155,9 +155,8 @@ class LocalSGD(OuterAlgorithm):
         notes = self._list_warnings(problem, num_workers, epochs) if num_workers > 1 else []
         count = self.num_replicas(num_workers)
         first_average = self._find_first_average(count)
-        return Preflight(
-            self._describe_mesh(count), notes=notes, unused=unused, period=period, first_average=first_average
-        )
+        axes = self._describe_mesh(count)
+        return Preflight(axes, notes=notes, unused=unused, period=period, first_average=first_average)
 
     def _count_first_rounds(self, num_replicas: int) -> int:
         """Return the number of rounds until all replicas average, and not only their groups."""
@@ -188,12 +187,13 @@ class LocalSGD(OuterAlgorithm):
         first_average = self._find_first_average(count)
         steps = self.steps_of_replica(problem, num_workers, epochs)
         if steps < first_average and not problem.is_fake:
-            settings = f"algorithm.period={self.period}" + (
-                f" and algorithm.group_rounds={rounds}" if rounds > 1 else ""
-            )
-            late = f"all workers would average after {first_average} steps each, and budget.epochs={epochs:g} ends after {steps}"
+            settings = f"algorithm.period={self.period}"
+            if rounds > 1:
+                settings += f" and algorithm.group_rounds={rounds}"
+            late = f"all workers would average after {first_average} steps each"
+            ends = f"budget.epochs={epochs:g} ends after {steps}"
             consequence = ", and the initial model is evaluated" if self.evaluate == "outer" else ""
-            notes.append(f"{settings}: {late}: they never do{consequence}")
+            notes.append(f"{settings}: {late}, and {ends}: they never do{consequence}")
         return notes
 
     def _require_one_period(self) -> None:

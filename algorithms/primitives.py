@@ -42,7 +42,7 @@ class Buffers:
     def __init__(self, worker: Worker, size_bytes: int) -> None:
         length = size_bytes // 4
         self.others = range(1, worker.num_workers)
-        part_length = -(-length // worker.num_workers)
+        part_length = (length + worker.num_workers - 1) // worker.num_workers
         self.message = torch.zeros(length, device=worker.device)
         self.part = torch.zeros(part_length, device=worker.device)
         self.whole = torch.zeros(part_length * worker.num_workers, device=worker.device)
@@ -152,8 +152,9 @@ class Primitives(Algorithm):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        are_valid = bool(self.sizes_bytes) and all(size > 0 and size % 4 == 0 for size in self.sizes_bytes)
-        require(are_valid, "algorithm.sizes_bytes", "must be multiples of 4 above 0", self.sizes_bytes)
+        are_multiples = all(size > 0 and size % 4 == 0 for size in self.sizes_bytes)
+        is_valid = bool(self.sizes_bytes) and are_multiples
+        require(is_valid, "algorithm.sizes_bytes", "must be multiples of 4 above 0", self.sizes_bytes)
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:

@@ -77,6 +77,5 @@ class SGD(GradientAlgorithm):
 
     @override
     def releases_gil(self, problem: Problem) -> bool:
-        return (
-            self.batch_size == 1 and self.optimizer.is_plain and not self.needs_autograd and problem.kernel is not None
-        )
+        suits_kernel = self.batch_size == 1 and self.optimizer.is_plain and not self.needs_autograd
+        return suits_kernel and problem.kernel is not None

@@ -92,9 +92,7 @@ class StreamingDiLoCo(OuterAlgorithm):
         replica = self.replica(worker, problem)
         done = {"steps": 0}
         names = fragments_of([slot.name for slot in replica.whole_layout], self.fragments, self.strided)
-        fragments = [
-            _Fragment(self, replica, replica.weights.select(fragment_names), worker) for fragment_names in names
-        ]
+        fragments = [_Fragment(self, replica, replica.weights.select(group), worker) for group in names]
         worker.state.track(done=done, **{f"fragment{number}": fragment for number, fragment in enumerate(fragments)})
         evaluated = partial(_join_outer_weights, fragments, replica.weights) if self.evaluate == "outer" else None
         for _ in worker.state.intervals():
@@ -172,7 +170,9 @@ class _Fragment(Stateful):
 
 def _join_outer_weights(fragments: list[_Fragment], weights: Weights) -> torch.Tensor:
     """Return the outer weights of all fragments, in the layout of `weights`."""
-    by_name = {
-        slot.name: fragment.common[slot.start : slot.stop] for fragment in fragments for slot in fragment.weights.layout
-    }
-    return torch.cat([by_name[slot.name] for slot in weights.layout]) if by_name else weights.read()
+    by_name: dict[str, torch.Tensor] = {}
+    for fragment in fragments:
+        by_name |= {slot.name: fragment.common[slot.start : slot.stop] for slot in fragment.weights.layout}
+    if not by_name:
+        return weights.read()
+    return torch.cat([by_name[slot.name] for slot in weights.layout])

@@ -90,9 +90,8 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         epoch_steps = math.ceil(problem.num_samples / (self.batch_size * num_workers))
-        preflight = replace(
-            super().preflight(problem, num_workers, epochs), period=(1 + self.inner_epochs) * epoch_steps
-        )
+        period = (1 + self.inner_epochs) * epoch_steps
+        preflight = replace(super().preflight(problem, num_workers, epochs), period=period)
         if isinstance(problem.kernel, SparseLinearKernel) and problem.kernel.loss_code == HINGE:
             raise UserError(
                 "algorithm=svrg needs a smooth loss, unlike the hinge loss: set problem.squared=true, or use "

@@ -82,9 +82,8 @@ class _Zero1Replica(DataParallelReplica):
         def bind_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
             """Return this worker's optimizer, in the minimal form that `ZeroRedundancyOptimizer` needs."""
             assigned = {parameter for group in groups for parameter in group["params"]}
-            bound = algorithm.optimizer.bind(
-                {name: p for name, p in parameters.items() if p in assigned}, learning_rate
-            )
+            shard = {name: parameter for name, parameter in parameters.items() if parameter in assigned}
+            bound = algorithm.optimizer.bind(shard, learning_rate)
             return SimpleNamespace(param_groups=[{}], step=bound.step, bound=bound)
 
         self._sharded: Any = ZeroRedundancyOptimizer(list(parameters.values()), bind_optimizer)  # type: ignore[arg-type]

@@ -160,9 +160,8 @@ class Trace(Availability):
         fits = self.repeat_s is None or self.repeat_s >= end_s
         require(fits, "algorithm.availability.repeat_s", f"must be >= {end_s:g}, where {self.path} ends", self.repeat_s)
         repeat_us = None if self.repeat_s is None else round(self.repeat_s * _US)
-        return Timetable(
-            clients.astype(int), _to_microseconds(times_s[:, 0]), _to_microseconds(times_s[:, 1]), repeat_us
-        )
+        times_us = _to_microseconds(times_s[:, 0]), _to_microseconds(times_s[:, 1])
+        return Timetable(clients.astype(int), *times_us, repeat_us)
 
 
 @dataclass(frozen=True)

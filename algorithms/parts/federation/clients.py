@@ -97,7 +97,7 @@ class WithClients(GradientAlgorithm, ABC):
 
     def count_client_samples(self, problem: Problem) -> int:
         """Return the samples of a client of the mean size, rounded up."""
-        return -(-problem.num_samples // self.num_clients)
+        return (problem.num_samples + self.num_clients - 1) // self.num_clients
 
     @override
     def count_stale_updates(self, num_workers: int) -> int:

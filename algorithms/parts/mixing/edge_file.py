@@ -52,13 +52,12 @@ def read_edges(path: str, field: str) -> EdgeList:
         edges.append((sender, receiver))
     if not edges:
         raise UserError(f"{source} has no edge: add lines of two node numbers, such as 0 1", field)
-    first = 0 if any(0 in edge for edge in edges) else 1
+    has_node_zero = any(0 in edge for edge in edges)
+    first = 0 if has_node_zero else 1
     num_nodes = max(max(edge) for edge in edges) - first + 1
     if table.count is not None and table.count < num_nodes:
-        node_range = f"its edges name the nodes {first} to {first + num_nodes - 1}"
-        raise UserError(
-            f"{source} begins with a count of {table.count} nodes, but {node_range}: correct the count", field
-        )
+        fault = f"its edges name the nodes {first} to {first + num_nodes - 1}"
+        raise UserError(f"{source} begins with a count of {table.count} nodes, but {fault}: correct the count", field)
     has_weights = any(row.cells[2:] not in ([], ["{}"]) for row in table.rows)
     may_have_row_numbers = not table.is_named and _may_have_row_numbers(table, edges)
     edges_from_zero = [(sender - first, receiver - first) for sender, receiver in edges]
@@ -108,4 +107,5 @@ def _is_plain_graph(edges: list[tuple[int, int]]) -> bool:
         new_nodes = set(neighbours[waiting.pop()]) - reached
         reached |= new_nodes
         waiting += new_nodes
-    return len(reached) == highest + (0 in neighbours)
+    num_nodes = highest + 1 if 0 in neighbours else highest
+    return len(reached) == num_nodes

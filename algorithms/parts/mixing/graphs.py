@@ -1,6 +1,7 @@
 """Graphs of workers, in which an edge from i to j means that i sends its model to j."""
 
 from dataclasses import dataclass
+from math import isqrt
 
 import numpy as np
 from typing_extensions import override
@@ -16,7 +17,7 @@ class Ring(Mixing):
 
     @override
     def receivers(self, num_workers: int, step: int) -> list[set[int]]:
-        return [{(rank + hop) % num_workers for hop in (-1, 1)} - {rank} for rank in range(num_workers)]
+        return [{(rank - 1) % num_workers, (rank + 1) % num_workers} - {rank} for rank in range(num_workers)]
 
 
 @dataclass(frozen=True)
@@ -119,7 +120,7 @@ class RandomRegular(Mixing):
 
 def _rows(num_workers: int) -> int:
     """Return the number of rows of the squarest grid."""
-    return max(rows for rows in range(1, num_workers + 1) if rows**2 <= num_workers and num_workers % rows == 0)
+    return max(rows for rows in range(1, isqrt(num_workers) + 1) if num_workers % rows == 0)
 
 
 def _pair_edge_ends(num_workers: int, degree: int, random: np.random.Generator) -> list[set[int]] | None:

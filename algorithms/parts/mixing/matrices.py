@@ -133,7 +133,7 @@ class Mixing(Component, ABC):
         of a step's noise decays in each later step. It is 1 without edges, and `num_workers` on the complete graph.
         """
         matrices = [matrix.make_dense() for matrix in self._list_sparse(num_workers)[:_REMEMBERED_STEPS]]
-        product = np.eye(num_workers)[:, :: -(-num_workers // _FOLLOWED_WORKERS)]  # (workers, followed workers)
+        product = np.eye(num_workers)[:, :: math.ceil(num_workers / _FOLLOWED_WORKERS)]  # (workers, followed workers)
         variances = []
         for step in range(_REMEMBERED_STEPS):
             product = matrices[step % len(matrices)] @ product
@@ -264,6 +264,7 @@ def begin_messages(sent: dict[int, torch.Tensor], received: dict[int, torch.Tens
 
 
 def _make_matrix(mixing: Mixing, num_workers: int, step: int) -> np.ndarray:
+    """Return W for one step of the period, with the weights of the module docstring."""
     edges = np.zeros((num_workers, num_workers))
     for sender, receivers in enumerate(mixing.receivers(num_workers, step)):
         edges[list(receivers), sender] = 1

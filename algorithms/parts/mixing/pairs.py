@@ -13,9 +13,10 @@ def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     joined = np.argwhere(np.triu(matrix, 1))
     left_out = sum(side[first] == side[second] for first, second in joined)
     edges = "edges of algorithm/mixing join workers of one side (active or passive)"
-    note = f"{left_out} of {len(joined)} {edges} and are left out"
     gap = spectral_gap([expected_exchange(matrix)])
-    notes = [*mixing.notices(num_workers), *([note] if left_out else [])]
+    notes = list(mixing.notices(num_workers))
+    if left_out:
+        notes.append(f"{left_out} of {len(joined)} {edges} and are left out")
     return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes, period=1)
 
 
@@ -62,5 +63,6 @@ def _measure_distances(matrix: np.ndarray) -> list[int]:
         for rank in reached:
             distances[rank] = distance
         distance += 1
-        reached = [rank for rank, hops in enumerate(distances) if hops < 0 and matrix[rank, reached].any()]
+        unreached = [rank for rank, hops in enumerate(distances) if hops < 0]
+        reached = [rank for rank in unreached if matrix[rank, reached].any()]
     return distances
