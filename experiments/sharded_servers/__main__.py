@@ -48,27 +48,23 @@ def step_s(rows: Sequence[Row], latency_s: float, method: str) -> float:
 
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the throughput over that of the ring, by latency."""
-    return short(
-        {
-            f"{latency_s:g} s": {
-                method: step_s(rows, latency_s, "ring") / step_s(rows, latency_s, method) for method in METHODS
-            }
-            for latency_s in LATENCIES_S
-        }
-    )
+    gains: Figures = {}
+    for latency_s in LATENCIES_S:
+        ring_s = step_s(rows, latency_s, "ring")
+        gains[f"{latency_s:g} s"] = {method: ring_s / step_s(rows, latency_s, method) for method in METHODS}
+    return short(gains)
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of the throughput over that of the ring, by latency."""
     gains = figures(rows)
     colours = {"8 servers": BLUE, "halving-doubling": ORANGE, "1 server": SKY, "ring": GREY}
-    curves = [
-        Line(LATENCIES_S, [by_method[method] for by_method in gains.values()], method, colour, marks="filled")
-        for method, colour in colours.items()
-    ]
-    latency = Axis(
-        "latency of a link, at 1 Gb/s", log=True, ticks={latency_s: seconds(latency_s) for latency_s in LATENCIES_S}
-    )
+    curves = []
+    for method, colour in colours.items():
+        method_gains = [by_method[method] for by_method in gains.values()]
+        curves.append(Line(LATENCIES_S, method_gains, method, colour, marks="filled"))
+    ticks = {latency_s: seconds(latency_s) for latency_s in LATENCIES_S}
+    latency = Axis("latency of a link, at 1 Gb/s", log=True, ticks=ticks)
     gain = Axis("throughput over that of ring all-reduce", limits=(0, 6.8), suffix="x")
     return lines(curves, latency, gain, "8 workers, batches of 16, the same steps")
 

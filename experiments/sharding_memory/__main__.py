@@ -46,7 +46,7 @@ def states_bytes(rows: Sequence[Row], method: str, workers: int) -> float:
 
 
 def predicted_bytes(method: str, workers: float) -> float:
-    """Return the same in closed form.
+    """Return the bytes of parameters, gradients and the optimiser's state in closed form.
 
     Float32 and Adam take 4 + 4 + 8 bytes for a parameter, or 1/N of what is sharded.
     """
@@ -68,7 +68,8 @@ def figures(rows: Sequence[Row]) -> Figures:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of measured points on the closed form, and of all that each of 16 workers keeps."""
-    curves, fine_workers = [], [2 ** (step / 8) for step in range(4 * 8 + 1)]
+    fine_workers = [2 ** (step / 8) for step in range(4 * 8 + 1)]  # from 1 to 16, for a smooth curve
+    curves = []
     for method, colour in zip(list(METHODS)[:3], (RED, BLUE, GREEN), strict=True):
         predicted = [predicted_bytes(method, workers) / PARAMETERS for workers in fine_workers]
         measured = [states_bytes(rows, method, workers) / PARAMETERS for workers in WORKERS]
@@ -76,9 +77,9 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         curves += [Line(WORKERS, measured, method, colour, stroke="", marks="filled")]
     workers = Axis("workers that share a model out", log=True, ticks=WORKERS)
     size = Axis("bytes of a worker for a parameter", log=True, ticks=(1, 2, 4, 8, 16))
-    kept_mib = {
-        method: {part: kept_bytes(rows, method, WORKERS[-1], part) / 2**20 for part in PARTS} for method in METHODS
-    }
+    kept_mib = {}
+    for method in METHODS:
+        kept_mib[method] = {part: kept_bytes(rows, method, WORKERS[-1], part) / 2**20 for part in PARTS}
     return side_by_side(
         lines(curves, workers, size, "Parameters, gradients and Adam's state"),
         stacked(kept_mib, Axis("MiB of a worker"), "Of 16 workers, with activations", (BLUE, SKY, GREEN, ORANGE)),

@@ -51,11 +51,10 @@ def figures(rows: Sequence[Row]) -> Figures:
     speedups: Figures = {}
     for name, key in (("throughput", "perf/samples_per_s"), ("to the target", "target/time_s")):
         rows_with_key = [row for row in rows if key in row]
-        counts = {sharing: [row["workers"] for row in where(rows_with_key, sharing=sharing)] for sharing in SHARINGS}
-        speedups[name] = {
-            sharing: {str(workers): speedup(rows, key, sharing, workers) for workers in worker_counts}
-            for sharing, worker_counts in counts.items()
-        }
+        speedups[name] = {}
+        for sharing in SHARINGS:
+            counts = [row["workers"] for row in where(rows_with_key, sharing=sharing)]
+            speedups[name][sharing] = {str(workers): speedup(rows, key, sharing, workers) for workers in counts}
     return short(speedups)
 
 

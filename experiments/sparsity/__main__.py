@@ -46,12 +46,9 @@ Row = dict[str, Any]
 def build_setups(hardware: str, num_workers: int) -> dict[str, Setup]:
     """Return sequential SGD, and then Hogwild with each sharing."""
     overrides = {"sgd": ["algorithm=sgd", "algorithm.batch_size=1", "hardware.num_workers=1"]}
+    hogwild_workers = f"hardware.num_workers={num_workers}"
     for sharing in SHARINGS:
-        overrides[sharing] = [
-            "algorithm=hogwild",
-            f"algorithm.sharing={sharing}",
-            f"hardware.num_workers={num_workers}",
-        ]
+        overrides[sharing] = ["algorithm=hogwild", f"algorithm.sharing={sharing}", hogwild_workers]
     # Hogwild is built first, since it may complete the calibration, which all twins must share.
     built = {
         name: build_setup(composed([*RUN, f"hardware={hardware}", *overrides[name]], as_hydra=True))
@@ -73,13 +70,11 @@ def time_epoch_s(setup: Setup, problem: Problem, epochs: int) -> float:
 def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: int) -> list[Row]:
     """Return a row for each popularity, sparsity and sharing, with the measured speedups and the simulated one."""
     base_problem: Any = real["sgd"].problem
-    problems = {
-        (popularity, sparsity): replace(
-            base_problem, synthetic_popularity=popularity, synthetic_features=NONZEROS * sparsity
-        )
-        for popularity in POPULARITIES
-        for sparsity in SPARSITIES
-    }
+    problems = {}
+    for popularity in POPULARITIES:
+        for sparsity in SPARSITIES:
+            changes = {"synthetic_popularity": popularity, "synthetic_features": NONZEROS * sparsity}
+            problems[popularity, sparsity] = replace(base_problem, **changes)
     rows: dict[tuple, Row] = {}
     epochs = {}
     for point, problem in problems.items():

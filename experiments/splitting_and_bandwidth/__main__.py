@@ -74,10 +74,10 @@ def sent_bytes(method: str) -> float:
 def figures(rows: Sequence[Row]) -> Figures:
     """Return the samples/s by bandwidth, and the slowest link's step over its bytes / bandwidth."""
     slowest = BANDWIDTHS[-1]
-    report: Figures = {
-        f"{bandwidth:g} bytes/s": {method: GLOBAL_BATCH / step_s(rows, bandwidth, method) for method in METHODS}
-        for bandwidth in BANDWIDTHS
-    }
+    report: Figures = {}
+    for bandwidth in BANDWIDTHS:
+        throughputs = {method: GLOBAL_BATCH / step_s(rows, bandwidth, method) for method in METHODS}
+        report[f"{bandwidth:g} bytes/s"] = throughputs
     report["bytes of a step"] = {method: sent_bytes(method) for method in METHODS}
     report["tokens for which tensor sends what DDP does"] = 2 * weight_bytes() / token_bytes()
     report["slowest step x bandwidth / bytes"] = {
@@ -94,9 +94,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         curves.append(Line(BANDWIDTHS, limits, colour=colour, stroke="dot", width=1))
         throughputs = [GLOBAL_BATCH / step_s(rows, bandwidth, method) for bandwidth in BANDWIDTHS]
         curves.append(Line(BANDWIDTHS, throughputs, method, colour, marks="filled"))
-    x_axis = Axis(
-        "bandwidth of a port", log=True, ticks={bandwidth: bits_per_s(bandwidth) for bandwidth in BANDWIDTHS[::2]}
-    )
+    ticks = {bandwidth: bits_per_s(bandwidth) for bandwidth in BANDWIDTHS[::2]}
+    x_axis = Axis("bandwidth of a port", log=True, ticks=ticks)
     y_axis = Axis("samples/s of 8 workers", log=True, ticks=(5, 10, 20, 50, 100, 200, 500), limits=(4, 700))
     return lines(curves, x_axis, y_axis, "Dotted: bandwidth / bytes of a sample")
 
