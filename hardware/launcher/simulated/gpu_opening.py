@@ -173,7 +173,7 @@ class Opening:
             self._driver.flag("is_forked").value = True
 
     def _wrap_query(self, answer: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a function that opens the GPUs if the script or a package calls it; if torch does, it finds none."""
+        """Wrap a query so that it opens the GPUs when the script or a package calls it, but not when torch does."""
 
         def ask(*arguments: Any, **options: Any) -> Any:
             if not self._driver.is_loaded and not sys._getframe(1).f_code.co_filename.startswith(_TORCH):

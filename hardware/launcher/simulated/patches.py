@@ -119,10 +119,8 @@ def _refuse_unsupported(compiles: bool) -> Iterator[None]:
         return compiling.compiled(*arguments, **options)
 
     replacements: dict[str, Callable] = {"is_available": lambda: False, "device_count": lambda: 0}
-    replacements |= {
-        "set_device": refuse_cuda,
-        "_lazy_init": refuse_cuda,
-    }  # torch calls the latter before it puts anything on a GPU
+    # Torch calls `_lazy_init` before it puts anything on a GPU.
+    replacements |= {"set_device": refuse_cuda, "_lazy_init": refuse_cuda}
     with (
         replaced(torch.cuda, replacements, _is_rank),
         replaced(torch.distributed.rpc, {"init_rpc": refuse_rpc}, _is_rank),
@@ -217,7 +215,7 @@ def _simulate_groups() -> Iterator[None]:
     replacements: dict[str, Callable] = {
         "rendezvous": rendezvous,
         "_new_process_group_helper": make_simulated_group,
-        "_get_default_timeout": _get_default_timeout,  # torch's own function refuses nccl where torch was built without it
+        "_get_default_timeout": _get_default_timeout,  # torch's own refuses nccl where torch was built without it
     }
     if not hasattr(dist, "set_timeout"):  # torch 2.13 sets the timeout only of backends in C++
         replacements["_set_pg_timeout"] = _set_timeout

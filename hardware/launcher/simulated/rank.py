@@ -237,7 +237,7 @@ def _set_up_process(environment: Mapping[str, str], with_gpus: bool) -> None:
 
 
 def _close_files() -> None:
-    """Close the files that the script has left open, as Python does when it ends, and text before the file below it."""
+    """Close the files that the script has left open, as Python does at its end. Text wrappers are closed first."""
     files = [instance for instance in gc.get_objects() if issubclass(type(instance), _FILES)]
     for file in sorted(files, key=lambda file: not isinstance(file, _FILES[0])):
         with suppress(Exception):

@@ -35,9 +35,8 @@ def execute(hardware: Simulated, options: Options, identity: Mapping[str, Any]) 
         last, node = attempt(later(hardware, start_s), options, identity, restarts, start_s)
         attempts.append(last)
         counting_agents = range(len(restarts)) if node is None else [node % len(restarts)]
-        if not isinstance(last.failure, WorkerFailed) or any(
-            restarts[agent_index] >= agent.max_restarts for agent_index in counting_agents
-        ):
+        is_out_of_restarts = any(restarts[agent_index] >= agent.max_restarts for agent_index in counting_agents)
+        if not isinstance(last.failure, WorkerFailed) or is_out_of_restarts:
             return attempts
         for agent_index in counting_agents:
             restarts[agent_index] += 1

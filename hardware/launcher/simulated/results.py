@@ -19,19 +19,26 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
     """Return the attempt that a simulation has ended with.
 
     Args:
-        proxies: those of all ranks.
+        proxies: the proxies of all ranks.
         host_s: the time that the simulation took.
     """
     places = simulation.places
     reports = [proxy.told for proxy in proxies]
+    steps_s = []
+    notes: list[str] = []
+    for proxy in proxies:
+        steps_s.append([end.at_s for end, _ in proxy.steps if end.happened])
+        notes += proxy.told.get("notes", ())
+    logged = next((proxy.logged for proxy in proxies if proxy.logged), [])
+    accounts = [place.timelines.account for place in places]
     attempt = Attempt(
         failure=simulation.failure,
         end_s=max(place.finish_s for place in places),
-        steps_s=last_of_all([[end.at_s for end, _ in proxy.steps if end.happened] for proxy in proxies]),
+        steps_s=last_of_all(steps_s),
         sent=[simulation.machine.fabric.sent[place.rank].steps for place in places],
-        logged=next((proxy.logged for proxy in proxies if proxy.logged), []),
-        timeline=partial(write, clock="virtual", workers=workers_of([place.timelines.account for place in places])),
-        notes=list(dict.fromkeys(note for report in reports for note in report.get("notes", ()))),
+        logged=logged,
+        timeline=partial(write, clock="virtual", workers=workers_of(accounts)),
+        notes=list(dict.fromkeys(notes)),
     )
     attempt.metrics = _compute_metrics(simulation, attempt.end_s, host_s)
     if unpriced := sum((Counter(report.get("unpriced")) for report in reports), Counter[str]()):

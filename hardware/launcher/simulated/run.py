@@ -143,32 +143,26 @@ def _simulate(
     gate = Gate(engine)
     with _use_one_thread(), old_objects_at_rest(), _start_ranks(simulation, options, life, shown) as ranks:
         began([rank.pid for rank in ranks])
-        proxies = [
-            Proxy(simulation, *place_and_rank, gate) for place_and_rank in zip(simulation.places, ranks, strict=True)
-        ]
+        proxies = [Proxy(simulation, place, rank, gate) for place, rank in zip(simulation.places, ranks, strict=True)]
         for proxy in proxies:
             proxy.keep_only_totals(proxies)
         lives = [proxy.live for proxy in proxies]
         if options.agent.max_restarts:
-            lives = [
-                partial(_serve_until_death, *proxy_and_rank, hardware)
-                for proxy_and_rank in zip(proxies, ranks, strict=True)
-            ]
+            lives = [partial(_serve_until_death, *pair, hardware) for pair in zip(proxies, ranks, strict=True)]
         look = Watch(engine, ranks, shown, gate).look
         simulation.run_lives(lives, look, stop=partial(_stop_ranks, ranks, options.agent.shutdown_timeout_s))
-    outcome_attempt = attempt_of(simulation, proxies, time.perf_counter() - began_s)
-    failed = next(
-        (rank for rank in ranks if rank.failure is not None and rank.failure is outcome_attempt.failure), None
-    )
-    unfinished = 0 if outcome_attempt.failure is None else 1 if failed is None else -signal.SIGTERM
-    exit_codes = [0 if proxy.has_finished else int(unfinished) for proxy in proxies]
-    outcome = Outcome(
-        outcome_attempt, exit_codes, None, any(proxy.has_group for proxy in proxies), gate.parents is not None
-    )
+    record = attempt_of(simulation, proxies, time.perf_counter() - began_s)
+    failed = None
+    unfinished_code = 0  # the exit code of the ranks that have not finished
+    if record.failure is not None:
+        failed = next((rank for rank in ranks if rank.failure is record.failure), None)
+        unfinished_code = 1 if failed is None else -signal.SIGTERM
+    exit_codes = [0 if proxy.has_finished else unfinished_code for proxy in proxies]
+    outcome = Outcome(record, exit_codes, None, any(proxy.has_group for proxy in proxies), gate.parents is not None)
     if failed is None:
         return outcome
-    outcome_attempt.end_s = max(failed.failed_at_s, simulation.places[failed.rank].finish_s)
-    exit_codes[failed.rank] = -failed.killed_by or getattr(outcome_attempt.failure, "status", 1)
+    record.end_s = max(failed.failed_at_s, simulation.places[failed.rank].finish_s)
+    exit_codes[failed.rank] = -failed.killed_by or getattr(record.failure, "status", 1)
     return outcome._replace(failed=failed.rank)
 
 

@@ -30,7 +30,7 @@ from harness.libraries import INSTALLED, find_package
 
 _TORCH = os.path.dirname(torch.__file__)
 _ROOT = Path(__file__).parents[3]
-_CLOCKS = (  # the longest beginning of a file's path decides
+_CLOCKS = (  # prefixes of paths, and whether their code reads virtual time; the longest matching prefix decides
     *[(os.path.join(sysconfig.get_path(name), ""), False) for name in ("stdlib", "platstdlib")],
     *[(beginning, True) for beginning in INSTALLED],
     *[(os.path.join(_ROOT, part, ""), False) for part in ("hardware", "harness")],
@@ -50,9 +50,9 @@ def has_virtual_time(path: str) -> bool:
     (True, False, True)
     """
     matches = [(len(beginning), virtual) for beginning, virtual in _CLOCKS if path.startswith(beginning)]
-    return (
-        max(matches, key=lambda match: (match[0], not match[1]))[1] if matches else True
-    )  # of equal ones, real time wins
+    # Among prefixes of equal length, real time wins.
+    _, is_virtual = max(matches, key=lambda match: (match[0], not match[1]), default=(0, True))
+    return is_virtual
 
 
 def _caller_has_virtual_time(depth: int) -> bool:
@@ -164,10 +164,11 @@ def _find_imported(functions: Mapping[str, Callable]) -> list[tuple[ModuleType, 
     loaded = [module for module in list(sys.modules.values()) if hasattr(module, "__dict__")]  # None blocks an import
     modules = [module for module in loaded if has_virtual_time(getattr(module, "__file__", None) or "<")]
     kinds = set(map(type, functions.values()))  # `id` calls the audit hooks, which is slow for all values
-    return [
-        (module, local_name, names_by_id[id(value)])
-        for module in modules
-        if module is not time and not kinds.isdisjoint(map(type, vars(module).values()))
-        for local_name, value in list(vars(module).items())
-        if type(value) in kinds and id(value) in names_by_id
-    ]
+    imported = []
+    for module in modules:
+        if module is time or kinds.isdisjoint(map(type, vars(module).values())):
+            continue
+        for local_name, value in list(vars(module).items()):
+            if type(value) in kinds and id(value) in names_by_id:
+                imported.append((module, local_name, names_by_id[id(value)]))
+    return imported

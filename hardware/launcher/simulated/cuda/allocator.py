@@ -21,7 +21,7 @@ from harness.errors import UserError
 _POOLS = ("all", "small_pool", "large_pool")
 _SMALL_BYTES = 2**20
 _HOST_LACKS = re.compile(r"can't allocate memory: you tried to allocate (\d+) bytes")
-_COUNTED_AS = {
+_COUNTED_AS = {  # a statistic of torch.cuda.memory_stats -> the field of `Pool` that it reports
     **{kind: kind for kind, *_ in Pool._fields_},
     **{"active": "allocation", "segment": "allocation", "active_bytes": "allocated_bytes"},
     "reserved_bytes": "allocated_bytes",  # only of the pools: `all` has what is cached too
@@ -92,7 +92,7 @@ class FusedMemory:
 
 
 def shortage(native: ctypes.CDLL, words: str) -> Exception | None:
-    """Return the error for a tensor on the GPU that this machine cannot allocate; None if the words say otherwise.
+    """Return the error for a tensor on the GPU that this machine cannot allocate; None if `words` are another error.
 
     Only the GPU's own shortage is a `RuntimeError`: a script that catches it would go on with a smaller batch.
     """
@@ -143,6 +143,9 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
 
     shared_functions = {name: getattr(torch.cuda, cuda_name) for name, cuda_name in _ACCELERATOR.items()}
     shared_functions["empty_host_cache"] = lambda: None  # pinned memory is not cached
+    accelerator: dict[str, Any] = {}
+    for name, function in shared_functions.items():
+        accelerator[f"accelerator.{name}"] = accelerator[f"accelerator.memory.{name}"] = function
     return {
         "_C._cuda_memoryStats": lambda device: _build_memory_stats(_get_usage(driver, device)),
         "_C._cuda_resetPeakMemoryStats": reset_peaks,
@@ -157,11 +160,7 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
         "_C._cuda_ipc_collect": lambda: None,
         "cuda._cudart": Runtime(driver),
         "cuda.device_memory_used": lambda device=None: driver.memory_bytes - torch.cuda.mem_get_info(device)[0],
-        **{
-            f"{module}.{name}": shared_functions[name]
-            for name in shared_functions
-            for module in ("accelerator", "accelerator.memory")
-        },
+        **accelerator,
     }
 
 
@@ -176,22 +175,22 @@ def _get_usage(driver: Driver, device: int) -> Usage:
 
 
 def _list_stats(usage: Usage) -> list[Stat]:
-    return [
-        usage.reserved_bytes,
-        *(getattr(getattr(usage, pool), kind) for pool in _POOLS for kind, *_ in Pool._fields_),
-    ]
+    stats = [usage.reserved_bytes]
+    for pool in _POOLS:
+        stats += [getattr(getattr(usage, pool), kind) for kind, *_ in Pool._fields_]
+    return stats
 
 
 def _build_memory_stats(usage: Usage) -> dict[str, Any]:
     def describe(stat: Stat) -> dict[str, int]:
         return {"current": stat.current, "peak": stat.peak, "allocated": stat.allocated, "freed": stat.freed}
 
-    stats: dict[str, Any] = {
-        kind: {pool: describe(getattr(getattr(usage, pool), counted)) for pool in _POOLS}
-        for kind, counted in _COUNTED_AS.items()
-    }
+    stats: dict[str, Any] = {}
+    for kind, counted in _COUNTED_AS.items():
+        stats[kind] = {pool: describe(getattr(getattr(usage, pool), counted)) for pool in _POOLS}
     stats["reserved_bytes"]["all"] = describe(usage.reserved_bytes)
-    stats |= {kind: {pool: describe(Stat()) for pool in _POOLS} for kind in ("inactive_split", "inactive_split_bytes")}
+    for kind in ("inactive_split", "inactive_split_bytes"):
+        stats[kind] = {pool: describe(Stat()) for pool in _POOLS}
     stats |= {kind: describe(Stat()) for kind in ("oversize_allocations", "oversize_segments")}
     stats |= dict.fromkeys(("num_alloc_retries", "num_sync_all_streams", "num_device_alloc", "num_device_free"), 0)
     return stats | {"num_ooms": usage.num_ooms, "max_split_size": -1}

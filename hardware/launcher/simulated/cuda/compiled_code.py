@@ -39,7 +39,7 @@ def _refuse_cuda_sources(module: Any) -> None:
 
 
 def _refuse_optimizers(module: Any) -> None:
-    """Refuse those for the host too: they call none of torch's operators, so they would take no virtual time."""
+    """Refuse DeepSpeed's compiled optimizers. Those for the CPU call no torch operator, and would take no time."""
     load = module.OpBuilder.load
 
     def load_or_refuse(builder: Any, *arguments: Any, **options: Any) -> Any:

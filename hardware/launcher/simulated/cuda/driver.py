@@ -132,9 +132,11 @@ class Driver:
 
     def used(self) -> list[Usage]:
         """Return the usage of each GPU on which the process has had tensors."""
-        return [usage for usage in map(self.usage, range(len(self._visible or ()))) if usage.most_bytes]
+        usages = map(self.usage, range(len(self._visible or ())))
+        return [usage for usage in usages if usage.most_bytes]
 
     def _parse_gpu(self, word: str) -> int:
+        """Return the GPU that a number or the beginning of a UUID names; -1 if it names none, or several."""
         if word.isdecimal():
             return int(word)
         gpus = [gpu for gpu in range(self.num_gpus) if word and f"GPU-{self.uuid(gpu)}".startswith(word)]

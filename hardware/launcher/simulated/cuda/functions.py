@@ -41,7 +41,7 @@ class Properties(SimpleNamespace):
         refused(f"the property {name}", f"it has {', '.join(vars(self))}")()
 
 
-def devices(driver: Driver, load: Callable[[], None]) -> Functions:
+def devices(driver: Driver, load: Callable[[], None]) -> Functions:  # noqa: C901 - a table of independent functions
     """Return the functions about devices, which find none until the driver is loaded.
 
     Args:

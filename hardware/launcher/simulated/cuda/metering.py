@@ -34,8 +34,8 @@ _FLASH = {
     flex.FORWARD: _aten._scaled_dot_product_flash_attention.default,
     flex.BACKWARD: _aten._scaled_dot_product_flash_attention_backward.default,
 }
-_TORCHS = {"aten", "c10d", "_c10d_functional", "_dtensor", "fsdp", "prim", "profiler"}  # namespaces of operators
-_ONLY_CALLING = ("cond", "while_loop", "map_impl", "scan", "triton_kernel_wrapper_mutation")  # functions or kernels
+_TORCHS = {"aten", "c10d", "_c10d_functional", "_dtensor", "fsdp", "prim", "profiler"}  # torch's own namespaces
+_ONLY_CALLING = ("cond", "while_loop", "map_impl", "scan", "triton_kernel_wrapper_mutation")  # they only call others
 _STAGED_BYTES = 2**16  # copies to the GPU up to this size do not block, even from pageable memory (CUDA's guide)
 
 
@@ -91,7 +91,7 @@ class Costs(DispatchMode):
         """The calls of operators without a price of their own, by torch's name."""
         return self.meter.unpriced + self._on_host.unpriced
 
-    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:  # noqa: C901 - it runs for each operator
         if isinstance(func, HigherOrderOperator):
             return self._call_higher_order(func, args, kwargs or {})
         if self.regions.edges:
@@ -179,20 +179,9 @@ class Costs(DispatchMode):
         self.meter.end_kernel(query, key, value)
         flash_args: tuple = query, key, value
         if func is flex.BACKWARD:
-            flash_args = (
-                args[6],
-                *flash_args,
-                args[6],
-                args[7],
-                None,
-                None,
-                query.size(2),
-                key.size(2),
-                0.0,
-                False,
-                None,
-                None,
-            )
+            grad, grad_sums = args[6:8]  # they also take the places of the output and the log-sum-exp
+            lengths = query.size(2), key.size(2)
+            flash_args = grad, *flash_args, grad, grad_sums, None, None, *lengths, 0.0, False, None, None
         whole_s = self.roofline.operator_s(_FLASH[func], flash_args, {}, tuple(output[:3]))
         density = flex.density(key, blocks, call) or 1.0  # a mask of fake tensors lists no blocks
         if any(map(block_masks.is_made_up, blocks[::2])):

@@ -37,11 +37,8 @@ def apply(native: ctypes.CDLL, capability: tuple[int, int] = (9, 0)) -> None:
     torch.backends.mha.set_fastpath_enabled(False)  # it makes nested tensors, and its kernels have no price
     patch(torch.backends.cudnn, "version", lambda: None)
     for name in ("flash", "efficient", "cudnn"):
-        patch(
-            torch.backends.cuda,
-            f"can_use_{name}_attention",
-            _make_can_use(getattr(SDPBackend, f"{name}_attention".upper())),
-        )
+        backend = getattr(SDPBackend, f"{name}_attention".upper())
+        patch(torch.backends.cuda, f"can_use_{name}_attention", _make_can_use(backend))
     if capability in _CUDNN_FIRST:
         order = torch._C._get_sdp_priority_order()
         cudnn = SDPBackend.CUDNN_ATTENTION.value
@@ -110,9 +107,8 @@ def tensor_types() -> None:
 
     for name in _TYPES:
         attributes = {"dtype": getattr(torch, f"{name}Tensor").dtype, "is_cuda": True, "layout": torch.strided}
-        patch(
-            torch.cuda, f"{name}Tensor", Type(f"torch.cuda.{name}Tensor", (), attributes)
-        )  # Tensor.type reads the name
+        cuda_type = Type(f"torch.cuda.{name}Tensor", (), attributes)  # Tensor.type reads the name
+        patch(torch.cuda, f"{name}Tensor", cuda_type)
     patch(torch, "set_default_tensor_type", set_default_type)
 
 

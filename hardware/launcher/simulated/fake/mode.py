@@ -27,7 +27,7 @@ class SkipsLargeOperators(DispatchMode):
     """The mode of a rank under `--fake`. It lies below the mode that charges operators, which sees no difference.
 
     Args:
-        reads: hears where values are read that are not there.
+        reads: records where the script reads made-up values.
     """
 
     def __init__(self, reads: Reads) -> None:
@@ -37,7 +37,7 @@ class SkipsLargeOperators(DispatchMode):
         self._effects: dict[tuple, Effect | None] = {}
         os.register_at_fork(after_in_child=lambda: setattr(self, "_is_rank", False))  # a DataLoader's worker computes
 
-    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+    def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:  # noqa: C901 - it runs for each operator
         kwargs = kwargs or {}
         if types or _needs_no_values(func) or not self._is_rank or torch._C._get_dispatch_mode(_FAKE) is not None:
             return func(*args, **kwargs)
@@ -52,10 +52,11 @@ class SkipsLargeOperators(DispatchMode):
         if func.namespace in _COMPOSED:
             with self:
                 return func.redispatch(backend_of(device), *args, **kwargs)
+        # `worst` is the least true state among the inputs: TRUE < STAND_IN < UNWRITTEN.
         worst = TRUE if func.overloadpacket in _SHAPED else max(map(values.state, tensors), default=TRUE)
         if torch.Tag.data_dependent_output in func.tags:
             return self._read(func, args, kwargs, worst)
-        if func.__name__.startswith(("_foreach", "_fused")):  # optimizers' factors change with every step, and no shape
+        if func.__name__.startswith(("_foreach", "_fused")):  # optimizers' factors vary by step, but decide no shape
             key = [part for part in key if type(part) is not float]
         effect = self._effects.get(cache_key := tuple(key), _UNSEEN)
         if effect is _UNSEEN:
@@ -78,7 +79,7 @@ class SkipsLargeOperators(DispatchMode):
         return result
 
     def _compute(self, func: Any, args: tuple, kwargs: dict, worst: int) -> Any:
-        """Run an operator; what it makes or writes from stand-ins is a stand-in too."""
+        """Run an operator. If an input is a stand-in, mark the tensors that it returns or writes as stand-ins too."""
         if worst == TRUE:
             return func(*args, **kwargs)
         if func.__name__.startswith("_assert"):
@@ -123,9 +124,11 @@ class SkipsLargeOperators(DispatchMode):
         return answer
 
     def _run_on_values(self, func: Any, args: tuple, kwargs: dict, tensors: list[torch.Tensor], worst: int) -> Any:
-        """Run an operator whose shapes only values can tell, or that has no meta kernel, on stand-ins if need be."""
+        """Run an operator whose shapes depend on values, or that has no meta kernel; stand-ins replace missing ones."""
         if func is _aten.index.Tensor and any(map(_is_mask, args[1])):  # only the masks need values
-            indices = [part for index in args[1] for part in (self._positions(index) if _is_mask(index) else [index])]
+            indices: list[Any] = []
+            for index in args[1]:
+                indices.extend(self._positions(index) if _is_mask(index) else (index,))
             return self.__torch_dispatch__(func, (), (args[0], indices))
         if worst == UNWRITTEN:
             for tensor in tensors:
@@ -177,5 +180,6 @@ def _needs_no_values(func: Any) -> bool:
     if func.is_view or torch.Tag.inplace_view in func.tags or func.overloadpacket in (_aten.set_, _aten.record_stream):
         return True
     returns = [str(returned.type) for returned in func._schema.returns]
-    is_question = bool(returns) and not any("Tensor" in type_name for type_name in returns) and not effects(func)[0]
+    returns_tensors = any("Tensor" in type_name for type_name in returns)
+    is_question = bool(returns) and not returns_tensors and not effects(func)[0]
     return func.namespace == "profiler" or (is_question and torch.Tag.data_dependent_output not in func.tags)

@@ -1,4 +1,4 @@
-"""Report where a script reads values that are not there, and refuse to save such values to files."""
+"""Report where a script reads made-up values of fake tensors, and refuse to save such values to files."""
 # mypy: disable-error-code="method-assign, assignment"
 
 import io
@@ -29,10 +29,10 @@ _SAVING = {  # module -> the functions in it that write tensors to files
 
 
 class Reads:
-    """The places at which one rank has read values that are not there.
+    """The places at which one rank has read made-up values.
 
     Attributes:
-        found: by place, what it was given first, and how often it has read.
+        found: for each place, a description of the first value that it got, and the number of its reads.
     """
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class Reads:
         self._last = self._last_shape = ""
 
     def note(self, given: str) -> None:
-        """Note that the calling code was given something made up."""
+        """Note that the calling code has received a made-up value, which `given` describes."""
         place = _describe_caller(sys._getframe())
         first, count = self.found.get(place, (given, 0))
         self.found[place] = first, count + 1
@@ -110,8 +110,9 @@ class _Finder(pickle.Pickler):
 
     def persistent_id(self, thing: Any) -> int | None:
         if not isinstance(thing, torch.Tensor):
-            return 0 if torch.is_storage(thing) or (callable(thing) and not hasattr(thing, "state_dict")) else None
-        self.has_found |= _is_made_up(getattr(thing, "_local_tensor", thing))  # that of a DTensor
+            is_skipped = torch.is_storage(thing) or (callable(thing) and not hasattr(thing, "state_dict"))
+            return 0 if is_skipped else None  # pickle does not look into an object that has a persistent id
+        self.has_found |= _is_made_up(getattr(thing, "_local_tensor", thing))  # a DTensor's local part
         return 0
 
 
@@ -126,8 +127,9 @@ def _guard_save(save: Callable[..., Any], always: bool = False) -> Callable[...,
     @wraps(save)
     def save_or_refuse(*arguments: Any, **options: Any) -> Any:
         passed = (*arguments, *options.values())
-        if any(isinstance(argument, io.BytesIO) for argument in passed) or not (always or _holds_made_up(passed)):
-            return save(*arguments, **options)  # pickle, too, saves tensors into memory
+        is_in_memory = any(isinstance(argument, io.BytesIO) for argument in passed)  # as when pickle saves a tensor
+        if is_in_memory or not (always or _holds_made_up(passed)):
+            return save(*arguments, **options)
         if isinstance(sys.exception(), Stopped):
             raise Stopped
         raise UserError(

@@ -14,7 +14,7 @@ import torch
 from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.fake.values import STAND_IN, TRUE, UNWRITTEN
 
-ROUTING_BYTES = 2**28  # up to which results are derived from indices; one_hot has 8 bytes for each choice and expert
+ROUTING_BYTES = 2**28  # the largest result derived from indices; one_hot has 8 bytes for each choice and expert
 _aten = torch.ops.aten
 CHOICES = {_aten.topk.default, _aten.argmax.default, _aten.max.dim, _aten.sort.default, _aten.sort.stable}
 _SCATTER = (_aten.scatter.src, _aten.scatter_.src)
@@ -27,7 +27,9 @@ def spread(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], result
     defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
     dim = (defaults | dict(zip(defaults, args, strict=False)) | dict(kwargs))["dim"]
     is_ordered = operator.overloadpacket is _aten.sort
-    if not _are_scores(scores, is_ordered) or dim is None or not indices.numel() or not values.is_computed(indices):
+    if not _are_scores(scores, is_ordered) or dim is None:
+        return False
+    if not indices.numel() or not values.is_computed(indices):
         return False
     rows = indices.movedim(dim, -1) if indices.dim() == scores.dim() else indices.unsqueeze(-1)
     num_chosen = rows.size(-1)

@@ -48,7 +48,7 @@ class Effect:
 
 
 def describe(arguments: Iterable[Any], key: list[Any], tensors: list[torch.Tensor]) -> None:
-    """Append all that decides the shapes of an operator's results to a key, and the tensors among its arguments."""
+    """Append to `key` all that decides the shapes of an operator's results, and to `tensors` its tensor arguments."""
     for argument in arguments:
         kind = type(argument)
         if kind in _PLAIN:
@@ -58,11 +58,8 @@ def describe(arguments: Iterable[Any], key: list[Any], tensors: list[torch.Tenso
             describe(argument, key, tensors)
         elif isinstance(argument, torch.Tensor):
             tensors.append(argument)
-            key += (
-                argument.dtype,
-                argument.shape,
-                argument.stride() if argument.layout is torch.strided else argument.layout,
-            )
+            strides = argument.stride() if argument.layout is torch.strided else argument.layout
+            key += (argument.dtype, argument.shape, strides)
         else:
             key.append(kind)
 
@@ -77,9 +74,8 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
         return None
     meta_args, meta_kwargs = tree_map(_move_to_meta, (tuple(args), dict(kwargs)))
     meta_kwargs.pop("pin_memory", None)
-    if "device" not in meta_kwargs and any(
-        argument.name == "device" and argument.kwarg_only for argument in operator._schema.arguments
-    ):
+    takes_device = any(argument.name == "device" and argument.kwarg_only for argument in operator._schema.arguments)
+    if takes_device and "device" not in meta_kwargs:
         meta_kwargs["device"] = _META
     inputs: list[torch.Tensor] = []
     describe((*meta_args, *meta_kwargs.values()), [], inputs)
@@ -92,13 +88,15 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
             return None
         raise
     positions = {id(tensor): position for position, tensor in enumerate(inputs)}
-    created = [leaf for leaf in tree_leaves(result) if isinstance(leaf, torch.Tensor) and id(leaf) not in positions]
+    outputs = [leaf for leaf in tree_leaves(result) if isinstance(leaf, torch.Tensor)]
+    created = [tensor for tensor in outputs if id(tensor) not in positions]
     if any(tensor.layout is not torch.strided for tensor in created):
         return None
     writes = effects(operator)[0]
     written_args = [value for name, value in (*enumerate(meta_args), *meta_kwargs.items()) if name in writes]
     written = [leaf for leaf in tree_leaves(written_args) if isinstance(leaf, torch.Tensor)]
     storages = {tensor.untyped_storage()._cdata for tensor in inputs}
+    shares_storage = all(tensor.untyped_storage()._cdata in storages for tensor in created)
 
     def describe_output(output: Any) -> Any:
         if isinstance(output, list | tuple):
@@ -112,9 +110,7 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
         {positions[id(tensor)]: _get_shape(tensor) for tensor in written},
         is_small=all(map(values.is_computed, (*created, *written))),
         most_bytes=max((tensor.nbytes for tensor in (*created, *written)), default=0),
-        is_view=bool(created)
-        and not written
-        and all(tensor.untyped_storage()._cdata in storages for tensor in created),
+        is_view=bool(created) and not written and shares_storage,
     )
 
 

@@ -5,8 +5,8 @@ from typing import Any
 import torch
 
 TRUE, STAND_IN, UNWRITTEN = range(3)  # the states of a storage: true values, made-up ones, or memory never written
-SMALL = 2**14  # elements up to which floating-point results are computed, and results get stand-ins
-INTEGER_BYTES = 2**26  # up to which integers and booleans are computed: tokens, positions, masks
+SMALL = 2**14  # the most elements of a floating-point result that is computed, or of a result that gets a stand-in
+INTEGER_BYTES = 2**26  # the largest result of integers or booleans that is computed: tokens, positions, masks
 _STATE = "_twinclock_state"
 _CONSTANT = "_twinclock_constant"
 
@@ -31,7 +31,9 @@ def is_computed(tensor: torch.Tensor) -> bool:
 
 def stand_in(dtype: torch.dtype) -> Any:
     """Return what stands in for a value: a finite number that has a logarithm, a valid index, or False."""
-    return False if dtype is torch.bool else 1.0 if dtype.is_floating_point or dtype.is_complex else 0
+    if dtype is torch.bool:
+        return False
+    return 1.0 if dtype.is_floating_point or dtype.is_complex else 0
 
 
 def skipped(tensor: torch.Tensor, value: Any = None) -> None:
@@ -54,7 +56,7 @@ def written(tensor: torch.Tensor) -> None:
 
 def write_stand_in(tensor: torch.Tensor) -> None:
     """Fill a tensor with its stand-in; a mask selects everything, which gives the largest shapes."""
-    distinct = tensor.data[tuple(slice(None) if stride else slice(1) for stride in tensor.stride())]  # if expanded
+    distinct = tensor.data[tuple(slice(None) if stride else slice(1) for stride in tensor.stride())]  # undo expand
     distinct.fill_(True if tensor.dtype is torch.bool else stand_in(tensor.dtype))
 
 

@@ -89,15 +89,17 @@ class Arena:
     def copy(self, tensor: torch.Tensor, offset: int, into: bool) -> None:
         """Copy a tensor into the arena, or out of it, at no virtual time."""
         if tensor.is_contiguous() and not (tensor.is_conj() or tensor.is_neg()):
-            tensor_address = tensor.data_ptr()
-            arena_address = self._address + offset
-            ctypes.memmove(
-                *((arena_address, tensor_address) if into else (tensor_address, arena_address)), tensor.nbytes
-            )
+            if into:
+                ctypes.memmove(self._address + offset, tensor.data_ptr(), tensor.nbytes)
+            else:
+                ctypes.memmove(tensor.data_ptr(), self._address + offset, tensor.nbytes)
             return
         with _disable_current_modes(), torch.no_grad():
             view = _make_view(self.memory, offset, tensor.dtype, tensor.shape)
-            view.copy_(tensor) if into else tensor.data.copy_(view)
+            if into:
+                view.copy_(tensor)
+            else:
+                tensor.data.copy_(view)
 
 
 class Parcel:

@@ -76,9 +76,8 @@ class RankChannel:
         outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
         description = call.operation, matched, inputs, outputs, call.gives, parcel.places(factor) or call.factor
         rest = number, rank, kind, payload_bytes, root, unequal
-        self._engine.tell(
-            "meet", part.ended.number, self._number, parcel.specs, description, _name_combine(combine), rest
-        )
+        combiner = _name_combine(combine)
+        self._engine.tell("meet", part.ended.number, self._number, parcel.specs, description, combiner, rest)
         return part
 
     def post(

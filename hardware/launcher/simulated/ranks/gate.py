@@ -43,7 +43,9 @@ class Gate:
 
     def has_released(self, stage: Stage) -> bool:
         """Return whether all ranks may go on up to a stage of the script."""
-        return (self._released is not None and stage <= self._released) or (self._has_ended and self.parents is None)
+        if self._released is not None and stage <= self._released:
+            return True
+        return self._has_ended and self.parents is None
 
     def admits(self, rank: int, stage: Stage = START) -> bool:
         """Return whether a rank goes on at a stage of the script, after a wait that takes no virtual time."""

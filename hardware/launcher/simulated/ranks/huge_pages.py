@@ -19,5 +19,6 @@ def gather() -> None:
         addresses, rights, _, _, _, *name = line.split()
         begin, end = (int(address, 16) for address in addresses.split(b"-"))
         if rights == b"rw-p" and name in ([], [b"[heap]"]):
-            for page in range(-(-begin // _PAGE_BYTES), end // _PAGE_BYTES):  # one by one: a refusal ends a call
+            first_page = (begin + _PAGE_BYTES - 1) // _PAGE_BYTES
+            for page in range(first_page, end // _PAGE_BYTES):  # one by one: a refusal ends a call
                 madvise(ctypes.c_void_p(page * _PAGE_BYTES), ctypes.c_size_t(_PAGE_BYTES), _MADV_COLLAPSE)

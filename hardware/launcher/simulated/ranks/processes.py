@@ -160,7 +160,7 @@ class RankProcess:
         return WorkerFailed(f"rank {self.rank} was killed by {name}{self._place(0) or hint}")
 
     def _place(self, known_bytes: int) -> CodePlace | None:
-        """Return the innermost line of the user's code in the last stack that lies behind `known_bytes` of the file."""
+        """Return the innermost line of the user's code in the last stack written after the first `known_bytes`."""
         text = os.pread(self._stacks, 2**16, known_bytes).decode(errors="replace")
         last = text.rpartition("Stack (most recent call first)")[2]  # Python 3.14 adds a C stack trace behind it
         stack = re.findall(r'^  File "(.+)", line (\d+) in ', last, re.M)
@@ -204,7 +204,8 @@ def _fork(rank: int, is_shown: bool, life: Life, earlier_ranks: Sequence[RankPro
     launcher_end, rank_end = wire()
     stacks = memory_file(f"rank{rank}")
     has_output = is_shown or rank == 0  # a parent passes on the output of its ranks
-    outputs = [Output(rank, stream, is_shown) for stream in (sys.stdout, sys.stderr)] if has_output else []
+    streams = (sys.stdout, sys.stderr) if has_output else ()
+    outputs = [Output(rank, stream, is_shown) for stream in streams]
     if pid := fork():
         rank_end.close()
         memory.madvise(mmap.MADV_DONTFORK)  # the other ranks do not need it

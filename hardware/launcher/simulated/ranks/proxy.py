@@ -237,6 +237,8 @@ class Proxy:
     def _begun(
         self, number: int, part: Part, source: Callable[[], int | None], sparse: dict[int, torch.Tensor]
     ) -> None:
+        """Keep a part under its number, and let later answers tell the rank when its values move and when it ends."""
+
         def note_moved() -> None:
             written = {place: pickle.dumps(tensor) for place, tensor in sparse.items()}
             has_values = part.exchange is None or part.exchange.has_values
@@ -268,9 +270,8 @@ class Proxy:
                 activity.local_s = max(activity.local_s, part.ended.at_s)
                 self._answer(None)
 
-        if not (
-            self._streams or self._waits_cost
-        ):  # all ranks that wait for the exchange go on when it ends, not one by one
+        # All ranks that wait for the exchange go on when it ends, and not one by one.
+        if not (self._streams or self._waits_cost):
             part.ended.then(go_on)
         try:
             work.wait(timedelta(seconds=timeout_s))

@@ -74,13 +74,12 @@ class RankStore(dist.Store):
 
     def compare_set(self, key: str, expected: str | bytes, desired: str | bytes) -> bytes:
         """Write `desired` if the value is `expected`, and return the value afterwards."""
-        key, passed, method = _check_key(key).partition(_PASSED)
+        key, passed, method = _check_key(key).partition(_PASSED)  # `passed_on` sends other calls through this method
         if not passed:
             return self.ask("compare_set", key, _check_value(expected), _check_value(desired))
         if method == "list_keys":
-            return pickle.dumps(
-                [full_key.removeprefix(key) for full_key in self.list_keys() if full_key.startswith(key)]
-            )
+            keys = [full_key.removeprefix(key) for full_key in self.list_keys() if full_key.startswith(key)]
+            return pickle.dumps(keys)
         arguments, options = pickle.loads(_check_value(desired))
         return pickle.dumps(getattr(self, method)(key, *arguments, **options))
 
@@ -136,7 +135,7 @@ for _alias, _name in {"deleteKey": "delete_key", "getNumKeys": "num_keys"}.items
 
 
 def passed_on() -> dict[str, Callable[..., Any]]:
-    """Return the methods of PrefixStore that do not reach a store in Python, so that they do by `compare_set`."""
+    """Return replacements of the PrefixStore methods that never reach a store in Python; they use `compare_set`."""
 
     def wrap_method(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
         def method(store: dist.PrefixStore, *arguments: Any, **options: Any) -> Any:

@@ -12,7 +12,7 @@ from torch import Tensor
 
 from hardware.launcher.simulated.cuda.kernels.formula import Attention
 
-_ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of so many queries
+_ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of this number of queries
 _Results = tuple[Tensor | int | None, ...]
 # the starts and the longest lengths of queries and keys, dropout and is_causal
 _Rest = tuple[Tensor | None, Tensor | None, int, int, float, bool]
@@ -54,11 +54,11 @@ def _efficient_forward(
 
 def _efficient_backward(
     grad: Tensor, query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, output: Tensor, sums: Tensor,
-    seed: Tensor, _: Tensor, dropout: float, wanted: Sequence[bool], is_causal: bool = False, *,
+    seed: Tensor, _: Tensor, dropout: float, needs_grad: Sequence[bool], is_causal: bool = False, *,
     scale: float | None = None,
 ) -> tuple[Tensor | None, ...]:  # fmt: skip
     call = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed) if dropout else 0)
-    return (*call.backward(grad, output, sums, wanted[3]), None)[:4]
+    return (*call.backward(grad, output, sums, needs_grad[3]), None)[:4]  # the fourth is the bias's gradient, or None
 
 
 def _cudnn_forward(
@@ -89,13 +89,13 @@ def _split_sequences(
             f"_flash_attention_forward with {unknown[0] if unknown else 'no cum_seq_q'} cannot run on a simulated GPU: "
             "use scaled_dot_product_attention"
         )
-    before, after = (-1 if (size := options.get(f"window_size_{side}")) is None else size for side in ("left", "right"))
+    window = [options.get(f"window_size_{side}") for side in ("left", "right")]
+    before, after = (-1 if size is None else size for size in window)
     for number, ends in enumerate(zip(*(pairwise(offsets.tolist()) for offsets in starts), strict=True)):
         rows, columns = (slice(*pair) for pair in ends)
         if rows.start < rows.stop:
-            query, key, value = (
-                _view_as_batch(tensor[part]) for tensor, part in zip(tensors, (rows, columns, columns), strict=True)
-            )
+            parts = rows, columns, columns
+            query, key, value = (_view_as_batch(tensor[part]) for tensor, part in zip(tensors, parts, strict=True))
             call = Attention(query, key, value, None, dropout, False, options.get("scale"), seed + number)
             yield rows, columns, call.within(before, 0 if is_causal else after)
 
@@ -111,9 +111,8 @@ def _packed_forward(
     seed = _drawn(query, dropout)
     output = torch.zeros_like(query)
     sums = query.new_zeros(query.size(1), len(query), dtype=torch.float32)
-    for rows, _, call in _split_sequences(
-        (query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options
-    ):
+    sequences = _split_sequences((query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options)
+    for rows, _, call in sequences:
         _view_as_batch(output[rows])[:], sums[None, :, rows] = call.forward()
     return output, sums, seed.repeat(2), seed, query.new_empty(0)
 

@@ -24,7 +24,7 @@ class Options(NamedTuple):
         before, after: the keys that a query sees on each side of its own; -1 is no limit. The last query of a sequence
             is at its last key.
         softcap: scores are `softcap * tanh(scores / softcap)`, unless it is 0.
-        slopes: those of ALiBi, with the shape (heads) or (batch, heads).
+        slopes: the slopes of ALiBi, with the shape (heads) or (batch, heads).
     """
 
     version: int

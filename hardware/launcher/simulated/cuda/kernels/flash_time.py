@@ -61,7 +61,8 @@ def _time_computing_s(
     """Return the seconds in which a pass computes, given the number of queries and of keys in each sequence."""
     options = flash.Options(*args[-len(flash.Options._fields) :])
     kernels = roofline.kernels
-    if not (counts := Counter(size for size in sizes if min(size) > 0)):
+    counts = Counter(size for size in sizes if min(size) > 0)
+    if not counts:
         return 0.0
     if options.version == 2 and kernels is not None and _SECOND_VERSION in kernels.attention_forward:
         roofline = replace(roofline, kernels=replace(kernels, attention=_SECOND_VERSION))
@@ -81,9 +82,8 @@ def _time_attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
     query, key, value, starts, key_starts, key_lengths = args[:6]
     sizes = zip(_list_lengths(query, starts), _read_values(key_lengths) or _list_lengths(key, key_starts), strict=True)
     is_backward = isinstance(args[6], Tensor)
-    return max(
-        _time_computing_s(roofline, query, value, sizes, args, is_backward), _time_moving_s(roofline, *args, *results)
-    )
+    computing_s = _time_computing_s(roofline, query, value, sizes, args, is_backward)
+    return max(computing_s, _time_moving_s(roofline, *args, *results))
 
 
 def _time_cached_s(roofline: Roofline, args: tuple, results: tuple) -> float:

@@ -65,14 +65,14 @@ def flex_attention(
     captured = _call_in_thread(_find_captured, score_mod, query.device) if torch.is_grad_enabled() else []
     call = Call(score_mod, block_mask[-1], block_mask[-3:-1], scale, captured)
     _calls[id(call)] = call
-    return _Function.apply(
-        call, [blocks for blocks in block_mask[2:6] if blocks is not None], query, key, value, *captured
-    )
+    blocks = [tensor for tensor in block_mask[2:6] if tensor is not None]
+    return _Function.apply(call, blocks, query, key, value, *captured)
 
 
 def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
     """Return the fraction of the scores that a call computes: it skips blocks that are masked as a whole."""
-    columns = -(-key.size(2) // _calls[call].block_size[1])
+    width = _calls[call].block_size[1]
+    columns = (key.size(2) + width - 1) // width
     computed = _call_in_thread(lambda: sum(counts.float().mean().item() for counts in blocks[::2]))
     return min(1.0, computed / columns)
 
@@ -149,7 +149,9 @@ def _compute_parts(
     """Yield the index of some queries of one sample, and the three results for them."""
     height, width = call.block_size
     num_keys = key.size(2)
-    listed = [_mark_listed_blocks(blocks[at], blocks[at + 1], -(-num_keys // width)) for at in range(0, len(blocks), 2)]
+    columns = (num_keys + width - 1) // width
+    # `blocks` has the counts and the indices of the partly masked blocks, and then perhaps those of the full ones.
+    listed = [_mark_listed_blocks(blocks[at], blocks[at + 1], columns) for at in range(0, len(blocks), 2)]
     partial, *full = (mask.expand(*query.shape[:2], -1, -1) for mask in listed)
     swaps = {id(old): new for old, new in zip(call.captured, captured, strict=True)}
     step = max(1, _SCORES // (query.size(1) * num_keys))
@@ -201,15 +203,16 @@ def _backward(
     query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: int,
     grad: Tensor, grad_sums: Tensor,
 ) -> list[Tensor]:  # fmt: skip
-    inputs = query, key, value, *captured
     wide = torch.promote_types(query.dtype, torch.float32)  # parts of the gradients are added up
-    leaves = [
-        tensor.detach().to(wide if index < 3 else tensor.dtype).requires_grad_() for index, tensor in enumerate(inputs)
-    ]
+    leaves = [tensor.detach().to(wide).requires_grad_() for tensor in (query, key, value)]
+    leaves += [tensor.detach().requires_grad_() for tensor in captured]
     for index, (output, sums, _) in _compute_parts(leaves[0], leaves[1], leaves[2], leaves[3:], blocks, _calls[call]):
         torch.autograd.backward((output, sums), (grad[index].to(wide), grad_sums[index]), inputs=leaves)
     grads = _allocate_grads(query, key, value, captured)
-    return [whole if leaf.grad is None else whole.copy_(leaf.grad) for whole, leaf in zip(grads, leaves, strict=True)]
+    for input_grad, leaf in zip(grads, leaves, strict=True):
+        if leaf.grad is not None:
+            input_grad.copy_(leaf.grad)
+    return grads
 
 
 KERNELS: dict[str, Callable[..., Any]] = {

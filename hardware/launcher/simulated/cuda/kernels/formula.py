@@ -83,7 +83,8 @@ class Attention:
         """Return the call with FlashAttention's window: the last query is at the last key; -1 is no limit."""
         num_queries = self.query.size(2)
         num_keys = self.key.size(2)
-        if before < 0 and (after < 0 or (after == 0 and num_queries == num_keys)):
+        is_plain_causal = after == 0 and num_queries == num_keys
+        if before < 0 and (after < 0 or is_plain_causal):
             return replace(self, is_causal=after == 0)
         visible = self.query.new_ones(num_queries, num_keys, dtype=torch.bool)
         visible = visible if after < 0 else visible.tril(num_keys - num_queries + after)

@@ -64,7 +64,7 @@ def batch_norm_backward_reduce(
     for_weight: bool,
     for_bias: bool,
 ) -> tuple[Tensor, Tensor, Tensor, Tensor]:
-    """Return this rank's sums of the gradient, alone and times the centred batch, and the weight's and the bias's."""
+    """Return this rank's sums of `grad` and of `grad` x the centred batch, and the gradients of weight and bias."""
     total = grad.sum(_all_but_channels(batch), dtype=mean.dtype)
     centred = batch - _per_channel(mean, batch)
     weighted = (grad * centred).sum(_all_but_channels(batch), dtype=mean.dtype)

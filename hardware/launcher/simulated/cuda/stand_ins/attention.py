@@ -79,8 +79,9 @@ def _check_tensors(query: Tensor, key: Tensor, value: Tensor, version: int, dims
         "value must have the shape of key": key.shape[:-1] == value.shape[:-1]
         and (version == 3 or key.size(-1) == value.size(-1)),
     }
-    if broken := [rule for rule, holds in rules.items() if not holds]:
-        raise RuntimeError(broken[0])
+    for rule, holds in rules.items():
+        if not holds:
+            raise RuntimeError(rule)
     note(f"FlashAttention-{version} was replaced by a stand-in, timed as fused attention over the keys that it sees")
 
 

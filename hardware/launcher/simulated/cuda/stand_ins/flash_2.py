@@ -80,7 +80,7 @@ def flash_attn_varlen_kvpacked_func(
     return flash_attn_varlen_func(q, k, v, *arguments, **named)
 
 
-def _select_results(output: Tensor, sums: Tensor, dropout: float, with_probabilities: bool) -> Tensor | tuple[Tensor, ...]:
+def _select_results(output: Tensor, sums: Tensor, dropout: float, with_probs: bool) -> Tensor | tuple[Tensor, ...]:
     """Return the results. Without dropout the package, too, returns an empty tensor for the probabilities."""
-    refuse_given("leave it out, or set dropout_p=0", return_attn_probs=with_probabilities and dropout)
-    return (output, sums, output.new_empty(0)) if with_probabilities else output
+    refuse_given("leave it out, or set dropout_p=0", return_attn_probs=with_probs and dropout)
+    return (output, sums, output.new_empty(0)) if with_probs else output

@@ -71,7 +71,8 @@ def layer_norm_fn(
             output = torch.ops.aten._fused_rms_norm(total, x.shape[-1:], weight, eps)[0]  # it takes mixed dtypes
             output = output if bias is None else output + bias
         else:
-            weight, bias = (tensor if tensor is None else tensor.to(total.dtype) for tensor in (weight, bias))
+            weight = None if weight is None else weight.to(total.dtype)
+            bias = None if bias is None else bias.to(total.dtype)
             output = F.layer_norm(total, x.shape[-1:], weight, bias, eps)
     output = output.to(out_dtype or x.dtype)
     return (output, total) if prenorm else output

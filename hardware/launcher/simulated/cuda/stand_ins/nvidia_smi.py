@@ -87,8 +87,9 @@ def main() -> None:
         lines = [f"GPU {gpu['index']}: {gpu['name']} (UUID: {gpu['uuid']})" for gpu in gpus]
     elif options.query_gpu:
         fields = [_ALIASES.get(field, field) for field in options.query_gpu.replace(" ", "").split(",")]
-        if unknown := [field for field in fields if field not in gpus[0] and not field.startswith(_SENSORS)]:
-            parser.exit(2, f'Field "{unknown[0]}" is not simulated: ask for {", ".join(gpus[0])}\n')
+        for field in fields:
+            if field not in gpus[0] and not field.startswith(_SENSORS):
+                parser.exit(2, f'Field "{field}" is not simulated: ask for {", ".join(gpus[0])}\n')
         lines = _format_csv(gpus, fields, options.format.replace(" ", "").split(","))
     else:
         lines = _format_listing(gpus, host["cuda"])

@@ -54,7 +54,7 @@ class Builder(InterpreterBuilder):
 
     Attributes:
         traffic: the memory of the launch.
-        flops: those of matmuls by the name of their rate, and all others.
+        flops: the flops of matmuls by the name of their rate, and all other flops under `ELEMENTWISE`.
         reads_integers: whether the launch has loaded integers that have values, on which its work may depend.
     """
 
@@ -193,9 +193,8 @@ class Builder(InterpreterBuilder):
         while (places := np.flatnonzero(pending)).size:
             this_round = np.zeros(pending.shape, bool)
             this_round.flat[places[np.unique(pointers.data.ravel()[places], return_index=True)[1]]] = True
-            before = floats.from_bits(
-                native.load(pointers.data, this_round, np.zeros(this_round.shape, stored), stored), name
-            )
+            bits = native.load(pointers.data, this_round, np.zeros(this_round.shape, stored), stored)
+            before = floats.from_bits(bits, name)
             native.store(pointers.data, floats.to_bits(before + value.data, name), this_round)
             old.data[this_round] = before[this_round]
             pending = pending & ~this_round
@@ -205,12 +204,12 @@ class Builder(InterpreterBuilder):
         self, pointers: TensorHandle, mask: TensorHandle | np.ndarray, writes: bool
     ) -> tuple[Region, np.ndarray]:
         """Count an access, and refuse a loop that waits for a value: no other program runs meanwhile."""
-        active = mask.data if isinstance(mask, TensorHandle) else mask  # that of a tensor descriptor is an array
+        active = mask.data if isinstance(mask, TensorHandle) else mask  # a tensor descriptor's mask is an array
         access = hash((self.grid_idx, pointers.data.item())) if pointers.data.size == 1 else 0
-        self._polled, self._num_polls = access, self._num_polls + 1 if access and access == self._polled else 0
+        self._num_polls = self._num_polls + 1 if access and access == self._polled else 0
+        self._polled = access
         if self._num_polls > _MOST_POLLS:
             refused("a Triton program that waits for another", "split the kernel into two launches")()
         size = _stored_as(pointers.get_element_ty()).itemsize
-        return self.traffic.touch(
-            pointers.data, np.broadcast_to(active, pointers.data.shape).astype(bool), size, writes
-        )
+        active = np.broadcast_to(active, pointers.data.shape).astype(bool)
+        return self.traffic.touch(pointers.data, active, size, writes)

@@ -26,7 +26,8 @@ from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Roofline
 from harness.environment.torch_private import FakeTensor, _disable_current_modes
 
-_FEWEST, _MOST = 8, 64  # the programs of a sample: the fewest if they all do the same work
+_FEWEST = 8  # the programs of a sample if they all do the same work
+_MOST = 64  # the programs of any other sample
 _STEPS = (0.6180339887, 0.4142135624, 0.7320508076)  # irrational, so that samples are even and follow no period
 _builder = Builder()
 _builder.install()
@@ -82,7 +83,8 @@ def _check_tensors(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
     for tensor in tensors:
         if isinstance(tensor, FakeTensor):
             refused("a Triton kernel under FakeTensorMode", "launch the script with --fake instead")()
-        if not (tensor.is_cuda or (tensor.is_cpu and (takes_cpu or tensor.is_pinned()))):
+        is_usable_on_host = tensor.is_cpu and (takes_cpu or tensor.is_pinned())
+        if not (tensor.is_cuda or is_usable_on_host):
             raise ValueError("Pointer argument cannot be accessed from Triton (cpu tensor?)")
 
 
@@ -107,9 +109,10 @@ def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes
             program(**arguments)
             count += 1
         run_s = _time_launch_s(roofline, prod(sizes), prod(sizes) / count)
-        for index in () if runs_all else ((0, 0, 0), tuple(size - 1 for size in sizes)):
-            _builder.set_grid_idx(*index)  # the first or the last program may store a result that no other does
-            program(**arguments)
+        if not runs_all:  # the first or the last program may store a result that no other does
+            for index in ((0, 0, 0), tuple(size - 1 for size in sizes)):
+                _builder.set_grid_idx(*index)
+                program(**arguments)
     finally:
         _builder.grid_idx = None
     if key is not None and not _builder.reads_integers:
@@ -153,9 +156,8 @@ def _sample_programs(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
         if number == _FEWEST and len(amounts) == 1:
             return
         yield tuple(int((0.5 + number * step) % 1 * size) for step, size in zip(_STEPS, sizes, strict=True))
-        total = _builder.flops.total() + sum(
-            region.read_bytes + region.written_bytes for region in _builder.traffic.regions
-        )
+        moved_bytes = sum(region.read_bytes + region.written_bytes for region in _builder.traffic.regions)
+        total = _builder.flops.total() + moved_bytes
         amounts.add(total - done)
         done = total
 

@@ -37,9 +37,9 @@ def computed(symbol: str, arguments: Sequence[np.ndarray]) -> np.ndarray:
     """Return the values of a function, given its symbol, such as `__nv_tanhf` or `__nv_fdiv_rn`."""
     name = re.sub(r"^__nv_(fast_)?", "", symbol)
     untyped = name, name[:-1] if name.endswith(("f", "d")) else name  # a letter behind or before it names the type
-    for candidate in (*untyped, *(candidate[1:] for candidate in untyped if candidate.startswith(("f", "d")))):
+    unprefixed = [spelling[1:] for spelling in untyped if spelling.startswith(("f", "d"))]
+    for candidate in (*untyped, *unprefixed):
         if candidate in _FUNCTIONS:
-            return _FUNCTIONS[candidate](
-                *(torch.from_numpy(np.array(array, np.float64)) for array in arguments)
-            ).numpy()
+            tensors = [torch.from_numpy(np.array(array, np.float64)) for array in arguments]
+            return _FUNCTIONS[candidate](*tensors).numpy()
     refused(f"libdevice's function {symbol}", "compute it from the functions of tl.math")()

@@ -97,11 +97,13 @@ def _apply_logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
             tensors.append(value)
         elif bool(value) == is_or:
             return value
-    return reduce(semantic.logical_or if is_or else semantic.logical_and, tensors) if tensors else value
+    combine = semantic.logical_or if is_or else semantic.logical_and
+    return reduce(combine, tensors) if tensors else value
 
 
 def _make_range(arg1: Any, arg2: Any = None, step: Any = None, *hints: Any, **named_hints: Any) -> Iterator[Any]:
-    bounds = *((0, arg1) if arg2 is None else (arg1, arg2)), 1 if step is None else step
+    start, stop = (0, arg1) if arg2 is None else (arg1, arg2)
+    bounds = start, stop, 1 if step is None else step
     dtype = reduce(semantic.integer_promote_impl, (semantic.to_tensor(bound).dtype for bound in bounds))
     return (semantic.scalar_constant(index, dtype) for index in range(*bounds))
 
