@@ -47,7 +47,7 @@ def fork() -> int:
 
 
 def adopt(adopts: bool = True) -> None:
-    """Let this process become the parent of processes below it whose parents end."""
+    """Let this process adopt its descendants when their parents end."""
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, int(adopts))
 
 
@@ -62,11 +62,14 @@ def children(pid: int) -> set[int]:
 
 def descendants(pid: int) -> list[int]:
     """Return all processes below one. Since Python 3.14, a DataLoader's workers are children of a fork server."""
-    return [descendant for child in children(pid) for descendant in (child, *descendants(child))]
+    below: list[int] = []
+    for child in children(pid):
+        below += [child, *descendants(child)]
+    return below
 
 
 def kill(pid: int) -> None:
-    """Kill a process and all below it."""
+    """Kill a process and all its descendants."""
     below = children(pid)
     with suppress(ProcessLookupError):
         os.kill(pid, signal.SIGKILL)

@@ -110,22 +110,26 @@ def translated(command: Sequence[str]) -> Translated | None:
     if (launcher := _LAUNCHERS.get(name)) is None:
         return None
     translation = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
-    word = ""
-    while rest and rest[0].startswith("-") and (word := rest.pop(0)) != "--":
-        typed, has_value, value = word.partition("=")
+    while rest and rest[0].startswith("-") and rest[0] != "--":  # what remains of `rest` is the script's command
+        typed, has_value, value = rest.pop(0).partition("=")
         flag = typed.replace("_", "-")
         is_switch = flag in launcher.switches or flag.startswith("--use-") or flag == launcher.no_rank_flag
-        values = [value] if has_value else [] if is_switch or not rest else [rest.pop(0)]
+        attached = [value] if has_value else []
+        takes_next_word = bool(rest) and not has_value and not is_switch
+        values = [rest.pop(0)] if takes_next_word else attached
+        our_flag = flag if launcher.flags is None else launcher.flags.get(flag)
         if flag == launcher.no_rank_flag:
             translation = translation._replace(rank_flag="")
         elif launcher is ACCELERATE and flag in _VARIABLES:
             translation.variables.append(f"{_VARIABLES[flag]}={values[0] if values else 'true'}")
-        elif (our_flag := flag if launcher.flags is None else launcher.flags.get(flag)) is None:
+        elif our_flag is None:
             translation.unknown.append(typed)
         elif our_flag:
             translation.flags.extend([our_flag, *values])
             translation.known.extend([typed, *values])
-    if word != "--":
+    if rest[:1] == ["--"]:
+        del rest[0]
+    else:
         drop_dashes(rest)
     if launcher is _DEEPSPEED and "--nnodes" in translation.flags and "--nproc-per-node" not in translation.flags:
         translation.flags.extend(["--nproc-per-node", "gpu"])
@@ -173,7 +177,8 @@ def _refuse_launcher(command: Any) -> None:
     if not isinstance(command, list | tuple):
         return
     words = [os.fsdecode(word) if isinstance(word, bytes) else str(word) for word in command]
-    for index, previous in enumerate(["&&", *words][:-1]):
+    for index, previous in enumerate(["&&", *words][:-1]):  # the first word is a program, like one behind &&
         is_program = re.fullmatch(r"&&|-m|env|exec|nohup|\w+=.*|.*;|.*python[\d.]*", previous)
-        if is_program and (translation := translated(words[index:])) and translation.script:
+        translation = translated(words[index:]) if is_program else None
+        if translation and translation.script:
             raise translation.refusal()

@@ -102,6 +102,7 @@ class Options:
                 return None
             if spec.submodule_search_locations is None:
                 is_last = part in (name.rpartition(".")[2], "__main__")
-                return Path(spec.origin) if is_last and spec.has_location and spec.origin else None
+                origin = spec.origin if spec.has_location else None
+                return Path(origin) if is_last and origin else None
             folders = list(spec.submodule_search_locations)
         return None

@@ -1,4 +1,4 @@
-"""Tell a script that starts its own ranks, a parent, from one that torchrun starts in every rank.
+"""Decide whether a script starts its own ranks (a parent), or expects torchrun to start it in every rank.
 
 Only running a script shows which it is, so rank 0 begins alone, and the other ranks begin when it needs them.
 
@@ -72,7 +72,7 @@ class Role:
         self.lock = threading.RLock()
         self._num_ranks = num_ranks
         self._release = release
-        self._spawns: list[Spawned] = []  # those since the script was last a rank
+        self._spawns: list[Spawned] = []  # the spawns since the script was last a rank
         self._has_trained = False
         self._was_rank = False
         self._pid = os.getpid()
@@ -84,7 +84,7 @@ class Role:
 
     @property
     def is_alone(self) -> bool:
-        """Whether the script has yet to show what it is."""
+        """Whether it is still undecided if the script is a rank or a parent."""
         return not self.is_rank and not self.is_parent
 
     @property
@@ -155,8 +155,10 @@ class Role:
 
     def _has_left_work_to_spawns(self) -> bool:
         """Return whether spawns without a process group count as the script's ranks, and not as its helpers."""
+        if not self._spawns:
+            return False
         acts_as_rank = (self.waiting.knows_rank or self._has_trained) and not runs_tests()
-        return bool(self._spawns) and (not acts_as_rank or any(spawn.has_stepped() for spawn in self._spawns))
+        return not acts_as_rank or any(spawn.has_stepped() for spawn in self._spawns)
 
     def _watch_progress(self) -> None:
         if self.is_alone and self._num_ranks > 1:

@@ -86,7 +86,7 @@ class Script:
         else:
             exec(compile(self._path.read_bytes(), str(self._path), "exec"), vars(main))
 
-    def explain(self, rank: int, code: Callable[[], None]) -> None:
+    def explain(self, rank: int, code: Callable[[], None]) -> None:  # noqa: C901 - one case for each kind of exception
         """Call the script, or a part of it, and convert how it fails.
 
         Raises:

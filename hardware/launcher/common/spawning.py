@@ -38,9 +38,8 @@ _PLACE = ("RANK", "LOCAL_RANK", "ROLE_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "
 
 def is_a_rank(process: BaseProcess) -> bool:
     """Return whether a process is to run code of the user's that calls `init_process_group`, directly or not."""
-    reach = _find_reach(
-        [process._target, type(process).run], [*process._args, *process._kwargs.values()], type(process)
-    )
+    arguments = [*process._args, *process._kwargs.values()]
+    reach = _find_reach([process._target, type(process).run], arguments, type(process))
     return bool(reach.names & _MAKE_GROUPS)
 
 
@@ -64,7 +63,7 @@ def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner:
 
 
 class _Reach:
-    """Collects the names that some functions of the user's use, and those of all that they may call."""
+    """Collects the names that are used by some functions of the user, and by all functions that they may call."""
 
     def __init__(self, owner: type) -> None:
         self.names = set[str]()
@@ -80,6 +79,7 @@ class _Reach:
             objects += [vars(owner).get(name) for owner in self._owners for name in self.names]
 
     def _list_referents(self, target: Any) -> list[object]:
+        """Return the objects that a call of `target` may lead to, and record the names that its code uses."""
         kind = type(target)
         if kind is partial:
             return [target.func, *target.args, *target.keywords.values()]
@@ -103,16 +103,20 @@ class _Reach:
 
 
 def _content(cell: CellType) -> object:
-    with suppress(ValueError):  # it has none yet
+    with suppress(ValueError):  # the cell has no value yet
         return cell.cell_contents
     return None
 
 
 def _names(code: CodeType) -> set[str]:
-    variables = {constant for constant in code.co_consts if isinstance(constant, str) and constant.endswith("_RANK")}
-    return variables.union(
-        code.co_names, *(_names(constant) for constant in code.co_consts if isinstance(constant, CodeType))
-    )
+    """Return the names that code and its inner functions use, and their strings that end with `_RANK`."""
+    names = set(code.co_names)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            names |= _names(constant)
+        elif isinstance(constant, str) and constant.endswith("_RANK"):
+            names.add(constant)
+    return names
 
 
 def take_over(
@@ -134,7 +138,8 @@ def take_over(
         return (partial(start_processes, torch_start) if os.getpid() == pid else torch_start)(*arguments, **options)
 
     def start_one(process: BaseProcess) -> None:
-        if os.getpid() == pid and process._popen is None and not dist.is_initialized() and is_a_rank(process):
+        is_new_child = os.getpid() == pid and process._popen is None
+        if is_new_child and not dist.is_initialized() and is_a_rank(process):
             start_rank(process, start)
         else:
             start(process)

@@ -63,7 +63,7 @@ class Steps:
             register_optimizer_step_post_hook(self._after_step),
         )
         self._updates = Updates()
-        self._infers = True
+        self._infers = True  # whether steps are inferred from updates of parameters, for lack of an optimizer
         self._passes = 0
         self._backward = torch.autograd.backward
         self._patches = [
@@ -82,7 +82,8 @@ class Steps:
     def mark(self) -> None:
         """End a step, unless this is the first mark and its step has been counted."""
         if self._is_owner():
-            is_counted, self._is_marked = not self._is_marked and bool(self._stepped), True
+            is_counted = not self._is_marked and bool(self._stepped)
+            self._is_marked = True
             self._stop_watching()
             if not is_counted:
                 self._end_step(self._updates.parameters())
@@ -94,6 +95,7 @@ class Steps:
         self._has_begun = not self._is_marked
 
     def _after_step(self, optimizer: Optimizer, *_: Any) -> None:
+        """End a step, unless the optimizer only follows another one within the same step."""
         if not self._has_begun or not self._is_owner():
             return
         self._has_begun = False
@@ -116,7 +118,8 @@ class Steps:
 
         @wraps(differentiate)
         def call(*arguments: Any, **options: Any) -> Any:
-            if self._is_in_backward or self._stepped or self._is_marked or not self._is_owner():
+            has_explicit_steps = bool(self._stepped) or self._is_marked
+            if self._is_in_backward or has_explicit_steps or not self._is_owner():
                 return differentiate(*arguments, **options)
             self._before_backward()
             if self._infers and differentiate is self._backward:
@@ -131,6 +134,7 @@ class Steps:
         return call
 
     def _before_backward(self) -> None:
+        """End a step if a script without an optimizer has updated its parameters since the last backward pass."""
         if self._infers and self._updates.have_happened():
             self._infers = self.count > 0 or not has_optimizer()
             if self._infers and self.count == 0:

@@ -18,26 +18,26 @@ class Updates:
 
     def __init__(self) -> None:
         self._leaves: list[weakref.ref[torch.Tensor]] = []
-        self._seen: list[tuple[weakref.ref[torch.Tensor], int, int]] = []  # with its version, and its gradient's
+        self._seen: list[tuple[weakref.ref[torch.Tensor], int, int]] = []  # (leaf, its version, its grad's)
         self._has_versions = False
 
     def parameters(self) -> list[torch.Tensor]:
         """Return the tensors that are watched."""
-        return [leaf for reference in self._leaves if (leaf := reference()) is not None]
+        leaves = [reference() for reference in self._leaves]
+        return [leaf for leaf in leaves if leaf is not None]
 
     def have_happened(self) -> bool:
         """Return whether parameters were updated since `note`."""
-        alive = [
-            (leaf, version, grad_version)
-            for reference, version, grad_version in self._seen
-            if (leaf := reference()) is not None
-        ]
+        alive = []
+        for reference, version, grad_version in self._seen:
+            if (leaf := reference()) is not None:
+                alive.append((leaf, version, grad_version))
         if any(leaf._version != version for leaf, version, _ in alive):
             self._has_versions = True
             return True
-        return not self._has_versions and any(
-            leaf.grad is None or leaf.grad._version != grad_version for leaf, _, grad_version in alive
-        )
+        if self._has_versions:
+            return False
+        return any(leaf.grad is None or leaf.grad._version != grad_version for leaf, _, grad_version in alive)
 
     def watch(self, outputs: Any) -> None:
         """Watch the tensors whose gradients a backward pass from these outputs accumulates, unless some are watched."""

@@ -23,7 +23,7 @@ from harness.environment.patching import patch
 from harness.libraries import INSTALLED, STANDARD, find_package
 
 STILL_S = 2.0  # host seconds without new memory, after which a script that has read its rank is taken to wait
-IDLE_S = 5.0  # host seconds without processor time, after which any script is
+IDLE_S = 5.0  # host seconds without processor time, after which any script is taken to wait
 _LOOK_S = 0.25
 _IDLE_SHARE = 0.01  # of a core; a loop that looks for a file ten times a second takes less
 _GROWTH_PAGES = 64  # a waiting loop may keep a few objects
@@ -73,7 +73,7 @@ class Waiting:
         self._patches.close()
 
     def watch_progress(self) -> None:
-        """Look at the memory and the processor time of the script from now on, in a thread that it does not see."""
+        """Watch the script's memory and processor time from now on, in a thread that is hidden from it."""
         _thread.start_new_thread(self._poll_usage, ())
 
     def note_sleep(self) -> None:
@@ -86,14 +86,14 @@ class Waiting:
             self._waits()
 
     def _note_read(self, name: str, path: str) -> None:
-        is_copy = (self._last_name, name) in zip(
-            os.environ, list(os.environ)[1:], strict=False
-        )  # it reads them in order
+        # Code that copies the whole environment reads the variables in their order, which does not count.
+        is_copy = (self._last_name, name) in zip(os.environ, list(os.environ)[1:], strict=False)
         if _is_of_script(path) and not is_copy:
             self.knows_rank |= name in _RANK_VARIABLES
             self.knows_node |= name in _NODE_VARIABLES and not path.startswith(INSTALLED)
 
     def _poll_usage(self) -> None:
+        """Report a wait whenever the script's memory has stopped growing, or it has used no processor, for long."""
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         most_pages, worked_s = _measure_usage()
         still_s = idle_s = 0.0
@@ -101,7 +101,7 @@ class Waiting:
             own_s = time.thread_time()
             time.sleep(_LOOK_S)
             pages, cpu_s = _measure_usage()
-            worked_s += time.thread_time() - own_s
+            worked_s += time.thread_time() - own_s  # this thread's own work does not count as the script's
             still_s += _LOOK_S
             idle_s += _LOOK_S
             if pages > most_pages + _GROWTH_PAGES:
@@ -110,14 +110,16 @@ class Waiting:
             if abs(cpu_s - worked_s) > _IDLE_SHARE * IDLE_S:
                 worked_s = cpu_s
                 idle_s = 0.0
-            if (still_s >= STILL_S and self.knows_rank) or (idle_s >= IDLE_S and not runs_tests()):
+            is_still = still_s >= STILL_S and self.knows_rank
+            if is_still or (idle_s >= IDLE_S and not runs_tests()):
                 self._waits()
                 still_s = idle_s = 0.0
 
 
 def runs_tests() -> bool:
     """Return whether the command of this process is a test runner, whose tests may wait and train between spawns."""
-    return any(part in _TEST_RUNNERS for part in Path(sys.argv[0] if sys.argv else "").parts[-2:])
+    command = Path(sys.argv[0] if sys.argv else "")
+    return any(part in _TEST_RUNNERS for part in command.parts[-2:])
 
 
 def _find_caller(frame: FrameType, skipped: tuple[str, ...]) -> FrameType:

@@ -24,7 +24,7 @@ from hardware.real.backend.metered_work import record_stalls, stop_recording_sta
 from hardware.real.timing.meter import ANYONE, Log, Meter
 from harness.environment.patching import patch
 
-OPERATORS = {  # torch's name -> the name in a timeline, and the position of the tensors that a rank gives
+OPERATORS = {  # torch's name -> the name in a timeline, and the position of the input tensors
     "allreduce_": ("all_reduce", 0),
     "allreduce_coalesced_": ("all_reduce", 0),
     "allgather_": ("all_gather", 1),
@@ -45,7 +45,7 @@ OPERATORS = {  # torch's name -> the name in a timeline, and the position of the
     "recv_": ("recv", 0),
     "recv_any_source_": ("recv", 0),
 }
-_ROOT_GIVES = {"broadcast": True, "scatter": True, "reduce": False, "gather": False}
+_ROOT_GIVES = {"broadcast": True, "scatter": True, "reduce": False, "gather": False}  # whether the root is the sender
 _Entry = tuple[Log, int, bool]  # an operation's log, its place there, and whether it is asynchronous
 _Key = torch.DispatchKey
 _IS_GPU = {_Key.CPU: False, _Key.SparseCPU: False, _Key.CUDA: True, _Key.SparseCUDA: True}  # others are not recorded
@@ -124,7 +124,7 @@ class Collectives:
                 self._on_gpu(arguments[0])
             group = dist.ProcessGroup.unbox(arguments[group_at])
             size_bytes = 0 if kind == "barrier" else _count_bytes(arguments[payload_at])
-            if "tag" in positions:
+            if "tag" in positions:  # a message, and not a collective
                 log = meter.messages
                 peer = ANYONE if peer_at is None else arguments[peer_at]
                 route = (group.rank(), peer) if kind == "send" else (peer, group.rank())

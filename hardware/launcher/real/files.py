@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from typing import Any
 
@@ -135,7 +135,7 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
         events = [rank_files.events() for rank_files in files]
         if not any(events):
             break
-        start_s = min(time_s for journal in events for (time_s,) in journal["started"])
+        start_s = min(time_s for (time_s,) in _list_events(events, "started"))
         began_s = start_s if began_s is None else began_s
         attempt = _build_attempt(events, start_s)
         attempt.start_s = start_s - began_s
@@ -148,23 +148,29 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
     return attempts
 
 
+def _list_events(events: Sequence[Events], kind: str) -> list[list[Any]]:
+    return [event for journal in events for event in journal[kind]]
+
+
 def _read_spawns(folder: Path, number: int) -> Iterator[Attempt]:
     """Yield an attempt for each spawn of a parent in which a rank has begun."""
-    names = [list(map(int, path.name.split(".")[1:3])) for path in folder.glob(f"{number}.*.journal")]
-    for spawn, last in sorted({pair[0]: pair[1] for pair in sorted(names) if pair[0]}.items()):
-        files = [RankFiles(folder, number, rank, spawn) for rank in range(last + 1)]
+    spawns_and_ranks = [list(map(int, path.name.split(".")[1:3])) for path in folder.glob(f"{number}.*.journal")]
+    last_ranks = {spawn: rank for spawn, rank in sorted(spawns_and_ranks) if spawn}  # spawn 0 is the parent
+    for spawn, last_rank in sorted(last_ranks.items()):
+        files = [RankFiles(folder, number, rank, spawn) for rank in range(last_rank + 1)]
         events = [rank_files.events() for rank_files in files]
-        if started_s := [time_s for journal in events for (time_s,) in journal["started"]]:
+        if started_s := [time_s for (time_s,) in _list_events(events, "started")]:
             attempt = _build_attempt(events, min(started_s))
             attempt.num_spawned = len(files)
-            if failed := [failure for journal in events for failure in journal["failed"]]:
-                attempt.failure = failure_of(min(failed, key=lambda failure: failure[0])[1])
+            if failures := _list_events(events, "failed"):
+                _, earliest_note = min(failures, key=lambda failure: failure[0])
+                attempt.failure = failure_of(earliest_note)
             _add_final_records(attempt, files, events, min(started_s))
             yield attempt
 
 
 def _add_final_records(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float) -> None:
-    """Add what ranks write at their end, if all have ended well."""
+    """Add the records that ranks write at their end, if all have ended without a failure."""
     if all(journal["finished"] for journal in events):
         attempt.metrics["comm/bytes_total"] = sum(journal["finished"][0][1] for journal in events)
         attempt.sent = [pickle.loads(rank_files.sent.read_bytes()) for rank_files in files]
@@ -173,9 +179,14 @@ def _add_final_records(attempt: Attempt, files: Sequence[RankFiles], events: Seq
 
 def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
     logged = next((journal["logged"] for journal in events if journal["logged"]), [])
+    events_s: list[float] = []
+    steps_s = []
+    for journal in events:
+        events_s += [time_s for time_s, *_ in chain.from_iterable(journal.values())]
+        steps_s.append([time_s - start_s for (time_s,) in journal["stepped"]])
     return Attempt(
-        end_s=max(time_s for journal in events for entries in journal.values() for time_s, *_ in entries) - start_s,
-        steps_s=last_of_all([[time_s - start_s for (time_s,) in journal["stepped"]] for journal in events]),
+        end_s=max(events_s) - start_s,
+        steps_s=last_of_all(steps_s),
         logged=[Logged(time_s - start_s, step, values) for time_s, step, values in logged],
         notes=[note for _, note in events[0]["note"]],
     )
@@ -187,9 +198,9 @@ def _find_failure(events: Sequence[Events], rank: int, status: int) -> Twinclock
         if status < 0:
             return WorkerFailed(f"rank {rank} was killed by {signal.Signals(-status).name}")
         return Exited(f"rank {rank} exited with status {status}", status)
-    return failure_of(
-        min((journal["failed"][0] for journal in events if journal["failed"]), key=lambda failure: failure[0])[1]
-    )
+    failures = [journal["failed"][0] for journal in events if journal["failed"]]
+    _, earliest_note = min(failures, key=lambda failure: failure[0])
+    return failure_of(earliest_note)
 
 
 def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) -> None:

@@ -161,20 +161,22 @@ class Recorder:
         self.after_step()
 
     def finish(self) -> None:
-        """Write the ledger, whose CPU time and bytes cover what `Attempt.workers` does."""
+        """Write the ledger, whose CPU time and bytes cover the same span as `Attempt.workers`."""
         meter = self._meter
         seconds = self._stopwatch.seconds
         device = self._stopwatch.device
         finish_s = float(seconds(np.array([self._stopwatch.now()]))[0])
-        whole = self._start, (time.thread_time(), meter.sent_bytes)
-        first, last = (self._first, self._last) if len(self._ends) > 1 else whole
+        first, last = self._start, (time.thread_time(), meter.sent_bytes)  # each has CPU seconds, and bytes sent
+        if len(self._ends) > 1:
+            first, last = self._first, self._last
         logs = dict(meter.collectives)
         calls = {name: log.calls for name, log in logs.items()}
+        tables = {name: seconds(log.table()) for name, log in logs.items()}
         ledger = Ledger(
             finish_s=finish_s,
             busy_s=last[0] - first[0] if device is None else math.inf,
             pauses=[],
-            collectives={name: seconds(log.table()) for name, log in logs.items()},
+            collectives=tables,
             messages=seconds(meter.messages.table()),
             waits=np.zeros((0, 2)),
             sent_bytes=last[1] - first[1],
@@ -230,7 +232,7 @@ def arrive(*fields: Any) -> None:
 
 
 def _take_seat(seat: Seat, job: Job) -> None:
-    """Record the process that this one is about to run."""
+    """Begin to record in this spawned process, and wrap the `Process.run` that it is about to call."""
     apply_changes(seat.variables)
     saved_stderr, bootstrap = os.dup(2), BaseProcess._bootstrap  # type: ignore[attr-defined]
     recorder = _begin_recording(job, seat.rank, RankFiles(Path(seat.folder), seat.attempt, seat.rank, seat.number))

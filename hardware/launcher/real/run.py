@@ -34,7 +34,7 @@ from harness.environment.sizes import PROCESSES, check_on_cores
 from harness.errors import TwinclockError, UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
-LOOK_S = 0.25  # between two looks at the output of the ranks and at the free memory
+LOOK_S = 0.25  # the time between two checks of the ranks' output and of the free memory
 _SPAWNED = 64  # the ranks of a spawn whose output --log-rank all shows, if torchrun starts fewer
 _AGENT = Path(__file__).with_name("agent.py")
 _WHERE = ("--standalone", "--rdzv-backend", "--rdzv-endpoint", "--master-addr", "--master-port")  # agent.py decides
@@ -76,16 +76,14 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
     with tempfile.TemporaryDirectory(prefix="twinclock-") as name, ExitStack() as stack:
         folder = Path(name)
         streams = (sys.stdout, sys.stderr)
-        outputs = {
-            rank: [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
-            for rank in options.shown(max(num_ranks, _SPAWNED))
-        }
+        outputs = {}
+        for rank in options.shown(max(num_ranks, _SPAWNED)):
+            outputs[rank] = [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
         cpus = _choose_cpus(hardware)
         Job(options, paths, cpus, os.sched_getaffinity(0)).write(folder)
-        status, ending = _run_torchrun(
-            hardware, options, folder, [output for pair in outputs.values() for output in pair]
-        )
+        all_outputs = [output for pair in outputs.values() for output in pair]
+        status, ending = _run_torchrun(hardware, options, folder, all_outputs)
         log = (folder / "log").read_text("utf-8", "replace")
         attempts = read_attempts(folder, num_ranks, log) or [Attempt()]
     last = attempts[-1]
@@ -113,9 +111,8 @@ def _make_environment(hardware: RealMachine | Gpus) -> dict[str, str]:
     variables = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}"}
     variables |= threads | dict(os.environ) | (threads if hardware.intra_op_threads > 1 else {})
     if isinstance(hardware, RealMachine):
-        variables |= simd.environment(hardware.simd) | {
-            "CUDA_VISIBLE_DEVICES": ""
-        }  # or the run would not be one on CPUs
+        variables |= simd.environment(hardware.simd)
+        variables["CUDA_VISIBLE_DEVICES"] = ""  # or the run would not be one on CPUs
     return variables
 
 

@@ -30,8 +30,8 @@ from twinclock_imports.shared_names import BEGIN
 STOP = SIGRTMAX - 1  # tells the parent that a rank has taken the steps of --steps
 _START = BaseProcess.start
 _AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
-_LOOK_S = 0.02  # between two looks at the decision of rank 0
-_END_S = 30.0  # for stopped ranks to end
+_LOOK_S = 0.02  # the time between two checks of the decision of rank 0
+_END_S = 30.0  # the time that stopped ranks get to end
 
 
 class Seat(NamedTuple):
@@ -75,9 +75,9 @@ class _Spawn:
     processes: list[BaseProcess] = field(default_factory=list)
 
     def is_running(self) -> bool:
-        return not self.processes or any(
-            not process._closed and process._popen.returncode is None for process in self.processes
-        )
+        if not self.processes:
+            return True
+        return any(not process._closed and process._popen.returncode is None for process in self.processes)
 
     def has_group(self) -> bool:
         return RoleFiles(self.folder, self.attempt).grouped.exists()
@@ -99,8 +99,9 @@ def needs_other_ranks(seat: Seat, size: int) -> bool:
         return False
     counts = range(1, size)
     while not files.name_count(seat.number, size, is_final=False).exists():
-        if final := [count for count in counts if files.name_count(seat.number, count, is_final=True).exists()]:
-            return final == [size // num_ranks]
+        final_counts = [count for count in counts if files.name_count(seat.number, count, is_final=True).exists()]
+        if final_counts:
+            return final_counts == [size // num_ranks]
         time.sleep(_LOOK_S)
     return False
 
@@ -264,15 +265,15 @@ class Parent:
             start(process)
 
     def _start_with_seat(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
+        """Start a process as the next rank of the current spawn; it takes its `Seat` before it runs."""
         spawn = self._spawn
         rank = len(spawn.processes)
         variables: dict[str, str | None] = dict.fromkeys(("RANK", "LOCAL_RANK", "ROLE_RANK"), str(rank))
         variables |= {"MASTER_PORT": self._port, _AGENT_STORE: None}
         if spawn.size is not None:
             variables |= dict.fromkeys(("WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE"), str(spawn.size))
-        variables |= {
-            name: value for name, value in spawning.changes_since(self._environment).items() if name in variables
-        }
+        script_changes = spawning.changes_since(self._environment)
+        variables |= {name: value for name, value in script_changes.items() if name in variables}
         inherited = {name: os.environ.get(name) for name in variables} | spawning.read_place()
         location = str(self._folder), self._attempt, spawn.number, rank
         seat = Seat(*location, variables, os.getpid(), inherited, spawn.may_group, int(self._environment["WORLD_SIZE"]))
