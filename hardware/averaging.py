@@ -33,7 +33,8 @@ def count_shard_bytes(program: Program) -> int:
         model_bytes = program.problem.model_facts.trained_bytes
     else:
         model_bytes = sum(tensor.nbytes for tensor in trainable(shapes_of(program.timed_as.problem)).values())
-    return -(-model_bytes // program.preflight.replica_size)
+    replica_size = program.preflight.replica_size
+    return (model_bytes + replica_size - 1) // replica_size
 
 
 def join_shard_holders(program: Program, rank: int, num_ranks: int) -> dist.ProcessGroup | None:
@@ -47,7 +48,7 @@ def measure_averaging_s(program: Program, place: Place) -> float:
     """Return the median wall seconds of the all-reduce. All real workers must call this function together."""
     group = join_shard_holders(program, place.rank, place.num_workers)
     shard_bytes = count_shard_bytes(program)
-    bucket = torch.zeros(-(-min(shard_bytes, MOST_BYTES) // 4), dtype=torch.float32, device=place.device)
+    bucket = torch.zeros((min(shard_bytes, MOST_BYTES) + 3) // 4, dtype=torch.float32, device=place.device)
     dist.all_reduce(bucket[:1], group=group)  # this connects the workers, and lets them start together
     place.settle()
     seconds = []

@@ -303,6 +303,8 @@ def crowd(num_ranks: int, num_servers: int) -> str:
     >>> crowd(3, 0), crowd(3, 1)
     ('hardware.num_workers=3: 3 workers', 'hardware.num_workers=2: 2 workers and 1 server')
     """
-    counts = [(num_ranks - num_servers, "worker"), (num_servers, "server")]
-    words = [f"{count} {noun}{'s' if count > 1 else ''}" for count, noun in counts if count]
+    words = []
+    for count, noun in ((num_ranks - num_servers, "worker"), (num_servers, "server")):
+        if count:
+            words.append(f"{count} {noun}s" if count > 1 else f"{count} {noun}")
     return f"hardware.num_workers={num_ranks - num_servers}: {' and '.join(words)}"

@@ -78,9 +78,8 @@ def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int
     >>> are_connected([halves], 4, 4), are_connected([halves, np.array([[1, 3]])], 4, 4)
     (False, True)
     """
-    # for each rank, the lowest rank known to be linked to it
     arrays = list(groups)
-    lowest = np.arange(num_ranks)
+    lowest = np.arange(num_ranks)  # for each rank, the lowest rank known to be linked to it
     while lowest[:num_workers].any():
         before = lowest.copy()
         for ranks in arrays:
@@ -93,4 +92,5 @@ def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int
 
 def groups_in(steps: Iterable[Sent]) -> list[np.ndarray]:
     """Return the groups that these steps have sent to, each as its ranks in ascending order, shape (1, ranks)."""
-    return [np.array([sorted(group)]) for group in {group for sent in set(steps) for group in sent.groups}]
+    groups = {group for sent in set(steps) for group in sent.groups}
+    return [np.array([sorted(group)]) for group in groups]

@@ -103,9 +103,8 @@ def _adapt_monitored_barrier() -> None:
         if not _is_ours(actual_group):
             original(group, timeout, wait_all_ranks)
             return
-        actual_group.monitored_barrier(
-            timedelta(seconds=timeout) if isinstance(timeout, float) else timeout, wait_all_ranks
-        )
+        duration = timedelta(seconds=timeout) if isinstance(timeout, float) else timeout
+        actual_group.monitored_barrier(duration, wait_all_ranks)
 
     replace_everywhere(original, monitored_barrier)
 

@@ -31,10 +31,11 @@ class Routes:
 
     def __init__(self, pairs: Pairs, ranks: Sequence[int], rank: int) -> None:
         global_rank = ranks[rank]
-        candidates = enumerate(ranks) if pairs else ()
-        self.direct_peers = [
-            peer for peer, other in candidates if (global_rank, other) in pairs or (other, global_rank) in pairs
-        ]
+        self.direct_peers: list[int] = []
+        if pairs:
+            for peer, global_peer in enumerate(ranks):
+                if (global_rank, global_peer) in pairs or (global_peer, global_rank) in pairs:
+                    self.direct_peers.append(peer)
 
     def is_direct(self, peer: int | None, tag: int) -> bool:
         """Return whether a message goes over NCCL; `peer` is None for a receive from any rank.
@@ -71,9 +72,8 @@ def hand_batches_to_groups() -> None:
 
     @wraps(original)
     def batch_isend_irecv(p2p_op_list: list[dist.P2POp]) -> list[dist.Work]:
-        groups = (
-            {getattr(operation, "group", None) for operation in p2p_op_list} if isinstance(p2p_op_list, list) else set()
-        )
+        operations = p2p_op_list if isinstance(p2p_op_list, list) else []
+        groups = {getattr(operation, "group", None) for operation in operations}
         # torch's own function raises the errors for invalid arguments
         batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original
         return batch(p2p_op_list)

@@ -187,8 +187,10 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
 
 def _find_cutoff_s(workers: Sequence[WorkerTimeline]) -> float:
     """Return the time in seconds by which more than `MAX_EVENTS` events have begun; infinite if that never happens."""
-    begins_s = [begin_s for worker in workers for begin_s in worker.steps_s]
-    begins_s += [exchange.begin_s for worker in workers for exchange in worker.exchanges]
+    begins_s: list[float] = []
+    for worker in workers:
+        begins_s.extend(worker.steps_s)
+        begins_s.extend(exchange.begin_s for exchange in worker.exchanges)
     return float(np.partition(begins_s, MAX_EVENTS)[MAX_EVENTS]) if len(begins_s) > MAX_EVENTS else inf
 
 
@@ -206,10 +208,10 @@ def _make_slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[
     exchanges = [exchange for exchange in worker.exchanges if exchange.came_s < until_s]
     for exchange in sorted(exchanges, key=lambda exchange: exchange.begin_s):
         row = next((i for i, free_s in enumerate(lanes_free_s) if free_s <= exchange.begin_s), len(lanes_free_s))
-        lanes_free_s[row:] = [exchange.end_s, *lanes_free_s[row + 1 :]]
-        details = {"exchange": exchange.number, "bytes": exchange.size_bytes} | (
-            {"call": exchange.call} if exchange.call else {}
-        )
+        lanes_free_s[row : row + 1] = [exchange.end_s]  # this appends a lane if none is free
+        details: Event = {"exchange": exchange.number, "bytes": exchange.size_bytes}
+        if exchange.call:
+            details["call"] = exchange.call
         yield _make_slice(rank, COMMUNICATION, row, exchange.name, exchange.begin_s, exchange.end_s) | {"args": details}
     yield from _make_wait_slices(rank, [wait for wait in worker.waits if wait.begin_s < until_s], exchanges, streams)
 
@@ -221,16 +223,16 @@ def _make_wait_slices(
     travelling = np.array([(exchange.begin_s, exchange.end_s) for exchange in exchanges]).reshape(-1, 2)
     busy = merged(np.concatenate([*streams, travelling]))
     waits: list[tuple[Waited, Event]] = []
-    for each in other_waits:
-        waits.append((each, {} if each.host_s is None else {"host_us": each.host_s * 1e6}))
+    for wait in other_waits:
+        waits.append((wait, {} if wait.host_s is None else {"host_us": wait.host_s * 1e6}))
     for part in exchanges:
         if part.came_s < part.begin_s:
             wait = Waited(f"wait for {part.name}", part.came_s, part.begin_s)
             waits.append((wait, {"exchange": part.number, "bytes": part.size_bytes}))
-    waits.sort(key=lambda wait: wait[0].begin_s)
+    waits.sort(key=lambda pair: pair[0].begin_s)
     for index, begin_s, end_s in exposed([(wait.begin_s, wait.end_s) for wait, _ in waits], busy):
-        each, details = waits[index]
-        yield _make_slice(rank, WAIT, 0, each.name, begin_s, end_s) | ({"args": details} if details else {})
+        wait, details = waits[index]
+        yield _make_slice(rank, WAIT, 0, wait.name, begin_s, end_s) | ({"args": details} if details else {})
 
 
 def _make_slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s: float) -> Event:
