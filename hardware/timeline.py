@@ -113,7 +113,7 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
     slices = [event for rank, worker in workers.items() for event in _make_slices(rank, worker, until_s)]
     # sort a parent slice before its children
     slices.sort(key=lambda event: (event["ts"], event["name"] != "send", -event["dur"]))
-    names = [*_names({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
+    names = [*_name_workers({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
     until_ns = until_s * 1e9
     room = max(0, MAX_EVENTS - len(names) - 1)
     if len(slices) > room:
@@ -258,7 +258,7 @@ def _connect_exchanges(slices: Sequence[Event]) -> None:
             later |= {"bind_id": number, "flow_in": True}
 
 
-def _names(names: Mapping[int, str]) -> Iterator[Event]:
+def _name_workers(names: Mapping[int, str]) -> Iterator[Event]:
     for rank, name in names.items():
         yield {"ph": "M", "name": "process_name", "pid": rank, "args": {"name": name}}
         yield {"ph": "M", "name": "process_sort_index", "pid": rank, "args": {"sort_index": rank}}

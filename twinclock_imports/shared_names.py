@@ -147,7 +147,7 @@ class _AfterUsersPackage:
 
     def exec_module(self, module: ModuleType) -> None:
         del sys.modules[module.__name__]
-        _join(module.__name__.partition(".")[0])
+        _import_users_package(module.__name__.partition(".")[0])
         import_module(module.__name__)
 
 
@@ -156,11 +156,11 @@ def _get_users_attribute(package: str, name: str) -> Any:
     if (name == "__all__" or not name.startswith("__")) and name not in our_modules(package):
         users = users_package(package)
         if not _is_ours(sys.modules[package]) or (users and may_define(users, name)):
-            return getattr(_join(package), name)
+            return getattr(_import_users_package(package), name)
     raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
 
-def _join(package: str) -> ModuleType:
+def _import_users_package(package: str) -> ModuleType:
     """Import the user's package in place of Twinclock's empty one, once, and return it."""
     our_package = sys.modules[package]
     if _is_ours(our_package) and (spec := users_package(package)):

@@ -47,9 +47,9 @@ def users_module(name: str) -> ModuleSpec | None:
         child = f"{package}.{rest.partition('.')[0]}"
         if path.is_dir() and not (path / "__init__.py").exists() and not path.with_suffix(".py").exists():
             if any(path.rglob("*.py")):  # PathFinder cannot describe a namespace package before its parent is imported
-                spec = ModuleSpec(child, None, is_package=True)
-                spec.submodule_search_locations = [str(path)]
-                return spec
+                namespace = ModuleSpec(child, None, is_package=True)
+                namespace.submodule_search_locations = [str(path)]
+                return namespace
         elif spec := PathFinder.find_spec(child, [str(folder)]):
             return spec
     return None

@@ -142,20 +142,20 @@ def _round_to_four_digits(seconds: float) -> float:
     return float(f"{seconds:.4g}")
 
 
-def _files() -> Iterator[str]:
+def _list_accelerators() -> Iterator[str]:
     """Yield the names of the files that describe accelerators."""
     for file in sorted((CONF / "hardware/compute").glob("*.yaml")):
         if isinstance(compute := described(file.stem), Roofline) and compute.streams:
             yield file.stem
 
 
-def _chosen(device_name: str) -> str:
+def _choose_accelerator(device_name: str) -> str:
     """Return the file given as argument, or the one whose name is part of the device's.
 
     Raises:
         SystemExit: if there is none.
     """
-    names = list(_files())
+    names = list(_list_accelerators())
     candidates = sys.argv[1:] or [name for name in names if name in device_name.lower()]
     if len(candidates) != 1 or candidates[0] not in names:
         sys.exit(f"error: {device_name}: name the file that describes it, one of {', '.join(names)}")
@@ -168,7 +168,7 @@ def main() -> None:
         sys.exit(f"error: this needs a CUDA device, and torch {torch.__version__} sees none here")
     torch.manual_seed(0)
     device_name = torch.cuda.get_device_name()
-    compute = _chosen(device_name)
+    compute = _choose_accelerator(device_name)
     roofline = described(compute)
     rows = []
     for case in cases():

@@ -43,7 +43,7 @@ def cases() -> Iterator[Case]:
     """Yield all cases."""
     yield from _list_products()
     yield from _list_memory_bound()
-    yield from _attention()
+    yield from _list_attention()
     yield from _list_dispatch()
     yield from _list_models()
 
@@ -76,14 +76,14 @@ def _list_memory_bound() -> Iterator[Case]:
     for rows in (1024, 65536):
         for dtype in ("bf16", "fp32"):
             yield Case("rows", f"layer_norm {rows}x1024 {dtype}", partial(_build_layer_norm, rows, 1024, dtype))
-            yield Case("rows", f"softmax {rows}x1024 {dtype}", partial(_softmax, rows, 1024, dtype))
+            yield Case("rows", f"softmax {rows}x1024 {dtype}", partial(_build_softmax, rows, 1024, dtype))
     yield Case("rows", "cross_entropy 4096x32000 fp32", partial(_build_cross_entropy, 4096, 32000))
     yield Case("rows", "embedding 16384 of 32000x1024 bf16", partial(_build_embedding, 16384, 32000, 1024))
     for dtype in ("fp32", "bf16"):
         yield Case("rows", f"transpose 8192x8192 {dtype}", partial(_build_transpose, 8192, dtype))
 
 
-def _attention() -> Iterator[Case]:
+def _list_attention() -> Iterator[Case]:
     for batch, length in ((8, 512), (4, 2048), (1, 8192)):
         for causal in (False, True):
             name = f"attention {batch}x16x{length}x64 bf16{', causal' if causal else ''}"
@@ -160,7 +160,7 @@ def _build_layer_norm(rows: int, width: int, dtype: str, device: torch.device) -
     return lambda: functional.layer_norm(inputs, (width,), weight, bias)
 
 
-def _softmax(rows: int, width: int, dtype: str, device: torch.device) -> Call:
+def _build_softmax(rows: int, width: int, dtype: str, device: torch.device) -> Call:
     inputs = _draw(device, dtype, rows, width)
     return lambda: torch.softmax(inputs, dim=-1)
 
@@ -229,7 +229,7 @@ def _build_mlp_step(widths: list[int], batch: int, device: torch.device) -> Call
     model = nn.Sequential(*layers[:-1])
     images = _draw(device, "fp32", batch, widths[0])
     classes = torch.randint(widths[-1], (batch,), device=device)
-    return partial(_step, model, torch.optim.SGD(model.parameters(), lr=1e-3), images, classes)
+    return partial(_take_step, model, torch.optim.SGD(model.parameters(), lr=1e-3), images, classes)
 
 
 def _build_layer(width: int, length: int, batch: int, dtype: str, backward: bool, device: torch.device) -> Call:
@@ -248,10 +248,10 @@ def _build_transformer(depth: int, width: int, length: int, batch: int, device: 
     head = nn.Linear(width, words, bias=False, device=device, dtype=bf16)
     model = nn.Sequential(nn.Embedding(words, width, device=device, dtype=bf16), *layers, head, nn.Flatten(0, 1))
     text = torch.randint(words, (batch, length), device=device)
-    return partial(_step, model, torch.optim.AdamW(model.parameters(), lr=1e-4), text, text.flatten())
+    return partial(_take_step, model, torch.optim.AdamW(model.parameters(), lr=1e-4), text, text.flatten())
 
 
-def _step(model: nn.Module, optimizer: torch.optim.Optimizer, inputs: Tensor, classes: Tensor) -> None:
+def _take_step(model: nn.Module, optimizer: torch.optim.Optimizer, inputs: Tensor, classes: Tensor) -> None:
     functional.cross_entropy(model(inputs), classes).backward()
     optimizer.step()
     optimizer.zero_grad()

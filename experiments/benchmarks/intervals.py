@@ -64,7 +64,7 @@ def count_winners(summaries: Mapping[str, Sequence[Summary]]) -> dict[str, float
     num_contradicted = 0
     for first, second in permutations(summaries, 2):
         for pair in zip(summaries[first], summaries[second], strict=True):
-            times = [Times({0: [run[TIME]]}, needs_seeds=True, noise=Noise.of_target(run)) for run in pair]
+            times = [Times({0: [run[TIME]]}, needs_seeds=True, noise=Noise.from_target(run)) for run in pair]
             wins = judge(*times).wins
             num_pairs += 0.5  # each pair comes in both orders
             num_won += wins

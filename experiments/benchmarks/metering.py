@@ -40,10 +40,10 @@ class Alternating(Recorder):
         self.ends_s = [time.perf_counter()]
 
     @override
-    def _stepped(self, parameters: list[torch.Tensor]) -> None:
+    def _record_step(self, parameters: list[torch.Tensor]) -> None:
         block, step = divmod(len(self.ends_s) - 1, BLOCK)
         if block % 2 == 0:
-            super()._stepped(parameters)
+            super()._record_step(parameters)
         self.ends_s.append(time.perf_counter())
         if step == BLOCK - 1:
             switch_meter = self._collectives.attach if block % 2 else self._collectives.detach

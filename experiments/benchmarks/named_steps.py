@@ -83,7 +83,7 @@ def compared(row: Row, settings: list[str]) -> Compared:
         flops = causal_flops_per_token(config, int(row["seq"])) * int(row["seq"]) * int(row["global_batch"])
         row["step_s"] = str(flops / int(row["gpus"]) / float(row["tflops_per_gpu"]) / 1e12)
     with TemporaryDirectory() as folder:
-        command = [*_choose_problem(row, config, Path(folder)), *_hardware(row), *_algorithm(row)]
+        command = [*_choose_problem(row, config, Path(folder)), *_choose_hardware(row), *_choose_algorithm(row)]
         prediction = compared_with(row, [*command, *settings])
         if not prediction.fits and "recompute" not in row and row["source"].endswith("Automodel"):
             return compared_with(row, [*command, "algorithm.checkpointing=true", *settings])
@@ -116,13 +116,13 @@ def _choose_problem(row: Row, config: dict[str, Any], folder: Path) -> list[str]
     return ["problem=huggingface", *(f"problem.{setting}" for setting in settings)]
 
 
-def _hardware(row: Row) -> list[str]:
+def _choose_hardware(row: Row) -> list[str]:
     settings = [f"hardware={_HARDWARE[row['gpu']]}", f"hardware/compute={row['gpu']}"]
     weaker = _H100_OF_500_W if "500 W" in row.get("notes", "") else {}
     return [*settings, f"hardware.num_workers={row['gpus']}", *(f"hardware.compute.{k}={v}" for k, v in weaker.items())]
 
 
-def _algorithm(row: Row) -> list[str]:
+def _choose_algorithm(row: Row) -> list[str]:
     notes = row.get("notes", "")
     is_titan = row["source"] == "pytorch/torchtitan"
     mesh = {axis: int(row.get(column, 1)) for axis, column in (("tensor", "tp"), ("pipeline", "pp"), ("context", "cp"))}

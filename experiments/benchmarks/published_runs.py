@@ -33,7 +33,12 @@ def settings_of(row: Row) -> list[str]:
     if framework not in ("fsdp", "eager", *_PRESETS):
         raise Unsupported(f"framework {framework}")
     algorithm = _configure_fsdp(row) if framework == "fsdp" else _configure_mesh(row, framework)
-    return [*_choose_problem(row, framework), *_hardware(row, framework), *algorithm, *row.get("settings", "").split()]
+    return [
+        *_choose_problem(row, framework),
+        *_choose_hardware(row, framework),
+        *algorithm,
+        *row.get("settings", "").split(),
+    ]
 
 
 def global_batch(row: Row) -> int:
@@ -63,17 +68,17 @@ def _choose_problem(row: Row, framework: str) -> list[str]:
     return settings + ([f"problem._target_={_MODELS}.LlamaWithoutNormKernel"] if lacks_kernel else [])
 
 
-def _hardware(row: Row, framework: str) -> list[str]:
+def _choose_hardware(row: Row, framework: str) -> list[str]:
     gpu = row.get("gpu", "a100").lower()
     gpu = _GPUS.get(gpu, gpu)
     card_bytes_per_s = float(row.get("host_gbps", _HOST_GBPS.get(gpu, 3200))) * 1e9 / 8 / 8  # 8 NICs a host
     settings = ["hardware=sim_dgx", f"hardware/compute={gpu}", f"hardware.num_workers={row['gpus']}"]
-    attention = row.get("attention") or _attention(row, framework, gpu)
+    attention = row.get("attention") or _choose_attention(row, framework, gpu)
     settings += [f"hardware.compute.kernels.attention={attention}"] if attention else []
     return [*settings, f"hardware.network.bandwidth_bytes_per_s={card_bytes_per_s}"]
 
 
-def _attention(row: Row, framework: str, gpu: str) -> str:
+def _choose_attention(row: Row, framework: str, gpu: str) -> str:
     """Return the kernel of attention that a row has most likely used; "" for the GPU's own choice."""
     if kernel := row.get("kernel", "").partition(" ")[0]:
         if kernel not in _KERNELS:

@@ -141,12 +141,14 @@ def seconds(name: str, workers: int, servers: int, steps: int) -> float:
     queue = context.SimpleQueue()
     with tempfile.TemporaryDirectory() as folder:
         mp.spawn(
-            _run, (name, workers, workers + servers, steps, str(Path(folder, "store")), queue), nprocs=workers + servers
+            _run_rank,
+            (name, workers, workers + servers, steps, str(Path(folder, "store")), queue),
+            nprocs=workers + servers,
         )
     return float(queue.get())
 
 
-def _run(rank: int, name: str, workers: int, ranks: int, steps: int, store: str, queue: Any) -> None:
+def _run_rank(rank: int, name: str, workers: int, ranks: int, steps: int, store: str, queue: Any) -> None:
     cores = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cores[rank % len(cores)]})
     torch.set_num_threads(1)

@@ -16,7 +16,7 @@ import plotly.graph_objects as go
 from experiments.lectures.lecture import WORKERS, Lecture, Row, by, format_factor, format_time, name_clock, where
 from harness.compare.plots.bars import bars
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.panels import in_two_columns
+from harness.compare.plots.panels import join_in_two_columns
 from harness.compare.plots.style import COLOURS, Axis, seconds
 from harness.compare.text.sentences import counted, join_words
 
@@ -59,7 +59,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         fracs = dict(sorted(by(runs, LATENCY, "perf/comm_frac").items()))
         shares.append(Line(list(fracs), [100 * frac for frac in fracs.values()], algorithm, colour, marks="filled"))
     x = Axis("latency of a link", log=True, ticks={latency_s: seconds(latency_s) for latency_s in latencies})
-    return in_two_columns(
+    return join_in_two_columns(
         lines(steps, x, Axis(milliseconds, log=True), title),
         lines(shares, x, Axis("share of the time", limits=(-4, 104), suffix="%"), "Waiting for communication"),
     )

@@ -26,7 +26,7 @@ from experiments.lectures.lecture import WORKERS, Lecture, Row, by, name_clock, 
 from experiments.lectures.locks import LOCKS
 from hardware.real.cores.topology import read_topology
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.panels import in_two_columns
+from harness.compare.plots.panels import join_in_two_columns
 from harness.compare.plots.style import COLOURS, GREY, Axis
 from harness.environment.limits import cpu_quota
 
@@ -124,7 +124,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
             efficiencies.append(_make_line(scaling.efficiency, method, *styles[method]))
         upper.append(lines([*speedups, ideal], x, speedup_axis, f"Speedup on {data}"))
         lower.append(lines(efficiencies, x, efficiency_axis, f"Statistical efficiency on {data}"))
-    return in_two_columns(*upper, *lower)
+    return join_in_two_columns(*upper, *lower)
 
 
 def _find_limits(data_sets: dict[str, dict[str, Scaling]], ideal: Line) -> tuple[float, float]:

@@ -173,7 +173,7 @@ def _make_row(run: Run) -> Row:
     if run.rows and run.rows[0].get("progress/sample") == 0:
         start = run.rows[0]
     return {
-        **dict(_settings(run.manifest["config"])),
+        **dict(_flatten_settings(run.manifest["config"])),
         **choices,
         **varied,
         **run.summary,
@@ -182,11 +182,11 @@ def _make_row(run: Run) -> Row:
     }
 
 
-def _settings(config: Mapping[str, Any], path: str = "") -> Iterable[tuple[str, Any]]:
+def _flatten_settings(config: Mapping[str, Any], path: str = "") -> Iterable[tuple[str, Any]]:
     for key, value in config.items():
         yield f"{path}{key}", value
         if isinstance(value, Mapping):
-            yield from _settings(value, f"{path}{key}.")
+            yield from _flatten_settings(value, f"{path}{key}.")
 
 
 def where(rows: Sequence[Row], setting: str, value: Any) -> list[Row]:

@@ -20,7 +20,7 @@ from experiments.lectures.lecture import (
     name_clock,
 )
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.panels import in_two_columns
+from harness.compare.plots.panels import join_in_two_columns
 from harness.compare.plots.style import BLUE, GREY, Axis
 from harness.compare.text.sentences import counted
 
@@ -43,7 +43,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         Line(counts, millions, "runs", BLUE, marks="filled"),
     ]
     rate = Axis(f"million samples a {name_clock(rows)} second", limits=(0, None))
-    return in_two_columns(
+    return join_in_two_columns(
         lines(speedup, x, Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"), "Speedup"),
         lines(per_worker, x, rate, "Throughput of each worker"),
     )

@@ -21,7 +21,7 @@ import plotly.graph_objects as go
 import twinclock
 from experiments.manual.examples import Example, examples, write_files
 from experiments.pictures import save
-from harness.compare.plots.panels import in_two_columns
+from harness.compare.plots.panels import join_in_two_columns
 from harness.compare.plots.style import titled
 from harness.errors import UserError, require
 from harness.terminal.console import status_of
@@ -79,7 +79,7 @@ def draw_picture(name: str, report: Path) -> go.Figure:
     """Return the figure of a report for a picture of the manual."""
     if name in BESIDE_SPEEDUP:
         figures = twinclock.compare(report.parent).figures
-        return in_two_columns(figures["speedup_over_workers"], figures[BESIDE_SPEEDUP[name]])
+        return join_in_two_columns(figures["speedup_over_workers"], figures[BESIDE_SPEEDUP[name]])
     return figure_of(report, HEADINGS[name])
 
 

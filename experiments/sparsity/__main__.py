@@ -22,7 +22,7 @@ import torch
 
 from experiments.pictures import save
 from harness.compare.plots.lines import Line, lines
-from harness.compare.plots.panels import in_two_columns
+from harness.compare.plots.panels import join_in_two_columns
 from harness.compare.plots.style import BLUE, GREY, RED, Axis
 from harness.errors import require
 from harness.problems.base import Problem
@@ -107,7 +107,7 @@ def draw_speedups(rows: Sequence[Row], num_workers: int) -> go.Figure:
             twin = Line(SPARSITIES, [row["simulated"] for row in points], f"{name}, sim_here", colour, "dash", "hollow")
             curves += [replace(measured, low=low, high=high), twin]
         panels.append(lines(curves, x_axis, y_axis, title))
-    return in_two_columns(*panels)
+    return join_in_two_columns(*panels)
 
 
 def main(arguments: Sequence[str]) -> int:

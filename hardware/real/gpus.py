@@ -98,7 +98,7 @@ class Gpus(Hardware):
         from hardware.real.workers.processes import run_in_processes  # noqa: PLC0415 - imports torch.distributed lazily
 
         execution = run_in_processes(self._crew, program, progress)
-        execution.facts = {**self._facts(), "workers": "processes", **execution.facts}
+        execution.facts = {**self._collect_facts(), "workers": "processes", **execution.facts}
         if max(Counter(self._placed).values()) > 1:
             execution.tags.append("shared-devices")
         return execution
@@ -146,7 +146,7 @@ class Gpus(Hardware):
             cudnn_benchmark=self.cudnn_benchmark,
         )
 
-    def _facts(self) -> dict[str, Any]:
+    def _collect_facts(self) -> dict[str, Any]:
         workers: dict[int, list[int]] = {}
         for rank, number in enumerate(self._placed):
             workers.setdefault(number, []).append(rank)

@@ -109,7 +109,7 @@ class LinkedHosts(Hardware):
                 execution = run_in_processes(crew, program, progress)
         except (UserError, KeyboardInterrupt) as failure:
             return Execution(failure=failure)
-        execution.facts = {**self._facts(), "workers": "processes", **execution.facts}
+        execution.facts = {**self._collect_facts(), "workers": "processes", **execution.facts}
         if self._describe_oversubscription():
             execution.tags.append("oversubscribed")
         return execution
@@ -146,7 +146,7 @@ class LinkedHosts(Hardware):
             f"{crowd(workers, num_servers)} share {cores} core{'s' if cores > 1 else ''}, so each computes more slowly"
         )
 
-    def _facts(self) -> dict[str, Any]:
+    def _collect_facts(self) -> dict[str, Any]:
         crew = self._crew
         is_pinned = self.pinning and may_pin()
         return {"addresses": crew.addresses, "pinning": list(map(list, crew.cpus)) if is_pinned else None}

@@ -11,7 +11,7 @@ from typing_extensions import override
 from hardware.base import Execution, Hardware, PinPolicy, check_memory_policy, crowd
 from hardware.real.control.stragglers import check_stragglers
 from hardware.real.cores.idle_cores import find_idle_seat, put_idle_cores_first
-from hardware.real.cores.placement import why_no_placement
+from hardware.real.cores.placement import explain_placement_refusal
 from hardware.real.cores.simd import LevelName, check_level
 from hardware.real.cores.topology import FEWEST_PLACES, Seat, Topology, read_topology
 from hardware.real.transport.choice import Transport, TransportSetting, find_default_transport
@@ -147,7 +147,7 @@ class RealMachine(Hardware):
         Raises:
             UserError: instead of the notice, if `strict`.
         """
-        reason = why_no_placement(self._numa_nodes) if len(self._numa_nodes) > 1 else ""
+        reason = explain_placement_refusal(self._numa_nodes) if len(self._numa_nodes) > 1 else ""
         if not reason:
             return []
         return self._refuse_if_strict([f"{setting} cannot place memory on NUMA nodes, since {reason}"])
@@ -163,7 +163,7 @@ class RealMachine(Hardware):
         else:
             execution = run_in_processes(self._crew, program, progress, self.transport_in_effect)
             workers = {"workers": "processes", "transport": self.transport_in_effect}
-        execution.facts = {**self._facts(), **workers, **execution.facts}
+        execution.facts = {**self._collect_facts(), **workers, **execution.facts}
         if self.topology.virtual:
             execution.tags.append("virtual-sockets")
         if self._note_oversubscription():
@@ -267,7 +267,7 @@ class RealMachine(Hardware):
         capacity = _format_count(places, noun) if places <= self._quota else quota
         return f"{crowd(workers, num_servers)}{with_threads} share {capacity}"
 
-    def _facts(self) -> dict[str, Any]:
+    def _collect_facts(self) -> dict[str, Any]:
         """Describe the machine and where its workers run, for the run's record."""
         crew = self._crew
         nodes = []

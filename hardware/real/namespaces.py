@@ -119,7 +119,7 @@ def _connect(router: str, host: int, namespace: str, links: Links) -> None:
 def _delay_packets(router: str, latency_s: float) -> Iterator[None]:
     """Delay all packets between hosts, until the context ends."""
     try:
-        device = _inside(router, delay_line.open_device)
+        device = _call_inside(router, delay_line.open_device)
     except OSError as error:
         reason = f"needs {delay_line.DEVICE}, which this machine does not offer ({error.strerror})"
         raise UserError(f"hardware.network.latency_s={latency_s} {reason}: load the module tun, or set 0") from error
@@ -169,7 +169,7 @@ def _configure(namespace: str, program: str, commands: Sequence[str]) -> None:
     def run() -> subprocess.CompletedProcess[str]:
         return subprocess.run([program, "-batch", "-"], input=lines, capture_output=True, text=True, check=False)
 
-    done = _inside(namespace, run)
+    done = _call_inside(namespace, run)
     if done.returncode:
         reason = " ".join(done.stderr.split())
         raise UserError(f"{program} cannot connect hosts on this machine ({reason}), at: {'; '.join(commands)}")
@@ -177,10 +177,10 @@ def _configure(namespace: str, program: str, commands: Sequence[str]) -> None:
 
 def _set_ipv4_option(namespace: str, setting: str, value: str) -> None:
     """Change a setting of IPv4 in a namespace."""
-    _inside(namespace, lambda: Path("/proc/sys/net/ipv4", setting).write_text(value, encoding="ascii"))
+    _call_inside(namespace, lambda: Path("/proc/sys/net/ipv4", setting).write_text(value, encoding="ascii"))
 
 
-def _inside(namespace: str, work: Callable[[], _Result]) -> _Result:
+def _call_inside(namespace: str, work: Callable[[], _Result]) -> _Result:
     """Call `work` inside a namespace, and return its result."""
 
     def enter_and_work() -> _Result:

@@ -104,7 +104,7 @@ class _Run:
         self._lock = threading.Lock()
         self.generators_lock = threading.RLock()
         self._threads = [
-            threading.Thread(target=self._work, args=(rank,), name=f"worker {rank}", daemon=True)
+            threading.Thread(target=self._run_worker, args=(rank,), name=f"worker {rank}", daemon=True)
             for rank in range(crew.num_workers)
         ]
 
@@ -175,14 +175,14 @@ class _Run:
 
     def holds(self, model: Model) -> bool:
         """Return whether other workers share the model; for a split model, its part that is not replicated."""
-        return self._shares(model.cold if isinstance(model, SplitModel) else model)
+        return self._is_shared(model.cold if isinstance(model, SplitModel) else model)
 
     def note(self, rank: int, kernel: Kernel, model: Model) -> None:
         """Record a kernel's unshared tensors for the manifest: a private replica, or data rows as they were loaded."""
         tensor, name = (model.hot, "hot coordinates") if isinstance(model, SplitModel) else (model, kernel.model_name)
-        if not self._shares(tensor):
+        if not self._is_shared(tensor):
             self.replicas.setdefault((rank, name), tensor)
-        if kernel.row_data is None or not self._shares(kernel.indptr):
+        if kernel.row_data is None or not self._is_shared(kernel.indptr):
             self.loaded_rows = kernel.arrays | self.loaded_rows
 
     def publish(self, rank: int, measures: Measures) -> None:
@@ -194,7 +194,7 @@ class _Run:
         execution = Execution(observations=sorted(self.observations, key=lambda observation: observation.samples))
         if self.failures:
             execution.failure = self.failures[0]
-            execution.add_measures(so_far(self._measured()))
+            execution.add_measures(so_far(self._list_measures()))
             return execution
         ledgers = [self._ledgers[rank] for rank in range(self.crew.num_workers)]
         stops = [setup_span(self.start_s, self._measures[0]), *self.pauses.spans]
@@ -202,7 +202,7 @@ class _Run:
         execution.observations = breakdown.on_its_clock(execution.observations)
         execution.workers = breakdown.workers
         execution.metrics |= disturbance([ledger.cores for ledger in ledgers])
-        execution.add_measures(self._measured())
+        execution.add_measures(self._list_measures())
         if self.crew.events_kept:
             names = [f"worker {rank}" for rank in range(self.crew.num_workers)]
             execution.timeline = partial(timeline.write, ledgers=ledgers, clock=breakdown.clock, names=names)
@@ -214,7 +214,7 @@ class _Run:
             }
         return execution
 
-    def _measured(self) -> list[Measures]:
+    def _list_measures(self) -> list[Measures]:
         return [self._measures[rank] for rank in sorted(self._measures)]
 
     def _list_private_tensors(self) -> Iterator[PlacedTensor]:
@@ -223,7 +223,7 @@ class _Run:
         for name, rows in self.loaded_rows.items():
             yield PlacedTensor(name, rows, {"policy": "first_touch"})
 
-    def _shares(self, tensor: torch.Tensor) -> bool:
+    def _is_shared(self, tensor: torch.Tensor) -> bool:
         address = tensor.untyped_storage().data_ptr()
         return any(placed.tensor.untyped_storage().data_ptr() == address for placed in self.shared)
 
@@ -242,7 +242,7 @@ class _Run:
         """End all threads, as the death of their process would."""
         self.fail("a fault", Killed(host_s=time.perf_counter()))
 
-    def _work(self, rank: int) -> None:
+    def _run_worker(self, rank: int) -> None:
         try:
             pin(self.crew.cpus[rank])
             torch.set_num_threads(self.crew.intra_op_threads)

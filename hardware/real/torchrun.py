@@ -170,7 +170,7 @@ class Torchrun(Hardware):
         from hardware.real.world.leader import lead  # noqa: PLC0415 - imports torch.distributed lazily
 
         execution = lead(self._world, self._crew, self._cards, program, progress)
-        execution.facts = {**self._facts(), "workers": "ranks", **execution.facts}
+        execution.facts = {**self._collect_facts(), "workers": "ranks", **execution.facts}
         if self._describe_oversubscription():
             execution.tags.append("oversubscribed")
         return execution
@@ -285,7 +285,7 @@ class Torchrun(Hardware):
                 return f"hardware=torchrun: {_format_ranks(len(ranks))} share {shared} on host {host}"
         return ""
 
-    def _facts(self) -> dict[str, Any]:
+    def _collect_facts(self) -> dict[str, Any]:
         cards = self._cards
         crew = self._crew
         world = self._world

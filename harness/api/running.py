@@ -109,7 +109,7 @@ def make_arguments(
             raise UserError("resume=last needs the files of a sweep, and tracking=none keeps none: use tracking=files")
         temporary = _Temporary()
         arguments += ["tracking=files", f"runs_dir={temporary.name}"]
-    return with_algorithm(with_objects(arguments, objects), algorithm, config_dir), temporary
+    return add_algorithm(with_objects(arguments, objects), algorithm, config_dir), temporary
 
 
 def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: str | None = None) -> list[str]:
@@ -124,7 +124,7 @@ def with_objects(settings: Sequence[str], given: Mapping[str, Any], runs_dir: st
     return [*as_settings(passed, _find_objects_dir(settings, runs_dir)), *settings]
 
 
-def with_algorithm(
+def add_algorithm(
     settings: Sequence[str], algorithm: Any, config_dir: str | Path | None, runs_dir: str | None = None
 ) -> list[str]:
     """Return the settings with --config-dir, and with the option of an algorithm that is given as an object."""

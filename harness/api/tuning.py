@@ -5,7 +5,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from harness.api.running import Objects, in_own_process, with_algorithm, with_objects
+from harness.api.running import Objects, add_algorithm, in_own_process, with_objects
 from harness.errors import UserError, require
 
 
@@ -61,6 +61,6 @@ def tune(
     objects = Objects(model, dataset, loss, test_dataset, collate_fn, test_collate_fn, metrics)._asdict()
     with TemporaryDirectory(prefix="twinclock-") as temporary:
         runs_dir = temporary if "tracking=none" in settings else None
-        arguments = with_algorithm(with_objects(settings, objects, runs_dir), algorithm, config_dir, runs_dir)
+        arguments = add_algorithm(with_objects(settings, objects, runs_dir), algorithm, config_dir, runs_dir)
         entries: list[dict[str, Any]] = in_own_process("tuning", [*arguments, *flags], quiet)["entries"]
     return entries

@@ -119,7 +119,7 @@ class Deadlines:
         try:
             connection.send(function)
             while not connection.poll(LOOK_S):
-                counted_s += LOOK_S / _crowding()
+                counted_s += LOOK_S / _read_load_per_cpu()
                 if counted_s > limit_s * self._slowness * self._patience:
                     raise _NoAnswer(f"had not ended after {time.monotonic() - begin_s:.0f} s")
             result, error = connection.recv()
@@ -143,7 +143,7 @@ def _import(module: str) -> None:
     freeze_until_exit()  # otherwise every full collection of a fit would scan torch's objects
 
 
-def _crowding() -> float:
+def _read_load_per_cpu() -> float:
     """Return the system's load per CPU, and at least 1."""
     return max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1))
 

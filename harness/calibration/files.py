@@ -102,7 +102,7 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
     memory = [
         f"# Sockets, caches and locks of {machine}",
         "_target_: hardware.simulated.shared_memory.memory.SharedMemory",
-        *(_line(by_name[key], unit) for key, unit in MEMORY.items()),
+        *(_format_line(by_name[key], unit) for key, unit in MEMORY.items()),
         "pin_policy: spread  # workers round robin over the sockets; fill: all cores of one socket before the next's; "
         "siblings: both hardware threads of one core before the next",
         "memory_policy: interleave  # default NUMA policy of tensors: first_touch, interleave or bind:<socket>",
@@ -115,9 +115,9 @@ def write(folder: Path, name: str, machine: str, found: Sequence[Constant]) -> l
         "jitter: none  # random factor of every charge: none, exponential or lognormal(<sigma>), of mean 1",
         "streams: false  # a CPU, which computes or waits",
         "flops_per_s:  # by dtype, flop/s",
-        *(f"  {_line(as_float32, 'flop/s', dtype)}" for dtype in ("float16", "bfloat16")),
-        *(f"  {_line(constant, 'flop/s', dtype)}" for dtype, constant in flops.items()),
-        *(_line(by_name[key], unit) for key, unit in CORE.items()),
+        *(f"  {_format_line(as_float32, 'flop/s', dtype)}" for dtype in ("float16", "bfloat16")),
+        *(f"  {_format_line(constant, 'flop/s', dtype)}" for dtype, constant in flops.items()),
+        *(_format_line(by_name[key], unit) for key, unit in CORE.items()),
         "matmul_precision: null  # a name above, at whose rate all matmuls run, whatever their dtype",
         "kernel_latency_s: 0.0  # s; a CPU has no device to start a kernel on",
         "backward_overhead_s: 0.0  # s; none beyond operator_overhead_s",
@@ -154,7 +154,7 @@ def _nest_lines(constants: Sequence[Constant]) -> dict[str, Any]:
         node = groups
         for parent in parents:
             node = node.setdefault(parent, {})
-        node[key] = _line(constant, _find_unit(full_name(constant.name)), key)
+        node[key] = _format_line(constant, _find_unit(full_name(constant.name)), key)
     return groups
 
 
@@ -177,7 +177,7 @@ def write_stored(path: Path, machine: str, stored: Stored) -> None:
     last_lines = [
         "measured:",
         f"  parts: [{parts.list_parts(stored.parts)}]",
-        f"  was_disturbed: {_text(stored.was_disturbed)}  # whether other programs used the cores",
+        f"  was_disturbed: {_format_value(stored.was_disturbed)}  # whether other programs used the cores",
     ]
     write_all(path, machine, stored.constants, last_lines)
 
@@ -252,9 +252,9 @@ def check_stored_path(path: Path) -> None:
         raise UserError(f"the cache {path.parent} cannot be written: set XDG_CACHE_HOME to a writable folder") from None
 
 
-def _line(constant: Constant, unit: str, name: str = "") -> str:
+def _format_line(constant: Constant, unit: str, name: str = "") -> str:
     comment = f"{unit}; {constant.how}" if unit else constant.how
-    return f"{name or constant.name}: {_text(constant.value)}  # {comment}{_describe_quality(constant)}"
+    return f"{name or constant.name}: {_format_value(constant.value)}  # {comment}{_describe_quality(constant)}"
 
 
 def _describe_quality(constant: Constant) -> str:
@@ -263,7 +263,7 @@ def _describe_quality(constant: Constant) -> str:
     return spread + ("" if constant.misfit is None else f"; usually off by {100 * constant.misfit:.0f} %")
 
 
-def _text(value: float | bool) -> str:
+def _format_value(value: float | bool) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     return str(value) if isinstance(value, int) else f"{value:.3e}"

@@ -96,8 +96,8 @@ def read_sizes(topology: Topology) -> Iterator[Constant]:
     cores = math.ceil(topology.num_cores / topology.num_sockets)
     yield Constant("sockets", topology.num_sockets, "processors, or the halves of one with several NUMA nodes")
     yield Constant("cores_per_socket", cores, "physical cores that this process may use")
-    yield Constant("line_bytes", _word(cpu, 0, "coherency_line_size"), "reported by the kernel")
-    cache_bytes = _word(cpu, 2, "size")
+    yield Constant("line_bytes", _read_cache_number(cpu, 0, "coherency_line_size"), "reported by the kernel")
+    cache_bytes = _read_cache_number(cpu, 2, "size")
     yield Constant("cache_bytes", cache_bytes, "second level, the last of a core's own, reported by the kernel")
     yield Constant("shared_cache_bytes", cache_size(cpu, 3), "third level, reported by the kernel")
     yield Constant("threads_per_core", 1 if _find_siblings(topology) is None else THREADS, "reported by the kernel")
@@ -143,7 +143,7 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
         yield from (Constant(f"{where}_socket_s", 0.0, ONE_CORE) for where in ("same", "cross"))
         yield from (Constant(f"outstanding_{kind}", 1.0, ONE_CORE) for kind in ("misses", "clashes", "atomics"))
         yield Constant("migrates", False, ONE_CORE)
-        yield from _within_core(topology.cores[0].cpus[0], overlap=1.0)
+        yield from _measure_within_core(topology.cores[0].cpus[0], overlap=1.0)
         return
     near, far = pairs(topology)
     transfer_s, write_s = transfer(near)
@@ -166,12 +166,14 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
     )
     migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))
     yield Constant("migrates", migrates, f"{_format_ns(write_s)} to write a line just read from another core's cache")
-    yield from _within_core(near[0], overlap)
+    yield from _measure_within_core(near[0], overlap)
 
 
-def _within_core(cpu: int, overlap: float) -> Iterator[Constant]:
+def _measure_within_core(cpu: int, overlap: float) -> Iterator[Constant]:
     """Measure the constants that need no second core, given how many cache misses overlap."""
-    beyond_s = core.forgotten_s(cpu, _word(cpu, 2, "size"), _word(cpu, 0, "coherency_line_size"))
+    beyond_s = core.forgotten_s(
+        cpu, _read_cache_number(cpu, 2, "size"), _read_cache_number(cpu, 0, "coherency_line_size")
+    )
     how = f"{_format_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
     yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)
 
@@ -235,8 +237,8 @@ def contention(cpus: Pair) -> tuple[float, float, float]:
     sizes = ((HOT, False), (WARM, False), (MIXED, True))
     seconds = interleaved(cpus, [(lines, shared, atomic) for lines, atomic in sizes for shared in (True, False)])
     stalls_s = seconds[0::2] - seconds[1::2]  # for each size, the time on shared lines minus that on a core's own
-    miss_s, clash_s = np.linalg.solve([_misses_and_clashes(lines) for lines in (HOT, WARM)], stalls_s[:2])
-    misses, clashes = _misses_and_clashes(MIXED)
+    miss_s, clash_s = np.linalg.solve([_count_misses_and_clashes(lines) for lines in (HOT, WARM)], stalls_s[:2])
+    misses, clashes = _count_misses_and_clashes(MIXED)
     atomic_clash_s = (stalls_s[2] - misses * miss_s) / clashes
     miss, clash, atomic_clash = (
         max(LEAST_S, float(np.median(times_s))) for times_s in (miss_s, clash_s, atomic_clash_s)
@@ -244,7 +246,7 @@ def contention(cpus: Pair) -> tuple[float, float, float]:
     return miss, clash, atomic_clash
 
 
-def _misses_and_clashes(lines: int) -> tuple[float, float]:
+def _count_misses_and_clashes(lines: int) -> tuple[float, float]:
     """Return misses and clashes per requested line, for two cores in step that share this many lines."""
     touched = 1 - (1 - 1 / lines) ** TOUCHED
     distinct = lines * touched / TOUCHED
@@ -419,10 +421,10 @@ def _draw_coordinates(lines: int, seed: int) -> np.ndarray:
 
 def cache_size(cpu: int, level: int) -> int:
     """Return the size in bytes of a CPU's first cache at or above `level`; 0 if there is none."""
-    return _word(cpu, level, "size", 0)
+    return _read_cache_number(cpu, level, "size", 0)
 
 
-def _word(cpu: int, level: int, name: str, missing: int | None = None) -> int:
+def _read_cache_number(cpu: int, level: int, name: str, missing: int | None = None) -> int:
     """Return a number that the kernel reports about a cache of this level, or about any cache if `level` is 0."""
     for folder in sorted((_SYSFS / f"cpu{cpu}" / "cache").glob("index*")):
         kind, cache_level = (folder / "type").read_text().strip(), int((folder / "level").read_text())

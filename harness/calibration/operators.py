@@ -80,15 +80,15 @@ class _Cost:
             guess["efficiency"] = 0.5
         if has_rows:
             guess["row_s"] = ROW_GUESS_S
-        self.found = fit(rounds, self._seconds, guess, most={"efficiency": 1.0})
+        self.found = fit(rounds, self._predict_seconds, guess, most={"efficiency": 1.0})
 
     def is_noticed(self, field: str) -> bool:
         """Return whether a constant of `PLAIN` was found to change the time of any call."""
-        fitted_s = self._seconds(self.found.constants)
-        plain_s = self._seconds(self.found.constants | {field: PLAIN[field]})
+        fitted_s = self._predict_seconds(self.found.constants)
+        plain_s = self._predict_seconds(self.found.constants | {field: PLAIN[field]})
         return any(abs(fitted_s[case] / plain_s[case] - 1) > NOTICED for case in fitted_s)
 
-    def _seconds(self, costs: Mapping[str, float]) -> dict[str, float]:
+    def _predict_seconds(self, costs: Mapping[str, float]) -> dict[str, float]:
         values = {**PLAIN, **costs}
         row_s = self._known_row_s + values["row_s"]
         return {

@@ -90,7 +90,7 @@ class Rounds:
             (parts.KERNELS, "native kernels", partial(_measure_kernels, cpus[0])),
         ]
         self._unfitted = [
-            (part, Repetitions(partial(self._measured, subject, measure)))
+            (part, Repetitions(partial(self._run_measurement, subject, measure)))
             for part, subject, measure in unfitted
             if part in chosen
         ]
@@ -135,7 +135,7 @@ class Rounds:
             by_name |= self._run_fit("torch's libraries", steps.phases, self._make_twin(by_name), libraries, passes)
         if parts.SHARING in self._chosen and self._cores > 1:
             waits: dict[str, Any] = {name: by_name[name].value for name in files.MACHINE}
-            twin = replace(self._make_twin(by_name), memory=_memory(by_name), **waits)
+            twin = replace(self._make_twin(by_name), memory=_make_memory(by_name), **waits)
             by_name |= self._run_fit("shared models", sharing.fitted, twin, self._is_quick)
         return list(by_name.values())
 
@@ -149,28 +149,28 @@ class Rounds:
     def _measure_round(self, between: Callable[[], None]) -> dict[str, float]:
         chosen_parts = self._chosen
         is_whole = not (self._is_quick and self.times)
-        time_operators = partial(_operator_times, min(2, self._cores))
-        times = self._measured("operators", time_operators) if parts.STEPS in chosen_parts and is_whole else {}
+        time_operators = partial(_time_operators, min(2, self._cores))
+        times = self._run_measurement("operators", time_operators) if parts.STEPS in chosen_parts and is_whole else {}
         between()
         exchanging = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
         stepping = {(self._transport, 2)} if chosen_parts & set(steps.PHASES) else set()
         for transport, crew in sorted(exchanging | stepping):
             libraries = chosen_parts if (transport, crew) in stepping else set()
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)
-            times |= self._measured(f"steps and messages of {crew} workers", measure)
+            times |= self._run_measurement(f"steps and messages of {crew} workers", measure)
             between()
         # This comes directly before `between_cores`, since a hypervisor may move a virtual machine's cores apart.
         if self._cores > 1 and parts.SHARING in chosen_parts:
-            times |= self._measured("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
+            times |= self._run_measurement("shared models", partial(sharing.seconds, twins.real(2), self._is_quick))
         if self._cores == 1 and chosen_parts & {parts.STEPS, parts.MESSAGES, parts.SHARED}:
-            times |= self._measured("steps of one worker", _time_on_one_core)
+            times |= self._run_measurement("steps of one worker", _time_on_one_core)
         for part, repetitions in self._unfitted:
             if is_whole or part != parts.CORES:
                 repetitions.add()
         between()
         return times
 
-    def _measured(self, subject: str, measure: Callable[[], Any]) -> Any:
+    def _run_measurement(self, subject: str, measure: Callable[[], Any]) -> Any:
         return self._deadlines.call(f"measuring {subject}", measure)
 
     def _run_fit(self, subject: str, fit: Callable[..., Iterable[Constant]], *arguments: Any) -> dict[str, Constant]:
@@ -186,7 +186,7 @@ def _measure_kernels(cpu: int) -> list[Constant]:
     return _kernel_passes(cpu)()
 
 
-def _operator_times(num_workers: int) -> dict[str, float]:
+def _time_operators(num_workers: int) -> dict[str, float]:
     start_fork_server([__name__])  # otherwise every worker of every round would import the measurements
     return operator_calls.seconds(_passes(), num_workers)
 
@@ -252,7 +252,7 @@ def _make_roofline(by_name: Mapping[str, Constant]) -> Roofline:
     )
 
 
-def _memory(by_name: Mapping[str, Constant]) -> SharedMemory:
+def _make_memory(by_name: Mapping[str, Constant]) -> SharedMemory:
     """Return the model of caches and locks that was measured, with room for two workers."""
     fields: dict[str, Any] = {name: by_name[name].value for name in files.MEMORY} | {"cores_per_socket": 2}
     return SharedMemory(**fields, pin_policy="spread", memory_policy="first_touch")

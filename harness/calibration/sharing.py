@@ -33,7 +33,9 @@ def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
     times_s = {}
     for features, popularity in ROWS:
         for locking in ("none", "atomic"):
-            execution = twins.executed(machine, _build_hogwild(locking), _rows(samples, features, popularity), samples)
+            execution = twins.executed(
+                machine, _build_hogwild(locking), _build_problem(samples, features, popularity), samples
+            )
             times_s[f"{features:,} shared weights, {popularity}, locking={locking}"] = execution.run_s
     return times_s
 
@@ -62,7 +64,7 @@ def _build_hogwild(locking: str) -> Algorithm:
 
 
 @cache
-def _rows(samples: int, features: int, popularity: str) -> Problem:
+def _build_problem(samples: int, features: int, popularity: str) -> Problem:
     sizes = {"synthetic_samples": samples, "synthetic_features": features}
     problem = twins.option("problem/logistic_regression", synthetic_popularity=popularity, **sizes)
     problem.gather(torch.arange(1))  # otherwise every worker would generate the dataset

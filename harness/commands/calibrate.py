@@ -47,7 +47,7 @@ def _calibrate(options: argparse.Namespace) -> int:
         if options.what == "cluster":
             return run_cluster_calibration(folder, options.name or "cluster")
         if options.what == "memory":
-            return _memory(folder, options.name or "this_machine")
+            return _calibrate_memory(folder, options.name or "this_machine")
         return _calibrate_everything(options.output)
     except KeyboardInterrupt:
         print("interrupted: nothing was written", file=sys.stderr)
@@ -73,7 +73,7 @@ def _calibrate_everything(output: Path | None) -> int:
     return 0
 
 
-def _memory(output: Path, name: str) -> int:
+def _calibrate_memory(output: Path, name: str) -> int:
     """Measure memory and a core, and write their device files."""
     require(name.isidentifier(), "--name", "must be a name of letters, digits and underscores", name)
     from hardware.real.cores.idle_cores import put_idle_cores_first  # noqa: PLC0415

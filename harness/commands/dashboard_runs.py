@@ -111,4 +111,4 @@ def _is_lacking(present: Present, run_id: str, record: Record) -> bool:
 
 
 def _read_revision(job: Tracked) -> Revision:
-    return Revision.of_record(replace(job.settings, mode="offline"), Record(job.run.directory))
+    return Revision.from_record(replace(job.settings, mode="offline"), Record(job.run.directory))

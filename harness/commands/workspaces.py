@@ -84,7 +84,7 @@ def update_runs(folders: Iterable[Path]) -> Iterator[str]:
         revisions = []
         for record in map(Record, folders):
             if settings := _find_settings(record.directory, record.manifest()):
-                revisions.append(Revision.of_record(settings, record))
+                revisions.append(Revision.from_record(settings, record))
         yield from (f"W&B: {line}" for line in revise(revisions))
     except UserError as error:
         yield scrubbed(f"note: W&B does not have the new summaries: {error}")
@@ -95,7 +95,7 @@ def _find_settings(directory: Path, manifest: Mapping[str, Any]) -> WandB | None
 
     The recorded `tracking.directory` may be relative to another working directory, or may have moved with the run.
     """
-    settings = WandB.recorded_in(with_tracking(manifest["config"]))
+    settings = WandB.read_recorded(with_tracking(manifest["config"]))
     if settings is None:
         return None
     above = (replace(settings, directory=str(parent)) for parent in directory.absolute().parents)

@@ -35,9 +35,9 @@ def numbered(parts_of_text: Iterable[str]) -> np.ndarray:
         new = np.unique(codes[first_ids[codes] < 0])
         first_ids[new] = np.arange(num_distinct, num_distinct + len(new))
         num_distinct += len(new)
-        parts.append(first_ids[codes].astype(_type(num_distinct)))
+        parts.append(first_ids[codes].astype(_choose_dtype(num_distinct)))
     code_points = np.flatnonzero(first_ids >= 0)
-    sorted_ids: np.ndarray = np.empty(num_distinct, _type(num_distinct))
+    sorted_ids: np.ndarray = np.empty(num_distinct, _choose_dtype(num_distinct))
     sorted_ids[first_ids[code_points]] = np.arange(num_distinct)
     numbers = np.empty(sum(map(len, parts)), sorted_ids.dtype)
     end = len(numbers)
@@ -48,5 +48,5 @@ def numbered(parts_of_text: Iterable[str]) -> np.ndarray:
     return numbers
 
 
-def _type(num_distinct: int) -> type:
+def _choose_dtype(num_distinct: int) -> type:
     return next(dtype for dtype in _TYPES if num_distinct <= np.iinfo(dtype).max + 1)

@@ -69,7 +69,7 @@ def is_unnamed(name: str) -> bool:
 
 def find_separator(head: Sequence[str]) -> str:
     """Return the separator of a table with these first lines; a comma if no line has several cells."""
-    table = _choose_table({separator: _rows(head, separator) for separator in _SEPARATORS})
+    table = _choose_table({separator: _split_rows(head, separator) for separator in _SEPARATORS})
     return table[0].separator if table else ","
 
 
@@ -83,7 +83,7 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
     Raises:
         UserError: if there is no table, the label is in no header, or the first row may be a header or a sample.
     """
-    rows = {separator: _rows(head, separator) for separator in _SEPARATORS}
+    rows = {separator: _split_rows(head, separator) for separator in _SEPARATORS}
     table = _choose_table(rows)
     if header is not False and (label_row := _find_label_row(rows, label, table)):
         is_first = not table or label_row.skipped <= table[0].skipped
@@ -110,7 +110,7 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
     raise UserError(f"problem.label={label} is not in the header of {path}: use one of {listed(table[0].cells)}")
 
 
-def _rows(head: Sequence[str], separator: str) -> list[Start]:
+def _split_rows(head: Sequence[str], separator: str) -> list[Start]:
     """Return the rows that have several cells with this separator."""
     lines, delimiter = (list(map(tabbed, head)), "\t") if separator == BLANKS else (head, separator)
     rows = []

@@ -155,7 +155,7 @@ def _read_idx(file: Path, dimensions: int) -> torch.Tensor:
 
     The format is described at https://yann.lecun.com/exdb/mnist.
     """
-    content = _content(file)
+    content = _read_content(file)
     start = 4 * (1 + dimensions)
     sizes = np.frombuffer(content[4:start], ">u4") if len(content) >= start else np.zeros(0)
     if content[:4] != bytes((0, 0, _BYTES, dimensions)) or len(content) - start != sizes.prod(dtype=np.int64):
@@ -168,7 +168,7 @@ def _read_idx(file: Path, dimensions: int) -> torch.Tensor:
 
 def _read_cifar(file: Path) -> Images:
     """Read a CIFAR-10 file, whose rows of 3,073 bytes each hold a class and an image."""
-    content = np.frombuffer(_content(file), np.uint8)
+    content = np.frombuffer(_read_content(file), np.uint8)
     row = 1 + int(np.prod(_CIFAR_IMAGE))
     rows = content[: len(content) // row * row].reshape(-1, row)
     if not len(rows) or len(content) % row or rows[:, 0].max() > 9:
@@ -177,7 +177,7 @@ def _read_cifar(file: Path) -> Images:
     return Images(images, torch.from_numpy(rows[:, 0].astype(np.int64)))
 
 
-def _content(file: Path) -> bytes:
+def _read_content(file: Path) -> bytes:
     try:
         with file.open("rb") as stored:
             content = unpacked(stored)  # freed when the file is closed

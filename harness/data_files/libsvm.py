@@ -46,7 +46,7 @@ def read(
     num_features = 1 + max(int(arrays["ends"][1]) for arrays in parsed) - base
     for arrays in parsed:
         arrays["indices"] -= base
-    return [(_rows(arrays, num_features), torch.from_numpy(arrays["labels"])) for arrays in parsed]
+    return [(_build_rows(arrays, num_features), torch.from_numpy(arrays["labels"])) for arrays in parsed]
 
 
 def signs(sets: Sequence[torch.Tensor], paths: Sequence[object]) -> list[torch.Tensor]:
@@ -74,7 +74,7 @@ def _format_classes(classes: torch.Tensor) -> str:
     return ", ".join(f"{value:g}" for value in classes[:5].tolist()) + (", ..." if len(classes) > 5 else "")
 
 
-def _rows(arrays: Arrays, num_features: int) -> SparseRows:
+def _build_rows(arrays: Arrays, num_features: int) -> SparseRows:
     indptr, indices, values = (torch.from_numpy(arrays[name]) for name in ("indptr", "indices", "values"))
     return SparseRows(indptr, indices, values, num_features)
 
@@ -83,7 +83,7 @@ def _parse(path: Path, dtype: torch.dtype, normalize: bool) -> Arrays:
     """Parse labels and rows, with feature indices as in the file. `ends` holds the smallest and the largest index."""
     arrays = _parse_text(path)
     ends = arrays["indices"].min(), arrays["indices"].max()
-    rows = _rows(arrays, int(ends[1]) + 1)
+    rows = _build_rows(arrays, int(ends[1]) + 1)
     rows = rows.normalized(dtype) if normalize else rows.to(dtype)
     # NumPy puts large arrays into huge pages, torch does not: without a copy, this run would be slower than later ones.
     return arrays | {"values": rows.values.numpy().copy(), "ends": np.array(ends)}

@@ -195,10 +195,10 @@ def _hash_ends(path: str) -> str:
 def _list_tree(pattern: str, skipped: str) -> Iterator[str]:
     roots = [pattern] if os.path.exists(pattern) else sorted(glob.glob(pattern))
     for root in roots:
-        yield from _files(root, skipped)
+        yield from _walk_files(root, skipped)
 
 
-def _files(root: str, skipped: str) -> Iterator[str]:
+def _walk_files(root: str, skipped: str) -> Iterator[str]:
     yield root
     visited = {os.path.realpath(skipped)}
     for folder, folders, names in os.walk(root, followlinks=True):

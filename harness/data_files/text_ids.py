@@ -32,7 +32,7 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
     with_commas = set()
     for number, line in _read_data_lines(path, form):
         try:
-            *ids, rating = _fields(line, form)
+            *ids, rating = _split_fields(line, form)
             values.append(float(rating.replace(",", ".")))
             has_bad_id = any(name.lower() in MISSING or _NO_ID.fullmatch(name) for name in ids)
             if has_bad_id or not math.isfinite(values[-1]):
@@ -66,7 +66,7 @@ def _read_data_lines(path: Path, form: Layout) -> Iterator[tuple[int, str]]:
                 yield number, line.rstrip("\n")
 
 
-def _fields(line: str, form: Layout) -> list[str]:
+def _split_fields(line: str, form: Layout) -> list[str]:
     """Return the user, the item and the rating of a line."""
     if '"' in line and form.separator != "::":
         cells = next(csv.reader([line], delimiter=form.separator or " ", skipinitialspace=True))

@@ -111,12 +111,12 @@ def predictions(rows: torch.Tensor, weights: torch.Tensor, width: int) -> torch.
 @njit(nogil=True, cache=True)
 def _predict(indices: np.ndarray, weights: np.ndarray, width: int, out: np.ndarray) -> None:
     for sample in range(len(out)):
-        first, second = _blocks(indices, np.uint64(width), sample)
+        first, second = _locate_rows(indices, np.uint64(width), sample)
         out[sample] = dot_rows(weights, first, second, np.uint64(width), weights.dtype.type(0), _NUMBERS)
 
 
 @inlined
-def _blocks(indices: np.ndarray, width: int, sample: int) -> tuple[int, int]:
+def _locate_rows(indices: np.ndarray, width: int, sample: int) -> tuple[int, int]:
     """Return the positions at which the two rows of an entry begin; unsigned, which avoids a test for negative ones."""
     position = np.uint64(2) * np.uint64(sample)
     user = np.uint32(indices[position])
@@ -136,7 +136,7 @@ def dot_rows(weights: Any, first: int, second: int, width: int, zero: float, ste
 def _prefetch_rows(kernel, weights, sample):
     width = np.uint64(kernel.width)
     line = np.uint64(LINE_BYTES // weights.itemsize)
-    first, second = _blocks(kernel.indices, width, sample)
+    first, second = _locate_rows(kernel.indices, width, sample)
     for k in range(np.uint64(0), width, line):
         prefetch(weights, first + k)
         prefetch(weights, second + k)
@@ -148,16 +148,16 @@ def _prefetch_nothing(kernel, weights, sample):
     pass
 
 
-def _error(kernel, weights, sample, step):
+def _compute_error(kernel, weights, sample, step):
     width = np.uint64(kernel.width)
-    first, second = _blocks(kernel.indices, width, sample)
+    first, second = _locate_rows(kernel.indices, width, sample)
     return dot_rows(weights, first, second, width, kernel.values.dtype.type(0), step) - kernel.values[sample]
 
 
 def _descend(kernel, weights, sample, slope, step, salt):
     number = kernel.values.dtype.type
     width = np.uint64(kernel.width)
-    first, second = _blocks(kernel.indices, width, sample)
+    first, second = _locate_rows(kernel.indices, width, sample)
     scale = number(step.learning_rate * slope)
     position = np.uint64(2) * np.uint64(sample)
     decay = step.learning_rate * kernel.l2
@@ -199,4 +199,4 @@ def _change_floats(weights, first, second, width, scale, first_decay, second_dec
         weights[second + k] = right - (scale * left + second_decay * right)
 
 
-define(_Factors, _prefetch_rows, _error, _descend, ask_hot=_prefetch_nothing)
+define(_Factors, _prefetch_rows, _compute_error, _descend, ask_hot=_prefetch_nothing)

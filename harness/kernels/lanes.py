@@ -7,7 +7,7 @@ Arrays are given by their addresses, so that one compiled function serves every 
 import numpy as np
 from numba import carray
 
-from harness.kernels.native import LINE_BYTES, as_pointer, inlined
+from harness.kernels.native import LINE_BYTES, cast_to_pointer, inlined
 
 APART_BYTES = 2 * LINE_BYTES  # processors fetch cache lines in pairs
 APART = APART_BYTES // 8  # the same distance in words
@@ -85,10 +85,10 @@ LANE = np.dtype([*_FIELDS, ("padding", "i8", (APART,))])
 @inlined
 def open_lane(address: int) -> np.void:
     """Return the lane at an address."""
-    return carray(as_pointer(address), 1, LANE)[0]
+    return carray(cast_to_pointer(address), 1, LANE)[0]
 
 
 @inlined
 def open_words(address: int, length: int) -> np.ndarray:
     """Return the int64 array at an address. NUMBA_BOUNDSCHECK=1 checks indices against its length."""
-    return carray(as_pointer(address), length, np.int64)
+    return carray(cast_to_pointer(address), length, np.int64)

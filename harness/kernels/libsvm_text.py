@@ -45,14 +45,14 @@ def parse(
         if text[at] == _LINE_FEED:
             at += 1
             continue
-        label, end = _number(text, at)
+        label, end = _parse_number(text, at)
         if end == at or not _ends_token(text[end]):
             return rows, before + nonzeros, at
         begin = nonzeros
         at = _skip_query(text, _skip_blanks(text, end))
         while text[at] != _LINE_FEED:
             feature, colon = _parse_digits(text, at, _NONE)
-            value, end = _number(text, colon + 1) if text[colon] == _COLON else (0.0, colon + 1)
+            value, end = _parse_number(text, colon + 1) if text[colon] == _COLON else (0.0, colon + 1)
             # An error is an index that is missing or too large for int32, or a value that is missing or malformed.
             if colon == at or colon - at > 10 or feature >= 2**31 - 1 or end == colon + 1 or not _ends_token(text[end]):
                 return rows, before + nonzeros, at
@@ -111,7 +111,7 @@ def _parse_digits(text, at, before):
 
 
 @inlined
-def _number(text, at):
+def _parse_number(text, at):
     """Return a finite decimal number and the position behind it, or the position given if there is none."""
     begin = at
     is_negative = text[at] == _MINUS

@@ -9,7 +9,7 @@ from numba.extending import register_jitable
 from harness.kernels.functions import prefetch_data, prefetch_sample, read, write
 from harness.kernels.lanes import FAILED, IS_OVER, STOP, open_lane, open_words
 from harness.kernels.locks import WAITED_NS, before_write, begin, end, read_clock_ns
-from harness.kernels.native import INLINE, as_pointer, borrowed, call_address, load_acquire
+from harness.kernels.native import INLINE, borrowed, call_address, cast_to_pointer, load_acquire
 from harness.kernels.numbers import Step
 
 AHEAD = 4  # samples from the prefetch of a row to its use
@@ -71,7 +71,7 @@ def run(
             raise RuntimeError("the compiled code between two chunks has failed, and has printed its error")
         if status == IS_OVER:
             break
-        samples = carray(as_pointer(lane.indices), lane.length, samples.dtype)[lane.position :]
+        samples = carray(cast_to_pointer(lane.indices), lane.length, samples.dtype)[lane.position :]
         step = Step(lane.learning_rate, step.atomic, step.quantum, step.scratch)
     return 1e-9 * waited[WAITED_NS]
 

@@ -164,7 +164,7 @@ def wait_a_little(turn: int) -> None:
 
 
 @intrinsic
-def as_pointer(typing_context: Any, address: Any) -> Any:
+def cast_to_pointer(typing_context: Any, address: Any) -> Any:
     """Return an address as a pointer, from which `numba.carray` makes an array."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:

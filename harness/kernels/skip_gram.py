@@ -20,7 +20,7 @@ from typing_extensions import override
 from harness.kernels.base import Kernel
 from harness.kernels.factorization import dot_rows
 from harness.kernels.functions import define
-from harness.kernels.native import INLINE, LINE_BYTES, as_pointer, inlined, prefetch, prefetch_to_write
+from harness.kernels.native import INLINE, LINE_BYTES, cast_to_pointer, inlined, prefetch, prefetch_to_write
 from harness.kernels.numbers import add, load
 
 # In nonzeros of the sparse linear kernel on the same core, of an Intel Xeon with AVX-512: a row took 7.4, 14 and 41 of
@@ -178,7 +178,7 @@ def _find_row(kernel, location, column):
 @inlined
 def _view_scratch(kernel, step):
     """Return room for the change of U_w, followed by each g_c."""
-    return carray(as_pointer(step.scratch), (kernel.width + kernel.sample_rows,), kernel.number.dtype)
+    return carray(cast_to_pointer(step.scratch), (kernel.width + kernel.sample_rows,), kernel.number.dtype)
 
 
 def _prefetch_rows(kernel, weights, sample):

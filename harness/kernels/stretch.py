@@ -36,7 +36,7 @@ from harness.kernels.lanes import (
 )
 from harness.kernels.locks import WAITED_NS, read_clock_ns
 from harness.kernels.merge import merge_arrays
-from harness.kernels.native import as_pointer, atomic_add, called, load_acquire, store_release, wait_a_little
+from harness.kernels.native import atomic_add, called, cast_to_pointer, load_acquire, store_release, wait_a_little
 
 NAP_US = 50  # a straggler without a core of its own sleeps for this long at a time
 
@@ -145,7 +145,7 @@ def _claim_chunk(lane: Any, words: np.ndarray, clock: np.ndarray) -> bool:
         if atomic_add(words, STARVED, starved) + starved > lane.spare_workers:  # a core would be left without work
             store_release(words, STOP, 1)
         return False
-    chunk = carray(as_pointer(lane.queue), lane.queue_length, CHUNK)[ticket]
+    chunk = carray(cast_to_pointer(lane.queue), lane.queue_length, CHUNK)[ticket]
     lane.ticket = ticket
     lane.position = 0
     lane.indices = chunk.indices
@@ -164,7 +164,7 @@ def _merge_if_due(lane: Any, clock: np.ndarray) -> bool:
     """Merge the worker's replica by the rules of `replicas.Merged`, and return whether it did."""
     if lane.unmerged_samples < lane.merge_every and not lane.must_merge:
         return False
-    lock = carray(as_pointer(lane.merge_lock), COORDINATES, np.int32)
+    lock = carray(cast_to_pointer(lane.merge_lock), COORDINATES, np.int32)
     locking = GLOBAL_MUTEX if lane.spare_workers else GLOBAL_SPIN
     ticket = locks.begin(locking, lock, clock)
     turn = open_words(lane.turn, 1)
@@ -183,9 +183,9 @@ def _merge_if_due(lane: Any, clock: np.ndarray) -> bool:
 
 @called
 def _merge(lane: Any, dtype: Any) -> None:
-    model = carray(as_pointer(lane.model), lane.num_parameters, dtype)
-    known = carray(as_pointer(lane.known), lane.num_parameters, dtype)
-    common = carray(as_pointer(lane.common), lane.num_parameters, dtype)
+    model = carray(cast_to_pointer(lane.model), lane.num_parameters, dtype)
+    known = carray(cast_to_pointer(lane.known), lane.num_parameters, dtype)
+    common = carray(cast_to_pointer(lane.common), lane.num_parameters, dtype)
     merge_arrays(model, known, common, dtype(lane.share))
 
 

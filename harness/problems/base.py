@@ -139,7 +139,7 @@ class Problem(Component, ABC):
         """Return a copy of the problem whose model is sharded as in checkpoints of format 1, which need that layout."""
         return self.with_findings({"_has_old_shards": True})
 
-    def with_test_target(self) -> Self:
+    def copy_with_test_target(self) -> Self:
         """Return a copy of the problem that evaluates its whole test set (evaluation/tested_samples.py)."""
         return self.with_findings({"has_test_target": True})
 

@@ -47,7 +47,7 @@ class Layered(Problem):
     opened_layers: ClassVar[frozenset[str]] = frozenset()  # see algorithms/parts/pipeline/nesting.py
     may_open_layers: ClassVar[bool] = True  # False to ask whether the outermost layers suffice for a pipeline
 
-    def with_opened_layers(self, names: frozenset[str]) -> Self:
+    def copy_with_opened_layers(self, names: frozenset[str]) -> Self:
         """Return a copy of the problem whose chain has the layers of these nested `nn.Sequential`s."""
         return self.with_findings({"opened_layers": names, "outlines": {}})
 

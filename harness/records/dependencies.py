@@ -82,7 +82,7 @@ class Dependencies:
         self._input_trees = set()  # an input needs no second stamp for being mentioned
         for setting, path in inputs:
             entry = f"{_INPUT}{setting}:{os.path.abspath(path)}"
-            if self._counts(entry):
+            if self._is_dependency(entry):
                 self._first[entry] = self._stamp(entry)
                 self._input_trees.add(f"tree:{os.path.abspath(path)}")
         self._collect()
@@ -162,14 +162,14 @@ class Dependencies:
             first = reads.first_stamps()
             sources = [entry[5:] for entry in first if entry.endswith(".py") and _is_loose(entry[5:])]
             first = dict(_stamp_loaded_code()) | first
-            self._first |= {entry: stamp for entry, stamp in first.items() if self._counts(entry)}
+            self._first |= {entry: stamp for entry, stamp in first.items() if self._is_dependency(entry)}
             mentioned |= set(_list_mentioned(self._components, sources))
         new = mentioned - self._first.keys() - self._input_trees
         self._first |= {
-            entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in new if self._counts(entry)
+            entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in new if self._is_dependency(entry)
         }
 
-    def _counts(self, entry: str) -> bool:
+    def _is_dependency(self, entry: str) -> bool:
         name = entry.partition(":")[2]
         return (
             not f"{name}/".startswith((*reads.VOLATILE, *_PROJECT, f"{self._runs_dir}/wandb/"))

@@ -147,18 +147,18 @@ def summarise(
         "time/run_s": run_s,
         "run/num_workers": num_workers,
         **rates(last["progress/sample"], last["progress/update"], run_s, num_samples),
-        **_fractions(execution.workers[:num_workers], run_s),
-        **_fractions(servers, run_s, "perf/server_"),
-        **_fractions(data_servers, run_s, "perf/data_server_"),
+        **_summarize_fractions(execution.workers[:num_workers], run_s),
+        **_summarize_fractions(servers, run_s, "perf/server_"),
+        **_summarize_fractions(data_servers, run_s, "perf/data_server_"),
         **_summarize_traffic(execution.workers, last["progress/update"]),
-        **_memory(execution.workers),
+        **_summarize_memory(execution.workers),
         **to_target(rows, target_loss, probes),
     }
 
 
 def worker_metrics(workers: Sequence[WorkerReport], run_s: float, updates: int) -> Summary:
     """Return the fractions of time, the traffic and the peak memory from reports that cover `run_s` and `updates`."""
-    return _fractions(workers, run_s) | _summarize_traffic(workers, updates) | _memory(workers)
+    return _summarize_fractions(workers, run_s) | _summarize_traffic(workers, updates) | _summarize_memory(workers)
 
 
 def to_target(rows: Sequence[Row], target_loss: Target | float | None, probes: Sequence[Row] = ()) -> Summary:
@@ -230,8 +230,8 @@ def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -
 
 def _estimate_intervals(speedups: Summary, summary: Mapping[str, Any], baseline: Mapping[str, Any]) -> Summary:
     """Return the ends of the intervals of a speedup to the target and of its statistical efficiency."""
-    noise = Noise.of_target(summary)
-    baseline_noise = Noise.of_target(baseline)
+    noise = Noise.from_target(summary)
+    baseline_noise = Noise.from_target(baseline)
     if summary.get("run/id") == baseline["run/id"]:  # the run is its own baseline
         noise = baseline_noise = Noise()
     margins = {
@@ -349,7 +349,7 @@ def rates(samples: int, updates: int, run_s: float, num_samples: int) -> Summary
     }
 
 
-def _fractions(workers: Sequence[WorkerReport], run_s: float, prefix: str = "perf/") -> Summary:
+def _summarize_fractions(workers: Sequence[WorkerReport], run_s: float, prefix: str = "perf/") -> Summary:
     """Return the shares of these ranks' time, under keys that begin with `prefix`."""
     if not workers or run_s <= 0:
         return {}
@@ -377,7 +377,7 @@ def _summarize_traffic(workers: Iterable[WorkerReport], updates: int) -> Summary
     return entries
 
 
-def _memory(workers: Sequence[WorkerReport]) -> Summary:
+def _summarize_memory(workers: Sequence[WorkerReport]) -> Summary:
     entries: Summary = {}
     for key, field in (("mem/worker_peak_bytes_max", "peak_bytes"), ("mem/device_peak_bytes_max", "device_peak_bytes")):
         peaks = [getattr(worker, field) for worker in workers if getattr(worker, field) is not None]

@@ -39,12 +39,12 @@ class Noise:
     timing: float | None = 0.0
 
     @classmethod
-    def of_throughput(cls, summary: Mapping[str, Any]) -> Self:
+    def from_throughput(cls, summary: Mapping[str, Any]) -> Self:
         """Return the noise of a run's throughput."""
         return cls(timing=_read_timing_margin(summary))
 
     @classmethod
-    def of_target(cls, summary: Mapping[str, Any]) -> Self:
+    def from_target(cls, summary: Mapping[str, Any]) -> Self:
         """Return the noise of a run's time to its target."""
         noise_frac = summary.get(NOISE, 0.0)
         spacing_frac = summary["target/uncertainty_frac"] - noise_frac if is_rough(summary) else 0.0

@@ -45,7 +45,7 @@ def path() -> Path:
     """Return the path of this machine's calibration, whether or not it exists."""
     if VARIABLE in os.environ:
         return Path(os.environ[VARIABLE])
-    return cache_folder.cache() / "calibrated" / _name(frozenset(allowed_cpus()))
+    return cache_folder.cache() / "calibrated" / _name_file(frozenset(allowed_cpus()))
 
 
 def is_named() -> bool:
@@ -121,7 +121,7 @@ def _read_cores(allowed: frozenset[int]) -> Topology:
 
 
 @cache  # cached, because this is the slowest part of looking up a constant
-def _name(allowed: frozenset[int]) -> str:
+def _name_file(allowed: frozenset[int]) -> str:
     cpus = min(len(allowed), cpu_quota() or math.inf)
     slow = find_slow_cpus(allowed)
     kinds = f" {len(slow)} slow" if slow else ""  # a file without these words has measured the slow cores too

@@ -9,7 +9,7 @@ from algorithms.parts.combining.rules import find_combining
 from hardware.real.torchrun import Torchrun
 from harness.records.canonical import digest, plain
 from harness.records.manifest import RunInfo, new_run_id, pair_id, run_name
-from harness.records.tracking import with_destination
+from harness.records.tracking import add_destination
 from harness.runner.setup import Setup, describe_component
 from harness.settings.build import class_path, setting_names
 from harness.settings.changed import changed_settings
@@ -42,7 +42,7 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         hardware_details["hosts"] = num_hosts
     timed = [] if setup.timed_as is None else [f"timed_as={choices['timed_as']}"]
     details = algorithm_details, hardware_details, list(dict.fromkeys([*other_details, *timed]))
-    recorded = recorded_config(_drop_inert_settings(with_destination(config), setup), setup.from_environment)
+    recorded = recorded_config(_drop_inert_settings(add_destination(config), setup), setup.from_environment)
     return RunInfo(
         id=new_run_id(),
         name=run_name(kind, choices["algorithm"], choices["hardware"], setup.num_workers, seed, *details),

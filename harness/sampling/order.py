@@ -46,7 +46,7 @@ class Order:
         self._epoch_rows = epoch_rows
         self._epochs = max(1, (min(usual, block) + epoch_rows - 1) // epoch_rows)  # the epochs of one block
         self._blocks: dict[int, torch.Tensor] = {}
-        self._block(0)
+        self._get_or_draw_block(0)
 
     @property
     def device(self) -> torch.device:
@@ -72,22 +72,22 @@ class Order:
             self._blocks.pop(number - 1, None)
         if block is None or end > self._epochs * self._epoch_rows:
             with self._paused():
-                block = self._joined(number, end)
+                block = self._join_blocks(number, end)
         return block[begin:end]
 
-    def _joined(self, number: int, end: int) -> torch.Tensor:
+    def _join_blocks(self, number: int, end: int) -> torch.Tensor:
         """Return a block, joined with as many of the following ones as `end` needs.
 
         numpy concatenates the blocks, since the simulator would charge for torch's operators.
         """
         span = self._epochs * self._epoch_rows
         num_blocks = max(1, (end + span - 1) // span)
-        blocks = [self._block(index) for index in range(number, number + num_blocks)]
+        blocks = [self._get_or_draw_block(index) for index in range(number, number + num_blocks)]
         if len(blocks) == 1:
             return blocks[0]
         return torch.from_numpy(np.concatenate([block.numpy(force=True) for block in blocks])).to(self._device)
 
-    def _block(self, number: int) -> torch.Tensor:
+    def _get_or_draw_block(self, number: int) -> torch.Tensor:
         if number not in self._blocks:
             epoch = number * self._epochs
             span = self._epochs * self._epoch_rows

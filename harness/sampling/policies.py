@@ -226,10 +226,10 @@ class _Sequence:
         """Return the row at every position."""
         with self._drawing:
             if self._visits is None:
-                self._visits = self._drawn()
+                self._visits = self._draw_visits()
             return self._visits
 
-    def _drawn(self) -> torch.Tensor:
+    def _draw_visits(self) -> torch.Tensor:
         rows = self._rows
         epochs = (self._length + rows - 1) // rows
         visits = np.arange(rows, dtype=np.int32)[None]

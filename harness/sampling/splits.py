@@ -86,7 +86,7 @@ class IID(Split):
 
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
-        return np.array_split(_random(seed).permutation(problem.num_samples).astype(np.int32), num_parts)
+        return np.array_split(_make_generator(seed).permutation(problem.num_samples).astype(np.int32), num_parts)
 
 
 @dataclass(frozen=True)
@@ -120,7 +120,7 @@ class ByLabel(Labelled):
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
         order = np.argsort(self._read_labels(problem), kind="stable").astype(np.int32)
         shards = np.array_split(order, num_parts * self.shards)
-        assigned = _random(seed).permutation(len(shards)).reshape(num_parts, self.shards)
+        assigned = _make_generator(seed).permutation(len(shards)).reshape(num_parts, self.shards)
         return [np.concatenate([shards[shard] for shard in shard_numbers]) for shard_numbers in assigned]
 
 
@@ -139,7 +139,7 @@ class Dirichlet(Labelled):
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
         labels = self._read_labels(problem)
-        random = _random(seed)
+        random = _make_generator(seed)
         parts: list[list[np.ndarray]] = [[] for _ in range(num_parts)]
         for label in np.unique(labels):
             labelled = random.permutation(np.flatnonzero(labels == label).astype(np.int32))
@@ -175,7 +175,7 @@ class ByUser(Split):
         _, users, sizes = np.unique(problem.user_of_sample, return_inverse=True, return_counts=True)
         loads = [(0, part) for part in range(num_parts)]
         part_of_user = np.empty(len(sizes), np.int64)
-        numbers = _random(seed).permutation(num_parts)  # so that a client's number says nothing about its size
+        numbers = _make_generator(seed).permutation(num_parts)  # so that a client's number says nothing about its size
         for user in np.argsort(-sizes, kind="stable"):
             load, part = loads[0]
             part_of_user[user] = numbers[part]
@@ -201,5 +201,5 @@ def check_users(users: np.ndarray, option: str) -> None:
         raise UserError(f"{option} needs the user of every sample, and {count}: {fix}")
 
 
-def _random(seed: int) -> np.random.Generator:
+def _make_generator(seed: int) -> np.random.Generator:
     return np.random.default_rng([seed, _STREAM])

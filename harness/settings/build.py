@@ -48,12 +48,12 @@ def build(node: DictConfig, field: str) -> Any:
     if field.startswith(("algorithm.", RECIPE_OPTIMIZER)):
         name = field.rpartition(".")[2]
         if torch_part(name, {"_target_": node.get("_target_")})[1]:
-            arguments = {key: _read_setting(node, key, _join(field, key), None) for key in map(str, node)}
+            arguments = {key: _read_setting(node, key, _join_keys(field, key), None) for key in map(str, node)}
             return instantiate(*torch_part(name, arguments), field)
     cls = target_class(node, field)
     hints = {key: hints_of(cls)[name] for key, name in setting_names(cls).items()}
     keys = [key for key in map(str, node) if key != "_target_"]
-    values = {key: _read_setting(node, key, _join(field, key), hints.get(key)) for key in keys}
+    values = {key: _read_setting(node, key, _join_keys(field, key), hints.get(key)) for key in keys}
     if field.startswith(("algorithm", RECIPE_OPTIMIZER)):
         for key in values.keys() - hints.keys():
             if may_lack_setting(cls, key, node.get(key)):
@@ -96,23 +96,23 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
     arguments = {}
     for key, value in values.items():
         if key not in names:
-            path = _join(field, key)
+            path = _join_keys(field, key)
             raise UnknownSetting(_explain_missing_field(cls, key, field) or unknown_key(path, key, list(names)), path)
         if value != "???":
             name = names[key]
-            arguments[name] = converted(value, hints[name], _join(field, key))
-            check(arguments[name], hints[name], _join(field, key))
-            check_setting(_join(field, key), arguments[name])
+            arguments[name] = converted(value, hints[name], _join_keys(field, key))
+            check(arguments[name], hints[name], _join_keys(field, key))
+            check_setting(_join_keys(field, key), arguments[name])
     for setting in fields(cls):
         if setting.name not in arguments and setting.default is MISSING and setting.default_factory is MISSING:
-            raise UserError(f"{_join(field, setting.name)} is missing: give it a value")
+            raise UserError(f"{_join_keys(field, setting.name)} is missing: give it a value")
     try:
         return cls(**arguments)
     except UserError as error:
         place, _, name = error.field.rpartition(".")
         # Prefix the error with the full path, which a nested component does not know.
         if name in names and "." not in place and place != field.partition(".")[0]:
-            path = _join(field, name)
+            path = _join_keys(field, name)
             raise type(error)(path + str(error)[len(error.field) :], path) from error
         raise
 
@@ -355,5 +355,5 @@ def _name_owners(path: str) -> str:
     return f"{group}={'|'.join(sorted(owners))}" if owners else ""
 
 
-def _join(field: str, key: str) -> str:
+def _join_keys(field: str, key: str) -> str:
     return f"{field}.{key}" if field and key else field or key

@@ -94,7 +94,7 @@ class _Repository(CachingConfigRepository):
 
     @override
     def config_exists(self, config_path: str) -> bool:
-        self._note(config_path)
+        self._record_contents(config_path)
         return super().config_exists(config_path)
 
     @override
@@ -102,7 +102,7 @@ class _Repository(CachingConfigRepository):
         self.num_loads += 1
         FILES.check(self.num_loads, f"the `defaults` list that leads to {config_path}", "include fewer options")
         if config_path not in self.loaded:
-            lookup = self._note(config_path)
+            lookup = self._record_contents(config_path)
             contents, file = _files.get(lookup, (None, None))
             if contents != self.contents[lookup]:
                 file = self._read_file(config_path)
@@ -116,12 +116,12 @@ class _Repository(CachingConfigRepository):
         if file is None or file.header["package"] is not None or not any(map(is_ours, self.get_sources())):
             return file
         scheme, _, path = file.path.partition("://")
-        content = _content(scheme, path, ConfigSource._normalize_file_name(config_path))
+        content = _read_in_source(scheme, path, ConfigSource._normalize_file_name(config_path))
         if isinstance(content, bytes):
             file.header["package"] = find_package(content.decode("utf-8"))
         return file
 
-    def _note(self, config_path: str) -> Lookup:
+    def _record_contents(self, config_path: str) -> Lookup:
         lookup = self.search_path, config_path
         if lookup not in self.contents:
             self.contents[lookup] = _read_in_all_sources(*lookup)
@@ -186,10 +186,10 @@ def _create_map_if_needed(overrides: Overrides, entries: list[InputDefault], sel
 
 def _read_in_all_sources(search_path: SearchPath, config_path: str) -> list[object]:
     name = ConfigSource._normalize_file_name(config_path)
-    return [_content(scheme, path, name) for scheme, path, _ in search_path]
+    return [_read_in_source(scheme, path, name) for scheme, path, _ in search_path]
 
 
-def _content(scheme: str, path: str, name: str) -> object:
+def _read_in_source(scheme: str, path: str, name: str) -> object:
     """Return a value that changes whenever a source's file of this name changes, appears or disappears."""
     try:
         if scheme in ("file", "pkg"):

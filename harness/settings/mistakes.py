@@ -95,12 +95,12 @@ def _suggest_mapping(key: str, typed_value: str, overrides: Sequence[str]) -> st
     members = {str(name): value for name, value in default.items() if name != "_target_"}
     values = re.findall(r"[^\[\](),\s]+", typed_value)
     if not min(2, len(members)) <= len(values) <= len(members):  # the typed values do not fit the members
-        values = list(map(_as_typed, members.values()))
+        values = list(map(_format_as_typed, members.values()))
     pairs = ", ".join(f"{name}: {value}" for name, value in zip(members, values, strict=False))
     return f"write '{key}={{{pairs}}}'"
 
 
-def _as_typed(value: object) -> str:
+def _format_as_typed(value: object) -> str:
     return "null" if value is None else str(value)
 
 

@@ -61,7 +61,7 @@ def with_parts(path: Path, group: str) -> DictConfig:
 
 def _merge_with_bases(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
     """Return an option's settings merged over the options that it extends, and the option of each of its parts."""
-    node = _loaded(path)
+    node = _load_copy(path)
     bases = []
     parts = dict[str, Any]()
     for entry in node.pop("defaults", []):
@@ -85,7 +85,7 @@ def _find_file(group: str, option: object) -> Path | None:
 
 def plain(path: Path) -> dict[str, Any]:
     """Return the YAML of an option as it is in its file, in plain types. It is cached: do not change it."""
-    return _parse_to_dict(_text(path))
+    return _parse_to_dict(_read_checked_text(path))
 
 
 @functools.cache
@@ -93,11 +93,11 @@ def _parse_to_dict(text: str) -> dict[str, Any]:
     return cast(dict, OmegaConf.to_container(_parse_yaml(text)))
 
 
-def _loaded(path: Path) -> DictConfig:
-    return copy.deepcopy(_parse_yaml(_text(path)))
+def _load_copy(path: Path) -> DictConfig:
+    return copy.deepcopy(_parse_yaml(_read_checked_text(path)))
 
 
-def _text(path: Path) -> str:
+def _read_checked_text(path: Path) -> str:
     check_yaml(text := path.read_text(encoding="utf-8"), str(path))
     return text
 

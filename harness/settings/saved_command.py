@@ -93,7 +93,7 @@ class SavedCommand:
             UserError: with the --config-dir that allows the code.
         """
         trusted = [folder.resolve() for folder in _list_code_folders(typed, Path.cwd())]
-        code = [*_list_code_folders(saved, working), *_list_code_paths(saved, working), *_modules(saved)]
+        code = [*_list_code_folders(saved, working), *_list_code_paths(saved, working), *_list_named_modules(saved)]
         for path in map(Path.resolve, code):
             if path.is_relative_to(self.places.now.resolve()) and not any(map(path.is_relative_to, trusted)):
                 field = f"resume={shown(self.places.now)}"
@@ -151,7 +151,7 @@ def _list_code_paths(arguments: Sequence[str], working: Path) -> Iterator[Path]:
         yield from filter(os.path.exists, (working / name.strip() for name in names))
 
 
-def _modules(arguments: Sequence[str]) -> Iterator[Path]:
+def _list_named_modules(arguments: Sequence[str]) -> Iterator[Path]:
     """Yield the modules and packages on `sys.path` that dotted names in overrides may mean."""
     values = " ".join(override.partition("=")[2] for override in filter(is_override, arguments))
     for module in re.findall(r"(?<![\w./])([A-Za-z_][\w.]*)[.:]\w+", values):

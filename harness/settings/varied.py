@@ -47,7 +47,7 @@ def varying(overrides: Iterable[Override]) -> dict[str, int]:
     {'algorithm': 6, 'algorithm.learning_rate': 10}
     """
     last = {override.get_key_element().lstrip("+~"): override for override in overrides}
-    values = {key: _values(override) for key, override in last.items()}
+    values = {key: _list_sweep_values(override) for key, override in last.items()}
     return {key: max(map(len, texts)) for key, texts in values.items() if len(texts) > 1}
 
 
@@ -64,7 +64,7 @@ def num_values(override: Override) -> int:
     return len(value.list) if isinstance(value, ChoiceSweep) else 1
 
 
-def _values(override: Override) -> list[str]:
+def _list_sweep_values(override: Override) -> list[str]:
     if not override.is_sweep_override():
         return [""]
     is_listed = override.is_discrete_sweep() and override.value_type is not ValueType.GLOB_CHOICE_SWEEP

@@ -80,14 +80,20 @@ class BuiltModels:
 
     def attributes_of_first(self) -> dict[str, Any]:
         """Return the `ModuleAttributes.state_dict` of the first model."""
-        return self._own(self._attributes[0].state_dict()) if self._attributes else {"changed": {}, "extra": {}}
+        return (
+            self._drop_other_stages(self._attributes[0].state_dict())
+            if self._attributes
+            else {"changed": {}, "extra": {}}
+        )
 
     def state_dict(self) -> dict[str, Any]:
         """Return the models' changed state, except their trainable parameters."""
         buffers = {}
         for seed, watched in self._by_seed.items():
             buffers[seed] = [model_buffers.copies() for model_buffers in watched]
-        attributes = [self._own(model_attributes.state_dict()) for model_attributes in self._attributes or ()]
+        attributes = [
+            self._drop_other_stages(model_attributes.state_dict()) for model_attributes in self._attributes or ()
+        ]
         return {"buffers": buffers, "attributes": attributes}
 
     def merged(self, states: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -100,11 +106,11 @@ class BuiltModels:
                 local = {name: copy for name, copy in of_first.items() if name.rpartition(".")[0] not in self.elsewhere}
                 buffers.setdefault(seed, [{}])[0].update(local)
             if state["attributes"]:
-                for key, by_path in self._own(state["attributes"][0]).items():
+                for key, by_path in self._drop_other_stages(state["attributes"][0]).items():
                     attributes[key] |= by_path
         return {"buffers": buffers, "attributes": [attributes]}
 
-    def _own(self, attributes: Mapping[str, Any]) -> dict[str, Any]:
+    def _drop_other_stages(self, attributes: Mapping[str, Any]) -> dict[str, Any]:
         """Return a `ModuleAttributes.state_dict` without the modules that only other pipeline stages run."""
         local = {}
         for key, by_path in attributes.items():

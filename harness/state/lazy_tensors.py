@@ -55,7 +55,7 @@ class LazyTensor(torch.Tensor):
 
     @data.setter
     def data(self, values: torch.Tensor) -> None:
-        self.source.read = _reader(values)
+        self.source.read = _make_reader(values)
 
     def numpy(self, *, force: bool = False) -> Any:
         """Return the values as an array."""
@@ -92,7 +92,7 @@ class LazyTensor(torch.Tensor):
 
 def values_of(tensor: torch.Tensor) -> torch.Tensor:
     """Return the values of a lazy tensor, and any other tensor as it is."""
-    return _reader(tensor)()
+    return _make_reader(tensor)()
 
 
 def memory_of(tensor: torch.Tensor) -> int:
@@ -159,7 +159,7 @@ def _materialize_parameter(lazy: LazyTensor) -> torch.Tensor:
     return parameter
 
 
-def _reader(tensor: torch.Tensor) -> Read:
+def _make_reader(tensor: torch.Tensor) -> Read:
     return tensor.source.read if isinstance(tensor, LazyTensor) else lambda: tensor
 
 
@@ -177,7 +177,7 @@ def _apply_in_place(func: Any, target: LazyTensor, args: tuple, kwargs: dict) ->
         base = base.base
     before = target.source.read
     after = partial(_compute, func, (_Argument(lambda: before().clone()), *args[1:]), kwargs)
-    target.source.read = after if target.source.postpones else _reader(after())
+    target.source.read = after if target.source.postpones else _make_reader(after())
     return target
 
 

@@ -30,7 +30,7 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
     total = 0
     dense = {name: tensor for name, tensor in tensors.items() if is_dense(tensor)}
     for name, tensor in dense.items():
-        if shards[-1] and path.name == FILE and _bytes(shards[-1]) + tensor.nbytes > MAX_SHARD_BYTES:
+        if shards[-1] and path.name == FILE and _count_bytes(shards[-1]) + tensor.nbytes > MAX_SHARD_BYTES:
             shards.append({})
         shards[-1][name] = tensor
         total = total + tensor.nbytes
@@ -114,7 +114,7 @@ def write_one_by_one(tensors: Mapping[str, torch.Tensor], path: Path) -> None:
                 file.write(values_of(tensor).detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
 
 
-def _bytes(tensors: Mapping[str, torch.Tensor]) -> int:
+def _count_bytes(tensors: Mapping[str, torch.Tensor]) -> int:
     return sum(tensor.nbytes for tensor in tensors.values())
 
 

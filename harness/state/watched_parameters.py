@@ -100,7 +100,7 @@ class WatchedParameters:
         aliases, self._aliases = self._aliases, []
         for record, alias in aliases:
             if alias._version:
-                raise _changed(record)
+                raise _make_change_error(record)
         for record in self._copies:
             _check_memory(record)
         for module, records in self._seen.items():
@@ -112,7 +112,7 @@ class WatchedParameters:
         """Refuse a frozen parameter whose values have changed. Compiled code and numpy bypass version counters."""
         for key, before in self._checksums.items():
             if checksum(self._guarded[key].parameter) != before:
-                raise _changed(self._guarded[key])
+                raise _make_change_error(self._guarded[key])
 
     def note_alias(self, parameter: nn.Parameter, alias: torch.Tensor) -> None:
         """Remember a result of `parameter.data` until the next check."""
@@ -170,7 +170,7 @@ def _check_memory(record: _Seen) -> None:
     parameter = record.parameter
     if record.version is not None:
         if parameter._version != record.version or parameter.untyped_storage() is not record.storage:
-            raise _changed(record)
+            raise _make_change_error(record)
     elif record.kind == "trainable" and parameter.untyped_storage() is not record.storage:
         fix = "write `weight.data.copy_(new)` in place of `weight.data = new`"
         cause = f"the model replaces the parameter {record.name} {_LATE}"
@@ -191,7 +191,7 @@ def _check_place(record: _Seen, module: nn.Module) -> None:
         raise UserError(f"{cause}, so the optimizer would miss it: {fix}")
 
 
-def _changed(record: _Seen) -> UserError:
+def _make_change_error(record: _Seen) -> UserError:
     cause = f"the forward pass changes the parameter {record.name} {_LATE}"
     return UserError(f"{cause}, which this algorithm would lose: {_FIXES[record.kind]}")
 

@@ -79,7 +79,7 @@ class Progress:
                 phase.ended = True
                 draw()
                 if self._screen:
-                    self._line(phase)
+                    self._print_line(phase)
 
     @contextmanager
     def _show_bar(self, phase: "_Phase", terminal: Console) -> Iterator[Callable[[], None]]:
@@ -103,9 +103,9 @@ class Progress:
 
     def _show_lines(self, phase: "_Phase") -> AbstractContextManager[Callable[[], None]]:
         phase.due_s = LASTS_S
-        return nullcontext(lambda: self._line(phase))
+        return nullcontext(lambda: self._print_line(phase))
 
-    def _line(self, phase: "_Phase") -> None:
+    def _print_line(self, phase: "_Phase") -> None:
         if phase.ended and phase.elapsed_s() < LASTS_S:
             return
         phase.due_s = phase.elapsed_s() + LINE_S

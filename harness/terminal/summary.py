@@ -66,7 +66,7 @@ def _list_results(summary: dict[str, Any]) -> list[tuple[str, str]]:
         ("changed", summary.get("run/changes", "")),
         ("deaths", _describe_deaths(summary)),
         ("goodput", goodput(summary, seconds)),
-        ("hardware", _hardware(summary)),
+        ("hardware", _describe_hardware(summary)),
         ("sim error", summary.get("sim/accuracy", "")),
         ("messages", _describe_messages(summary)),
         ("predicted", predicted(summary)),
@@ -98,7 +98,7 @@ def _list_details(summary: dict[str, Any]) -> list[tuple[str, str]]:
         ("network", _describe_network(summary)),
         ("set-up", f"{seconds(setup_s, summary)}, off the clock" if setup_s else ""),
         ("baseline", describe_tuning(summary)),
-        ("twin", _twin(summary)),
+        ("twin", _describe_twin(summary)),
     ]
 
 
@@ -152,7 +152,7 @@ def _describe_metrics(summary: dict[str, Any]) -> str:
     return ", ".join(parts)
 
 
-def _hardware(summary: dict[str, Any]) -> str:
+def _describe_hardware(summary: dict[str, Any]) -> str:
     if "perf/samples_per_s" not in summary:
         return ""
     if "predicted/period" in summary:  # show the fractions of whole periods, not of the whole run
@@ -316,7 +316,7 @@ def _describe_search(summary: dict[str, Any]) -> str:
 RESULT = ("trial", "samples", "validation_loss")  # the keys in search/results that are not settings
 
 
-def _twin(summary: dict[str, Any]) -> str:
+def _describe_twin(summary: dict[str, Any]) -> str:
     """Return the command that simulates a real run, after the settings that the simulator lacks."""
     ignored = f"without {summary['run/twin_ignores']}: " if "run/twin_ignores" in summary else ""
     parts = [summary.get("run/twin_advice"), ignored + summary.get("run/twin_command", "")]

@@ -91,43 +91,43 @@ class RateSearch:
         epochs = min(epochs, self._most_epochs)
         if is_near:
             yield from self._run_trials(self._list_points_around(self._start, 1, 1), SEEDS[:1], epochs)
-        if not self._first(self._best()).reached:
+        if not self._get_first_result(self._find_best()).reached:
             yield from self._approach(epochs)
-        if self._first(self._best()).reached:
+        if self._get_first_result(self._find_best()).reached:
             yield from self._refine()
-        return self._result(self._best())
+        return self._summarize_point(self._find_best())
 
     def confirm(self) -> Search[BestRate]:
         """Give more seeds to the best rates that `locate` has found, and return the best one over all seeds."""
-        best = self._best()
-        if self._first(best).reached:
+        best = self._find_best()
+        if self._get_first_result(best).reached:
             best = yield from self._confirm(best)
-        return self._result(best)
+        return self._summarize_point(best)
 
-    def _result(self, best: int) -> BestRate:
-        tried = {rate_at(point): self._mean(point) for point in self._points()}
-        return BestRate(rate_at(best), self._mean(best), self._first(best), tried)
+    def _summarize_point(self, best: int) -> BestRate:
+        tried = {rate_at(point): self._average_epochs(point) for point in self._list_points()}
+        return BestRate(rate_at(best), self._average_epochs(best), self._get_first_result(best), tried)
 
     def _approach(self, epochs: float) -> Search[None]:
         """Move coarse trials towards the lowest loss, and lengthen them until one reaches the target or none can."""
-        centre = self._best()
+        centre = self._find_best()
         left_before = 1.0
         reach = 1
         while True:
             points = [point for point in self._list_points_around(centre, COARSE, reach) if point <= centre + COARSE]
             yield from self._run_trials(points, SEEDS[:1], epochs)
-            results = [self._first(point) for point in points]
+            results = [self._get_first_result(point) for point in points]
             if any(result.reached for result in results) or all(result.is_refused for result in results):
                 return
-            best = min(points, key=lambda point: (self._first(point).left, abs(point - centre)))
-            left = self._first(best).left
+            best = min(points, key=lambda point: (self._get_first_result(point).left, abs(point - centre)))
+            left = self._get_first_result(best).left
             if all(result.left > 1 for result in results):  # every rate has made the metric worse
                 best = points[0]
             if best != centre and best in (points[0], points[-1]):
                 centre = best
                 continue
             is_stagnant = left > STAGNANT * left_before
-            is_spent = epochs >= self._most_epochs or self._first(best).spent_epochs == math.inf
+            is_spent = epochs >= self._most_epochs or self._get_first_result(best).spent_epochs == math.inf
             if is_spent or (is_stagnant and reach >= DEEPEST and epochs >= PATIENT_EPOCHS):
                 return
             # Rates that are far too large end on a plateau, such as the loss of a constant prediction, where the best
@@ -141,15 +141,15 @@ class RateSearch:
         """Try the neighbours of the best point, until the best point stays the same."""
         best = None
         reach = 1 if self._is_brief else 2
-        while best != (best := self._best()):
+        while best != (best := self._find_best()):
             points = self._list_points_around(best, 1, reach)
-            yield from self._run_trials(points, SEEDS[:1], HOPELESS * self._first(best).epochs)
+            yield from self._run_trials(points, SEEDS[:1], HOPELESS * self._get_first_result(best).epochs)
 
     def _confirm(self, best: int) -> Search[int]:
         """Run all seeds for the best points and for neighbours that come close, and return the best over all seeds."""
-        epochs = self._first(best).epochs
-        close = [point for point in self._points() if self._first(point).epochs <= CLOSE * epochs]
-        points = sorted(close, key=lambda point: self._first(point).epochs)[: 2 if self._is_brief else 3]
+        epochs = self._get_first_result(best).epochs
+        close = [point for point in self._list_points() if self._get_first_result(point).epochs <= CLOSE * epochs]
+        points = sorted(close, key=lambda point: self._get_first_result(point).epochs)[: 2 if self._is_brief else 3]
         longest = UNLUCKY * epochs
         while True:
             yield from self._run_trials(points, SEEDS, longest)
@@ -159,8 +159,8 @@ class RateSearch:
             limit = CLOSE * self._score(best, longest)
             rivals: set[int] = set()  # the points that deserve all seeds too
             if not self._is_brief:
-                rivals = {point for point in neighbours if self._first(point).epochs <= limit}
-            if self._mean(best) == math.inf and best - 1 >= min(close) - 2:  # a seed missed the target
+                rivals = {point for point in neighbours if self._get_first_result(point).epochs <= limit}
+            if self._average_epochs(best) == math.inf and best - 1 >= min(close) - 2:  # a seed missed the target
                 rivals.add(best - 1)
             if rivals.issubset(points):
                 return best
@@ -175,9 +175,11 @@ class RateSearch:
         if keys:
             trials = [self._make_trial(point, seed, epochs) for point, seed in keys]
             self._results |= zip(keys, (yield trials), strict=True)
-        while self._first(self._best()).is_cut_short:  # the search must not follow a rate that only touches the target
-            best = self._best()
-            longer = float(f"{UNLUCKY * self._first(best).spent_epochs:.3g}")
+        while self._get_first_result(
+            self._find_best()
+        ).is_cut_short:  # the search must not follow a rate that only touches the target
+            best = self._find_best()
+            longer = float(f"{UNLUCKY * self._get_first_result(best).spent_epochs:.3g}")
             (result,) = yield [self._make_trial(best, SEEDS[0], longer)]
             self._results[best, SEEDS[0]] = replace(result, is_cut_short=False)
 
@@ -188,18 +190,21 @@ class RateSearch:
         points = range(centre - reach * stride, centre + reach * stride + 1, stride)
         return [point for point in points if abs(point - self._start) <= FURTHEST]
 
-    def _points(self) -> list[int]:
+    def _list_points(self) -> list[int]:
         return sorted({point for point, _ in self._results})
 
-    def _first(self, point: int) -> Result:
+    def _get_first_result(self, point: int) -> Result:
         return self._results.get((point, SEEDS[0]), Result())
 
-    def _best(self) -> int:
+    def _find_best(self) -> int:
         """Return the point whose first trial needed the fewest epochs, or else came closest to the target."""
-        order = {point: (self._first(point).epochs, self._first(point).left) for point in self._points()}
+        order = {
+            point: (self._get_first_result(point).epochs, self._get_first_result(point).left)
+            for point in self._list_points()
+        }
         return min(order, key=lambda point: (*order[point], abs(point - self._start)), default=self._start)
 
-    def _mean(self, point: int) -> float:
+    def _average_epochs(self, point: int) -> float:
         return self._score(point, math.inf)
 
     def _estimate_error(self, point: int) -> float:

@@ -210,7 +210,7 @@ def test_a_job_keeps_its_pickle_to_itself(monkeypatch):
     with pytest.raises(TypeError, match=r"job\.program\(rank"):
         received.program()
     trained = []
-    monkeypatch.setattr(member, "_work", lambda job, program, *_: trained.append(program.seed))
+    monkeypatch.setattr(member, "_run_rank", lambda job, program, *_: trained.append(program.seed))
     line = SimpleNamespace(clock=SimpleNamespace(answering=nullcontext))
     member.work(job, 1, line, None)
     member.work(received, 1, line, None, replace(program, seed=7))

@@ -25,10 +25,10 @@ def test_a_missing_gpu_is_reported_in_one_sentence(monkeypatch):
 
 def test_the_gpus_name_selects_the_device_file(monkeypatch):
     monkeypatch.setattr("sys.argv", ["accelerator"])
-    monkeypatch.setattr(accelerator, "_files", lambda: ["h100", "h200"])
-    assert accelerator._chosen("NVIDIA H100 80GB HBM3") == "h100"
+    monkeypatch.setattr(accelerator, "_list_accelerators", lambda: ["h100", "h200"])
+    assert accelerator._choose_accelerator("NVIDIA H100 80GB HBM3") == "h100"
     with pytest.raises(SystemExit, match=r"Tesla T4.*h100, h200"):
-        accelerator._chosen("Tesla T4")
+        accelerator._choose_accelerator("Tesla T4")
 
 
 def test_charged_time_equals_the_cost_of_the_operators():

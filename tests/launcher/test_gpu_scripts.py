@@ -311,7 +311,7 @@ def test_a_script_without_cuda_calls_is_timed_on_the_accelerator(launch):
 
 
 def test_a_script_that_asks_for_gpus_ends_if_they_cannot_be_simulated(launch, monkeypatch):
-    monkeypatch.setattr(library, "_loaded", lambda: library.NoGpus("there is no g++"))
+    monkeypatch.setattr(library, "_load_once", lambda: library.NoGpus("there is no g++"))
     script = "import torch; print(torch.cuda.is_available())"
     assert "there is no g++" in launch(script, workers=1, fails=True)
     assert launch(script, workers=1, options=["hardware.compute.gpu=null"]) == ["[rank0] False"]
@@ -321,4 +321,4 @@ def test_a_missing_compiler_is_named(monkeypatch, tmp_path):
     monkeypatch.setenv("CXX", "no-such-compiler")
     monkeypatch.setenv("NUMBA_CACHE_DIR", str(tmp_path))
     with pytest.raises(library.NoGpus, match="need a C\\+\\+ compiler"):
-        library._compiled()
+        library._compile_sources()

@@ -47,7 +47,7 @@ def compile_for(settings):
 
     if settings == GPU:
         with suppress(library.NoGpus):  # its tests are skipped without a compiler
-            library._compiled()
+            library._compile_sources()
     else:
         execution(*settings.split(), "hardware.num_workers=2", "budget.epochs=1", "budget.observations=1")
 

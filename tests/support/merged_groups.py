@@ -62,7 +62,7 @@ def _name_group(default: Any) -> str:
 
 def _merge_group(loader: Any, files: list[Any], repo: Any) -> _Group:
     key = tuple((file.config_path, file.package) for file in files)
-    contents = [repo.contents[repo._note(file.config_path)] for file in files]
+    contents = [repo.contents[repo._record_contents(file.config_path)] for file in files]
     if key not in _merged or _merged[key][0] != contents:
         _merged[key] = contents, merge_as_hydra(loader, files, repo)
     return _Group(copy.deepcopy(_merged[key][1]))

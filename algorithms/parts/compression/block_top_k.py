@@ -85,12 +85,12 @@ class BlockTopK(PerTensor):
 
     @override
     def _num_bytes(self, piece: torch.Tensor) -> int:
-        return sum(self._sizes(piece))
+        return sum(self._count_part_bytes(piece))
 
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return a message: the selected values, then the low 8 bits of their indices, then the high 4 bits."""
-        blocks = self._blocks(piece)
+        blocks = self._view_blocks(piece)
         if self.dct:
             blocks = _make_dct(blocks.shape[-2], piece) @ blocks @ _make_dct(blocks.shape[-1], piece).T
         rows = blocks.reshape(-1, blocks.shape[-2] * blocks.shape[-1])  # (blocks, entries)
@@ -107,7 +107,7 @@ class BlockTopK(PerTensor):
     @override
     def _decode_mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
         values, indices = self._read_entries(messages, template)
-        shape = self._blocks(template).shape
+        shape = self._view_blocks(template).shape
         values = values.to(find_sum_dtype(template.dtype))
         rows = template.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
         if len(messages) > 1:
@@ -122,7 +122,7 @@ class BlockTopK(PerTensor):
     def _read_entries(self, messages: torch.Tensor, template: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the values and the indices in messages, each of shape (blocks, senders * k)."""
         num_blocks, k = self._count_sent(template)
-        sent, low, high = messages.split(self._sizes(template), dim=1)
+        sent, low, high = messages.split(self._count_part_bytes(template), dim=1)
         size = num_blocks * k
         if self.bits is None:
             values = viewed_rows(sent, template.dtype)
@@ -144,7 +144,7 @@ class BlockTopK(PerTensor):
         columns = _find_block_side(width, self.block_size ** (2 if is_long else 1))
         return height // rows, rows, width // columns, columns
 
-    def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
+    def _view_blocks(self, piece: torch.Tensor) -> torch.Tensor:
         """Return a view of shape (blocks down, blocks across, rows of a block, columns of a block)."""
         down, rows, across, columns = self._find_grid(piece)
         return piece.view(down, rows, across, columns).transpose(1, 2)
@@ -155,7 +155,7 @@ class BlockTopK(PerTensor):
         k = max(1, round(self.k * rows * columns / self.block_size**2)) if self.same_fraction else self.k
         return down * across, min(k, rows * columns)
 
-    def _sizes(self, piece: torch.Tensor) -> list[int]:
+    def _count_part_bytes(self, piece: torch.Tensor) -> list[int]:
         """Return the sizes in bytes of a message's values, of the low 8 bits of its indices, and of the high 4 bits."""
         size = math.prod(self._count_sent(piece))
         values = size * piece.element_size() if self.bits is None else quantized_bytes(size, self.bits, piece.dtype)

@@ -57,7 +57,7 @@ class Float4(Piecewise):
     @override
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return the exponent of each block, then the index of each element among the 15 levels."""
-        blocks = self._blocks(piece)
+        blocks = self._reshape_to_blocks(piece)
         levels = _make_levels(piece)
         largest = blocks.abs().amax(dim=1).float()
         # Rounds to the nearest power of two: 1.5 is midway between 1 and 2.
@@ -72,7 +72,7 @@ class Float4(Piecewise):
     def _decode(self, message: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
         exponents, codes = message.tensor_split([self._num_blocks(template)])
         values = _make_levels(template).index_select(0, unpack_bits(codes, 4, len(template)).int())
-        return self._blocks(values).mul_(_decode_scales(exponents, template)).view(-1)[: len(template)]
+        return self._reshape_to_blocks(values).mul_(_decode_scales(exponents, template)).view(-1)[: len(template)]
 
     @override
     def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
@@ -91,7 +91,7 @@ class Float4(Piecewise):
     def _num_blocks(self, piece: torch.Tensor) -> int:
         return math.ceil(len(piece) / self.block_size)
 
-    def _blocks(self, piece: torch.Tensor) -> torch.Tensor:
+    def _reshape_to_blocks(self, piece: torch.Tensor) -> torch.Tensor:
         """Reshape a piece to one block per row, padding the last block with zeros."""
         size = min(self.block_size, len(piece))
         return _pad_to(piece, self._num_blocks(piece) * size).view(-1, size)

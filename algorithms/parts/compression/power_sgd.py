@@ -90,7 +90,7 @@ class MeanOfMatrices(CollectiveAveraging):
         corrected = vector if self.feedback is None else self.feedback.corrected(vector)
         wholes, matrices = self._split_vector(corrected)
         # The first message has the uncompressed tensors, and P = M_i Q of each matrix.
-        first_parts = [*wholes, *map(torch.mm, matrices, self._start(matrices))]
+        first_parts = [*wholes, *map(torch.mm, matrices, self._choose_initial_q(matrices))]
         total = _concatenate(first_parts)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
         means = self._split_into_means(total, first_parts)
@@ -98,14 +98,14 @@ class MeanOfMatrices(CollectiveAveraging):
         # The second message has Q = M_i' P of each matrix.
         local_q = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
-            self.feedback.record(corrected, self._joined(wholes, p, local_q))
+            self.feedback.record(corrected, self._reconstruct(wholes, p, local_q))
         if local_q:
             total = _concatenate(local_q)
             dist.all_reduce(total, group=self._group)
             self._q = self._split_into_means(total, local_q)
-        vector.copy_(self._joined(means[: len(wholes)], p, self._q))
+        vector.copy_(self._reconstruct(means[: len(wholes)], p, self._q))
 
-    def _start(self, matrices: list[torch.Tensor]) -> list[torch.Tensor]:
+    def _choose_initial_q(self, matrices: list[torch.Tensor]) -> list[torch.Tensor]:
         """Return the Q that the power iteration starts from: the previous step's, or a random one."""
         if self._q and self._compression.warm_start:
             return self._q
@@ -121,7 +121,7 @@ class MeanOfMatrices(CollectiveAveraging):
         matrices = [view for view, is_factorized in pairs if is_factorized]
         return wholes, matrices
 
-    def _joined(self, wholes: list[torch.Tensor], p: list[torch.Tensor], q: list[torch.Tensor]) -> torch.Tensor:
+    def _reconstruct(self, wholes: list[torch.Tensor], p: list[torch.Tensor], q: list[torch.Tensor]) -> torch.Tensor:
         """Reconstruct the flat vector from the uncompressed tensors and the factors."""
         uncompressed = iter(wholes)
         products = map(torch.mm, p, (right.T for right in q))

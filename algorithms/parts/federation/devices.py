@@ -51,7 +51,7 @@ class LogNormal(Devices):
 
     @override
     def slowdown(self, client: int, seed: int) -> float:
-        return exp(self.sigma * abs(_random(client, seed).standard_normal()))
+        return exp(self.sigma * abs(_make_generator(client, seed).standard_normal()))
 
 
 @dataclass(frozen=True)
@@ -74,8 +74,8 @@ class Classes(Devices):
 
     @override
     def slowdown(self, client: int, seed: int) -> float:
-        return self.slowdowns[int(_random(client, seed).choice(len(self.shares), p=self.shares))]
+        return self.slowdowns[int(_make_generator(client, seed).choice(len(self.shares), p=self.shares))]
 
 
-def _random(client: int, seed: int) -> np.random.Generator:
+def _make_generator(client: int, seed: int) -> np.random.Generator:
     return np.random.default_rng([seed, _STREAM, client])

@@ -26,13 +26,13 @@ class Torus(Mixing):
 
     @override
     def notices(self, num_workers: int) -> list[str]:
-        if num_workers < 4 or _rows(num_workers) > 1:
+        if num_workers < 4 or _count_grid_rows(num_workers) > 1:
             return []
         return [f"algorithm/mixing=torus of {num_workers} workers is one row of a grid: it is a ring"]
 
     @override
     def receivers(self, num_workers: int, step: int) -> list[set[int]]:
-        rows = _rows(num_workers)
+        rows = _count_grid_rows(num_workers)
         columns = num_workers // rows
 
         def find_neighbours(rank: int) -> set[int]:
@@ -118,7 +118,7 @@ class RandomRegular(Mixing):
                 return graph
 
 
-def _rows(num_workers: int) -> int:
+def _count_grid_rows(num_workers: int) -> int:
     """Return the number of rows of the squarest grid."""
     return max(rows for rows in range(1, isqrt(num_workers) + 1) if num_workers % rows == 0)
 

@@ -98,12 +98,12 @@ class BoundOptimizer:
     @contextmanager
     def evaluating(self) -> Iterator[None]:
         """Run a block in eval mode, then restore the weights from copies, since `train()` has rounding errors."""
-        backups = [(weight, weight.clone()) for weight in self._weights_to_restore()]
+        backups = [(weight, weight.clone()) for weight in self._list_weights_to_restore()]
         try:
             for optimizer in self._with_modes:
                 optimizer.eval()
             self._return_to_memory()
-            self._changed()
+            self._call_after_mode()
             yield
         finally:
             for optimizer in self._with_modes:
@@ -111,12 +111,12 @@ class BoundOptimizer:
             self._return_to_memory()
             for weight, copy in backups:
                 weight.copy_(copy)
-            self._changed()
+            self._call_after_mode()
 
-    def _weights_to_restore(self) -> list[torch.Tensor]:
+    def _list_weights_to_restore(self) -> list[torch.Tensor]:
         return [parameter.detach() for parameter in _list_parameters(self._with_modes)]
 
-    def _changed(self) -> None:
+    def _call_after_mode(self) -> None:
         if self.after_mode is not None:
             self.after_mode()
 

@@ -109,7 +109,7 @@ class ModelAndOptimizer(NamedState):
         names_by_key = {}
         for optimizer in self._bound.optimizers:
             for group in optimizer.param_groups:
-                if names := self._names(group):
+                if names := self._list_names(group):
                     names_by_key[self._make_sort_key(optimizer, group)] = names
         return names_by_key
 
@@ -151,12 +151,12 @@ class ModelAndOptimizer(NamedState):
             state = {**rest["optimizers"].get(type(optimizer).__name__, {"state": {}})}
             state |= {"state": {**state["state"]}, "param_groups": fresh["param_groups"]}
             for group, options in zip(optimizer.param_groups, state["param_groups"], strict=True):
-                number = next((group_numbers.get(plain_name(name)) for name in self._names(group)), None)
+                number = next((group_numbers.get(plain_name(name)) for name in self._list_names(group)), None)
                 for key in reader.under(*GROUPS, number) if number is not None else ():
                     if key[3] not in ("params", "lr"):  # the learning rate is not restored: each step sets it
                         options[key[3]] = reader.value(key, group["params"][0].device)
                 for parameter, index in zip(group["params"], options["params"], strict=True):
-                    if loaded := self._loaded(reader, saved, parameter, fresh["state"].get(index, {})):
+                    if loaded := self._load_tensor_state(reader, saved, parameter, fresh["state"].get(index, {})):
                         rescale_state_(loaded, options, factor)
                         state["state"][index] = loaded
             states.append(state)
@@ -174,12 +174,12 @@ class ModelAndOptimizer(NamedState):
         name = self._bound.names[parameter]
         return [(self._updated[name], lambda same: same)] if name in self._updated else []
 
-    def _names(self, group: Mapping[str, Any]) -> list[str]:
+    def _list_names(self, group: Mapping[str, Any]) -> list[str]:
         return [local.name for parameter in group["params"] for local, _ in self._find_held(parameter)]
 
     def _make_sort_key(self, optimizer: torch.optim.Optimizer, group: Mapping[str, Any]) -> str:
         """Return a key that sorts a parameter group as an optimizer of the whole model would; "" for an empty group."""
-        for name in self._names(group):
+        for name in self._list_names(group):
             matches = [selects(rule, name, self._updated[name].shape) for rule in [*self._settings.groups, {}]]
             is_first = isinstance(optimizer, torch.optim.Muon | torch.optim.SparseAdam)  # Adam has the rest
             return f"{not is_first:d} {matches.index(True):6d}"
@@ -205,11 +205,13 @@ class ModelAndOptimizer(NamedState):
         for name, keys in saved.items():
             # Sharded tensors may differ. Only the other values, such as the step count, are compared.
             local = self._updated[name]
-            values = [(key[3], self._is_sharded(reader, key, local) or _text(reader.value(key))) for key in keys]
+            values = [
+                (key[3], self._is_sharded(reader, key, local) or _format_value(reader.value(key))) for key in keys
+            ]
             summaries.add(str(sorted(values)))
         return len(summaries) <= 1
 
-    def _loaded(
+    def _load_tensor_state(
         self, reader: Reader, saved: Mapping[str, list[Key]], parameter: torch.Tensor, fresh: Mapping[str, Any]
     ) -> dict[str, Any]:
         """Load the optimizer state of one tensor, reusing the memory of any existing state."""
@@ -229,5 +231,5 @@ class ModelAndOptimizer(NamedState):
         return state
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return repr(value.tolist() if isinstance(value, torch.Tensor) else value)

@@ -94,7 +94,7 @@ class TorchSchedule(Schedule):
         set_keys = {key for key, value in self.options.items() if value is not None}
         if "epochs" in set_keys:
             return []
-        return [key for key in _LENGTHS if key in _parameters(self.name).keys() - set_keys]
+        return [key for key in _LENGTHS if key in _inspect_parameters(self.name).keys() - set_keys]
 
     @override
     def shape(self, epochs: float, total_epochs: float) -> float:
@@ -225,9 +225,9 @@ class Scheduler:
         if schedule.metric and is_rising(schedule.metric):
             defaults["mode"] = "max"
         left_out = [key for key in defaults if options.get(key) is None]
-        options |= {key: defaults[key] for key in left_out if key in _parameters(schedule.name)}
+        options |= {key: defaults[key] for key in left_out if key in _inspect_parameters(schedule.name)}
         with reported(f"{self._what} cannot be made", "correct its arguments"):
-            scheduler = self._made({**options, "_target_": schedule.name}, optimizer)
+            scheduler = self._resolve_argument({**options, "_target_": schedule.name}, optimizer)
             step_parameters = inspect.signature(scheduler.step).parameters
             needs = [name for name, parameter in step_parameters.items() if _is_needed(parameter)]
             optimizer.step()  # otherwise torch warns that `scheduler.step()` came before `optimizer.step()`
@@ -251,10 +251,10 @@ class Scheduler:
         rule = f"must be null, since the steps of {self._schedule.name} take no metric"
         require(bool(needs) or metric is None, "algorithm.schedule.metric", rule, metric)
 
-    def _made(self, value: Any, optimizer: torch.optim.Optimizer, key: str = "") -> Any:
+    def _resolve_argument(self, value: Any, optimizer: torch.optim.Optimizer, key: str = "") -> Any:
         """Return a scheduler's argument with nested schedulers built, functions imported and percentages resolved."""
         if isinstance(value, list):
-            return [self._made(member, optimizer, key) for member in value]
+            return [self._resolve_argument(member, optimizer, key) for member in value]
         if isinstance(value, str) and key == "lr_lambda":
             return make_function(imported(value, f"algorithm.schedule.{key}"), f"algorithm.schedule.{key}")
         if isinstance(value, str) and _PERCENT.fullmatch(value):
@@ -262,14 +262,16 @@ class Scheduler:
         if not isinstance(value, dict):
             return value
         arguments = {
-            name: self._made(argument, optimizer, name) for name, argument in value.items() if name != "_partial_"
+            name: self._resolve_argument(argument, optimizer, name)
+            for name, argument in value.items()
+            if name != "_partial_"
         }
         if "_target_" not in arguments:
             return arguments
         if not makes_scheduler(arguments["_target_"]):
             return (make_function if key == "lr_lambda" else make)(value | arguments, f"algorithm.schedule.{key}")
         name = arguments.pop("_target_")
-        if "optimizer" in _parameters(name):
+        if "optimizer" in _inspect_parameters(name):
             return resolve_name(name)(optimizer=optimizer, **arguments)
         return resolve_name(name)(optimizer, **arguments)
 
@@ -286,9 +288,9 @@ def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     if not makes_scheduler(target):
         return {}
     defaults: dict[str, Any] = {"warmup_epochs": 0.0, "warmup_start": 0.1, "interval": "step"}
-    if arguments.get("metric") and "metric" not in _parameters(target):
+    if arguments.get("metric") and "metric" not in _inspect_parameters(target):
         defaults |= {"interval": "epoch", "metric": None}
-    settings = {key: arguments[key] for key in defaults if key in arguments and key not in _parameters(target)}
+    settings = {key: arguments[key] for key in defaults if key in arguments and key not in _inspect_parameters(target)}
     options = {key: value for key, value in arguments.items() if key not in (*settings, "_target_", "_partial_")}
     return {"name": target, "options": options} | defaults | settings
 
@@ -299,12 +301,12 @@ def makes_scheduler(name: str) -> bool:
         target = resolve_name(name)
         if isinstance(target, type) and issubclass(target, Schedule | LRScheduler):
             return issubclass(target, LRScheduler)
-        return "optimizer" in _parameters(name)
+        return "optimizer" in _inspect_parameters(name)
     except (ImportError, AttributeError, ValueError, TypeError):
         return False
 
 
-def _parameters(name: str) -> Mapping[str, inspect.Parameter]:
+def _inspect_parameters(name: str) -> Mapping[str, inspect.Parameter]:
     return inspect.signature(resolve_name(name)).parameters
 
 

@@ -59,7 +59,8 @@ def check_techniques(algorithm: GradientAlgorithm, problem: Problem, settings: P
         check_experts(problem, sizes.expert, names)
     if settings.uses_axis("tensor"):
         sequence_parallel = settings.uses_sequence_parallel(problem)
-        notes += check_tensor_parallel(problem, sizes.tensor, settings.setting_of("tensor"), sequence_parallel, names)
+        setting = settings.name_size_setting("tensor")
+        notes += check_tensor_parallel(problem, sizes.tensor, setting, sequence_parallel, names)
     if settings.uses_axis("pipeline"):
         notes += _check_pipeline(algorithm, problem, settings)
     elif settings.needs_blocks:
@@ -87,7 +88,7 @@ def _check_pipeline(algorithm: GradientAlgorithm, problem: Problem, settings: Pa
     problem = check_layered(problem)
     if not settings.uses_axis("tensor") and settings.sizes.context == 1:  # these split the outermost layers' outputs
         problem = open_nested_layers(problem, num_stages)
-    check_stages(problem, depth, schedule.stages_per_worker, settings.setting_of("pipeline"), names)
+    check_stages(problem, depth, schedule.stages_per_worker, settings.name_size_setting("pipeline"), names)
     check_chain(problem, optimizer_of(algorithm), depth, algorithm.autocast)
     no_ties = ""
     if settings.uses_fsdp and schedule.stages_per_worker > 1:

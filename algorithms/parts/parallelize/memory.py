@@ -47,8 +47,8 @@ def _shard_further(settings: Parallelism, problem: Problem, use: MemoryUse) -> l
         dtype = getattr(torch, settings.param_dtype or problem.dtype)
         gathered_bytes = sum(parameter.numel() for parameter in shapes_of(problem).parameters()) * dtype.itemsize
         savings.append(Saving(f"{prefix}.reshard_after_forward=true", 0, min(gathered_bytes, use.passing_bytes)))
-    if settings.size_of("replicate") > 1:
-        savings.append(use.kept_less(f"{prefix}.shard_size=0", settings.size_of("replicate")))
+    if settings.count_workers_along("replicate") > 1:
+        savings.append(use.kept_less(f"{prefix}.shard_size=0", settings.count_workers_along("replicate")))
     if replicas > 1 and not settings.shard_data:
         savings.append(use.kept_less(f"{prefix}.shard_data=true", replicas))
         if not settings.distributed_optimizer:

@@ -81,10 +81,12 @@ class Parallelism:
         """The number of workers along each axis. Here `data` counts all workers that have batches of their own."""
         has_workers = any(axis.size > 1 for axis in self.axes)
         return MeshSizes(
-            tensor=self.size_of("tensor"),
-            data=self.size_of("replicate") * self.size_of("shard") * self.size_of("data"),
-            pipeline=self.size_of("pipeline"),
-            context=self.size_of("context"),
+            tensor=self.count_workers_along("tensor"),
+            data=self.count_workers_along("replicate")
+            * self.count_workers_along("shard")
+            * self.count_workers_along("data"),
+            pipeline=self.count_workers_along("pipeline"),
+            context=self.count_workers_along("context"),
             expert=self.mesh.expert if self.mesh and has_workers else 1,
         )
 
@@ -102,7 +104,7 @@ class Parallelism:
     def num_shards(self) -> int:
         """The number of workers among which FSDP or the distributed optimizer divides a parameter."""
         is_divided = self.shard_data or self.distributed_optimizer
-        return self.sizes.replicas // self.size_of("replicate") if is_divided else 1
+        return self.sizes.replicas // self.count_workers_along("replicate") if is_divided else 1
 
     @property
     def cuts_flat_weights(self) -> bool:
@@ -128,11 +130,11 @@ class Parallelism:
             return 0
         return PIECES if self.tensor_overlap == "all" else 1
 
-    def size_of(self, name: str) -> int:
+    def count_workers_along(self, name: str) -> int:
         """Return the number of workers along an axis; 1 if there is no such axis."""
         return next((axis.size for axis in self.axes if axis.name == name), 1)
 
-    def setting_of(self, name: str) -> str:
+    def name_size_setting(self, name: str) -> str:
         """Return the setting that gives the number of workers along an axis."""
         return f"{self.names.prefix}.mesh.{name}" if self.mesh else self.names.num_workers
 

@@ -36,11 +36,11 @@ def partition_layers(costs: Sequence[float], num_parts: int) -> list[range]:
     >>> partition_layers([1, 1, 1, 3, 1], 3)
     [range(0, 3), range(3, 4), range(4, 5)]
     """
-    return list(_cut(tuple(costs), num_parts))
+    return list(_find_best_partition(tuple(costs), num_parts))
 
 
 @lru_cache(64)  # all ranks of a simulation call this with the same arguments
-def _cut(costs: tuple[float, ...], num_parts: int) -> list[range]:
+def _find_best_partition(costs: tuple[float, ...], num_parts: int) -> list[range]:
     sums = [0.0, *accumulate(costs)]
     # Maps a number of leading layers to their best partition: (largest sum, sum of squares, boundaries).
     best: dict[int, tuple[float, float, tuple[int, ...]]] = {0: (0.0, 0.0, (0,))}

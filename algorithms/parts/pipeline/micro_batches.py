@@ -169,7 +169,7 @@ class Passes:
                 self._shapes[samples] = self._held.shapes(samples)
         return self._shapes[samples]
 
-    def _loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+    def _compute_next_loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return a micro-batch's term of the loss of its batch. Torch calls this in micro-batch order."""
         last = self._prepared[self._size][1][-1]
         return last.loss(partial(self._compute_loss_term, outputs, targets, *next(self._counts)))
@@ -209,7 +209,7 @@ class Passes:
             stages.append(stage)
         if self._is_last and self._problem.has_chunked_loss and not self._schedule.ends_losses_at_once:
             postpone_gradients_(stages[-1].submod)
-        schedule = with_static_shapes(self._schedule.over(stages, self._micro_batches, self._loss))
+        schedule = with_static_shapes(self._schedule.over(stages, self._micro_batches, self._compute_next_loss))
         for stage in stages:
             stage.sends = None if isinstance(schedule, Schedule1F1B) else self._sends
             # A transformer block ends with an addition, whose backward pass does not read the output.

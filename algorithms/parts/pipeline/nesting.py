@@ -24,7 +24,7 @@ def open_nested_layers(problem: Layered, num_stages: int) -> Layered:
     """Return the problem, or a copy whose chain has the nested layers if the stages need them."""
     if num_stages <= most_stages(problem) or not problem.may_open_layers:
         return problem
-    return problem.with_opened_layers(_find_openable(problem))
+    return problem.copy_with_opened_layers(_find_openable(problem))
 
 
 def has_needed_nested_layers(problem: Problem) -> bool:
@@ -80,7 +80,7 @@ def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:
 def _find_uncuttable(problem: Layered, model: nn.Sequential, opened: frozenset[str]) -> str | None:
     """Return the name of a container in which a unit does not pass on one tensor; None if all units do."""
     paths = [path for path, _ in list_layers(model, opened)]
-    layers = outlines(problem.with_opened_layers(opened), 2)
+    layers = outlines(problem.copy_with_opened_layers(opened), 2)
     ends = list(accumulate(map(len, find_units(chain_of(model, opened=opened)))))
     for end in ends[:-1]:
         if layers[end - 1].dtype is None:

@@ -126,7 +126,7 @@ def costs_of(model: nn.Sequential, balance: str, problem: Layered, samples: int,
         samples: the number of samples that go through the model at once.
     """
     if balance == "measured":
-        return _measured(find_units(model), inputs_like(problem, samples, worker.device), worker)
+        return _measure_units(find_units(model), inputs_like(problem, samples, worker.device), worker)
     with worker.clock.paused():
         return count_costs(find_units(model), balance, problem, samples)
 
@@ -144,7 +144,7 @@ def count_costs(parts: Sequence[nn.Sequential], balance: str, problem: Layered, 
     return [sum(flops[begin:end]) for begin, end in pairwise(ends)]
 
 
-def _measured(units: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
+def _measure_units(units: Sequence[nn.Module], inputs: torch.Tensor, worker: Worker) -> list[float]:
     """Return the measured compute time of each unit in seconds. Rank 0 measures, and sends the result to the others."""
 
     def read_stopwatch() -> float:

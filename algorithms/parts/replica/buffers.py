@@ -45,7 +45,7 @@ class SentBuffers(Stateful):
         """Return a message with the bytes of a vector, followed by the bytes of the model's buffers."""
         if not self._sizes:
             return message
-        return torch.cat([tensor.reshape(-1).view(torch.uint8) for tensor in (message, *self._buffers())])
+        return torch.cat([tensor.reshape(-1).view(torch.uint8) for tensor in (message, *self._read_buffers())])
 
     def load(self, message: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
         """Load a message's buffers into the model, and return the rest of the message as a vector of `dtype`."""
@@ -74,10 +74,10 @@ class SentBuffers(Stateful):
 
     def commit(self) -> None:
         """Copy the running mean into the model's buffers."""
-        for buffer, mean in zip(self._buffers(), self._blended, strict=True):
+        for buffer, mean in zip(self._read_buffers(), self._blended, strict=True):
             buffer.copy_(mean)
 
-    def _buffers(self) -> list[torch.Tensor]:
+    def _read_buffers(self) -> list[torch.Tensor]:
         buffers = [attrgetter(name)(self._model).detach() for name in self._sizes]
         for (name, size), buffer in zip(self._sizes.items(), buffers, strict=True):
             if buffer.nbytes != size:

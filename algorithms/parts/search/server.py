@@ -135,7 +135,7 @@ class SearchServer(Stateful):
         loss, best = self._score
         conclude("search/trials", len(self._losses))
         conclude("search/diverged", sum(not math.isfinite(loss) for loss in self._losses.values()))
-        conclude("search/results", [self._result(trial, settings(trial)) for trial in sorted(self._losses)])
+        conclude("search/results", [self._describe_trial(trial, settings(trial)) for trial in sorted(self._losses)])
         if math.isfinite(loss):
             conclude("search/best_trial", best)
             conclude("search/best_loss", loss)
@@ -143,7 +143,7 @@ class SearchServer(Stateful):
             for name, value in settings(best).items():
                 conclude(f"search/best_{name}", value)
 
-    def _result(self, trial: int, settings: dict[str, float]) -> dict[str, float]:
+    def _describe_trial(self, trial: int, settings: dict[str, float]) -> dict[str, float]:
         loss = self._losses[trial]
         row = {"trial": trial, "samples": self._samples[trial], **settings}
         return row | ({"validation_loss": loss} if math.isfinite(loss) else {})

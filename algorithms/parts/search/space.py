@@ -59,7 +59,7 @@ class Range:
         """Return a random value."""
         if self.kind == "one_of":
             return self.numbers[random.integers(len(self.numbers))]
-        return self._value(random.uniform(*self._scale_ends()))
+        return self._unscale(random.uniform(*self._scale_ends()))
 
     def grid(self, points: int) -> list[float]:
         """Return the grid's values: all values of `one_of`, or `points` evenly spaced values including both ends.
@@ -70,7 +70,7 @@ class Range:
         if self.kind == "one_of":
             return list(self.numbers)
         inner = np.linspace(*self._scale_ends(), points)[1:-1]
-        rounded = [float(f"{self._value(scaled):.12g}") for scaled in inner]
+        rounded = [float(f"{self._unscale(scaled):.12g}") for scaled in inner]
         return [float(self.numbers[0]), *rounded, float(self.numbers[1])]
 
     def extremes(self, drawn: bool) -> tuple[float, ...]:
@@ -87,5 +87,5 @@ class Range:
         low, high = self.numbers
         return (math.log(low), math.log(high)) if self.kind == "log_uniform" else (low, high)
 
-    def _value(self, scaled: float) -> float:
+    def _unscale(self, scaled: float) -> float:
         return float(math.exp(scaled) if self.kind == "log_uniform" else scaled)

@@ -71,14 +71,14 @@ class Trainer:
         flat_optimizer = FlatOptimizer(optimizer, self.weights, self._model.gradient, learning_rate)
         steps = 0
         with self._problem.traits.drawing_from(RandomStream(self._worker.seed, _ORDER, begin)):
-            for batch in self._batches(begin, end, batch_size):
+            for batch in self._iterate_batches(begin, end, batch_size):
                 self._model.backward(batch)
                 self._model.step(flat_optimizer)
                 steps += 1
                 self._worker.progress.advance(len(batch))
-            return self._loss(), steps
+            return self._compute_validation_loss(), steps
 
-    def _batches(self, begin: int, end: int, batch_size: int) -> Iterator[torch.Tensor]:
+    def _iterate_batches(self, begin: int, end: int, batch_size: int) -> Iterator[torch.Tensor]:
         """Yield batches in a new order in every epoch, the same for all trials."""
         size = len(self._training)
         for epoch in range(begin // size, (end + size - 1) // size):
@@ -87,7 +87,7 @@ class Trainer:
             yield from self._worker.sampler.batches_of(torch.from_numpy(part), batch_size)
 
     @torch.no_grad()
-    def _loss(self) -> float:
+    def _compute_validation_loss(self) -> float:
         """Return the loss of the held-out samples, in eval mode."""
         model = self._model.module
         problem = self._problem

@@ -66,15 +66,15 @@ class AcrossStages(BoundOptimizer):
             parameter.grad = None
 
     @override
-    def _changed(self) -> None:
+    def _call_after_mode(self) -> None:
         self._copy_back_weights()
-        super()._changed()
+        super()._call_after_mode()
 
     @override
-    def _weights_to_restore(self) -> list[torch.Tensor]:
+    def _list_weights_to_restore(self) -> list[torch.Tensor]:
         for name, parameter in self._own.items():  # a resumed run has loaded only this stage's parameters
             self._whole[name].detach().copy_(parameter.detach())
-        return super()._weights_to_restore()
+        return super()._list_weights_to_restore()
 
     def _exchange(self) -> None:
         self._message.fill_(MARK)  # adding -0.0 changes no value

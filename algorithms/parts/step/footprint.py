@@ -40,10 +40,10 @@ class Footprint:
         Args:
             parameters: the parameters of the model at the end of the block, which are not counted.
         """
-        return _UNMEASURED if self.is_recorded else self._measured(parameters)
+        return _UNMEASURED if self.is_recorded else self._measure_activations(parameters)
 
     @contextmanager
-    def _measured(self, parameters: Iterable[torch.Tensor]) -> Iterator[None]:
+    def _measure_activations(self, parameters: Iterable[torch.Tensor]) -> Iterator[None]:
         with eager(), _Allocations() as allocations:
             yield
         alive = {id(storage): storage for storage in allocations.storages}

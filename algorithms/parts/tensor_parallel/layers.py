@@ -105,7 +105,7 @@ class LayerSplit:
     def indices(self, model: nn.Module) -> list[torch.Tensor]:
         """Return the indices of this rank's shard of each trainable parameter in the unsplit flat model, int64."""
         parameters = local_parameters(model)
-        self._shards(dict(model.named_modules()), parameters)
+        self._assign_shards(dict(model.named_modules()), parameters)
         return [flat_indices([parameter]) for parameter in parameters]
 
     def split_(
@@ -124,7 +124,7 @@ class LayerSplit:
         owned = [(modules[owner], key) for owner, _, key in summed if owner in modules]
         slots = [(module, key) for module, key in owned if not is_divided(module)]
         self._partial = list({getattr(*slot): slot for slot in slots}.values())  # one slot for each tied parameter
-        shards = self._shards(modules, parameters)
+        shards = self._assign_shards(modules, parameters)
         local = {
             full: nn.Parameter(
                 shard.take(full.detach()).clone(memory_format=torch.contiguous_format), full.requires_grad
@@ -217,7 +217,9 @@ class LayerSplit:
         rows = getattr(self._unsplit.get_submodule(self._final[0]), "out_features", 0)
         return Features(self._group, ceil(rows / self._group.size) if rows % self._group.size else num_local)
 
-    def _shards(self, modules: Mapping[str, nn.Module], parameters: Sequence[LocalParameter]) -> dict[Any, DimShard]:
+    def _assign_shards(
+        self, modules: Mapping[str, nn.Module], parameters: Sequence[LocalParameter]
+    ) -> dict[Any, DimShard]:
         """Return this rank's shard of each parameter that the plan splits, and record it in `parameters`."""
         shards = {}
         for name, module in modules.items():

@@ -237,7 +237,7 @@ class _WeightGradient(torch.autograd.Function):
         if gradient is not None:
             whole = shared.regather(*ctx.saved_tensors)
             _finish(shared.gathers)
-            grad_weight = _outer(gradient, whole)
+            grad_weight = _compute_weight_gradient(gradient, whole)
         shared.weights -= 1
         if shared.weights <= 0:
             shared.regathered = None
@@ -269,7 +269,7 @@ class _Row(torch.autograd.Function):
         whole = shared.gather(gradient.contiguous())
         grad_input = shared.multiply(whole, weight.T) if ctx.needs_input_grad[0] else None
         _finish(shared.gathers)
-        return grad_input, None if x is None else _outer(whole, x), None
+        return grad_input, None if x is None else _compute_weight_gradient(whole, x), None
 
 
 def _finish(works: list[Any]) -> None:
@@ -277,7 +277,7 @@ def _finish(works: list[Any]) -> None:
         works.pop(0).wait()
 
 
-def _outer(gradient: Tensor, inputs: Tensor) -> Tensor:
+def _compute_weight_gradient(gradient: Tensor, inputs: Tensor) -> Tensor:
     """Return the gradient of a linear layer's weight, shape (outputs, inputs)."""
     return gradient.reshape(-1, gradient.shape[-1]).T @ inputs.reshape(-1, inputs.shape[-1])
 

@@ -39,10 +39,12 @@ def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup)
 
 
 def _change_input_(module: nn.Module, change: Callable[[torch.Tensor], torch.Tensor]) -> None:
-    module.register_forward_pre_hook(partial(_changed, change), with_kwargs=True)
+    module.register_forward_pre_hook(partial(_change_first_argument, change), with_kwargs=True)
 
 
-def _changed(change: Callable, _: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[tuple, dict[str, Any]]:
+def _change_first_argument(
+    change: Callable, _: nn.Module, args: tuple, kwargs: dict[str, Any]
+) -> tuple[tuple, dict[str, Any]]:
     if args:
         return (change(args[0]), *args[1:]), kwargs
     if "hidden_states" in kwargs:

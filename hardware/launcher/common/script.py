@@ -108,7 +108,7 @@ class Script:
         except NameClash as error:
             raise UserError(str(error)) from error
         except UserError as error:
-            raise UserError(f"{error}{self._place(error)}") from error
+            raise UserError(f"{error}{self._describe_location(error)}") from error
         except TwinclockError:
             raise
         except Exception as error:
@@ -117,7 +117,7 @@ class Script:
                 words += " (--fake predicts the script on simulated GPUs without this memory)"
             raise WorkerFailed(words, _format_traceback(error)) from error
 
-    def _place(self, error: Exception) -> str:
+    def _describe_location(self, error: Exception) -> str:
         """Return the line in the script's folder at which an error was raised, to put behind its message."""
         frames = traceback.extract_tb(error.__traceback__)
         script_frames = [frame for frame in frames if Path(frame.filename).resolve().is_relative_to(self._folder)]

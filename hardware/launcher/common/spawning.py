@@ -90,10 +90,10 @@ class _Reach:
         if kind is FunctionType:
             if target.__code__.co_filename.startswith(LIBRARIES):
                 return [getattr(target, "__wrapped__", None)]
-            names = _names(target.__code__)
+            names = _collect_names(target.__code__)
             self.has_code = True
             self.names |= names
-            return [*map(target.__globals__.get, names), *map(_content, target.__closure__ or ())]
+            return [*map(target.__globals__.get, names), *map(_read_cell, target.__closure__ or ())]
         if issubclass(kind, type):
             self._owners += target.__mro__
             return [vars(base).get("__init__") for base in target.__mro__]
@@ -102,18 +102,18 @@ class _Reach:
         return []
 
 
-def _content(cell: CellType) -> object:
+def _read_cell(cell: CellType) -> object:
     with suppress(ValueError):  # the cell has no value yet
         return cell.cell_contents
     return None
 
 
-def _names(code: CodeType) -> set[str]:
+def _collect_names(code: CodeType) -> set[str]:
     """Return the names that code and its inner functions use, and their strings that end with `_RANK`."""
     names = set(code.co_names)
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            names |= _names(constant)
+            names |= _collect_names(constant)
         elif isinstance(constant, str) and constant.endswith("_RANK"):
             names.add(constant)
     return names

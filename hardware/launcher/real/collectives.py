@@ -101,7 +101,7 @@ class Collectives:
         operator = torch.ops._c10d_functional.wait_tensor.default
 
         def wait(tensor: torch.Tensor) -> Any:
-            with self._meter.stalling():
+            with self._meter.record_stall():
                 return operator._op_dk(_Key.CompositeExplicitAutograd, tensor)
 
         self._functional.impl("wait_tensor", wait, key, allow_override=True)

@@ -88,7 +88,7 @@ class _Cores(CoreWatch):
     """Counts the processes that the script starts, such as a DataLoader's workers, as its own."""
 
     @override
-    def _cpu_times(self) -> tuple[float, float]:
+    def _read_cpu_times(self) -> tuple[float, float]:
         ended = os.times()
         ticks = 0
         for child in descendants(os.getpid()):
@@ -114,7 +114,7 @@ class Recorder:
         self._meter = Meter(self._stopwatch)
         self._meter.calls_left = self._kept = events_kept(int(os.environ.get("WORLD_SIZE", 1)))
         self._collectives = Collectives(self._meter, rank, self._stopwatch.see)
-        self._steps = Steps(self._stepped, job.options.steps)
+        self._steps = Steps(self._record_step, job.options.steps)
         self._ends = array("d")
         self._stopwatch.keep_readings(lambda: [self._ends])
         self._first = self._last = self._start = time.thread_time(), 0  # CPU seconds, and bytes sent
@@ -144,7 +144,7 @@ class Recorder:
 
         return keep_and_reset
 
-    def _stepped(self, parameters: list[Any]) -> None:
+    def _record_step(self, parameters: list[Any]) -> None:
         if not self._ends:
             self._stopwatch.see(parameters)
             if self._job.cpus is not None:

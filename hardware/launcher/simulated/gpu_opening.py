@@ -125,7 +125,7 @@ class Opening:
         nvidia_smi.install(cache_folder(), driver.description(torch.version.cuda or CUDA_VERSION))
         compiling.regions = costs.regions
         REPLACEMENTS.thread.meter = costs.meter  # collectives end its fused kernel
-        self._until_open.enter_context(REPLACEMENTS.charged_to(costs.meter))  # the CPU stands for the accelerator
+        self._until_open.enter_context(REPLACEMENTS.charge_to(costs.meter))  # the CPU stands for the accelerator
         patches.tensor_types()
         for module, names in ((torch.cuda, _QUESTIONS), (torch.accelerator, (*_QUESTIONS, "current_accelerator"))):
             for name in names:

@@ -99,7 +99,7 @@ class Life:
         clock = RankClock(engine, self.began_s)
         if parent is not None:
             clock = RankClock(engine, self.began_s, parent.before_sleep)
-        device = self._device(rank, engine)
+        device = self._make_device(rank, engine)
         library = machine.fabric.protocol.library
         torch_world.belong_to(
             torch_world.RankWorld(RankFabric(engine, Arena(memory, self.options.fake), library), device)
@@ -136,7 +136,7 @@ class Life:
         has_deaths = bool(self.simulation.machine.engine.deaths)
         return Parent(engine, server, self.options, self.environments, not all_run, self.began_s, has_deaths)
 
-    def _device(self, rank: int, engine: RankEngine) -> RankHost:
+    def _make_device(self, rank: int, engine: RankEngine) -> RankHost:
         machine = self.simulation.machine
         pace = self.simulation.paces[rank]
         if machine.compute.streams:

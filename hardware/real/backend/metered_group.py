@@ -243,7 +243,7 @@ class MeteredGroup(dist.ProcessGroup):
             messages = [(p2p.op is dist.irecv, _require_gpu(p2p.tensor), p2p.group_peer) for p2p in direct]
             places = []
             for receives, tensor, peer in messages:
-                places.append(self._start("recv" if receives else "send", [tensor], peer, 0))
+                places.append(self._log_message("recv" if receives else "send", [tensor], peer, 0))
             work = self.nccl.batch(messages)
             for operation, place in zip(direct, places, strict=True):
                 works[operation] = MeteredWork(work, self._meter, self._meter.messages, place)
@@ -261,7 +261,7 @@ class MeteredGroup(dist.ProcessGroup):
     def _start_message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> dist.Work:
         """Begin a send or a receive: in shared memory if possible, and otherwise over gloo or NCCL."""
         tensors = unwrap_tensors(tensors)
-        place = self._start(name, tensors, peer, tag)
+        place = self._log_message(name, tensors, peer, tag)
         receives = name != "send"
         handle = self._shared.start_message(not receives, tensors, peer, tag) if self._shared else None
         if handle is not None:
@@ -282,7 +282,7 @@ class MeteredGroup(dist.ProcessGroup):
             work = staging.message(call, receives, tensors, *arguments)
         return MeteredWork(work, self._meter, self._meter.messages, place)
 
-    def _start(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> int:
+    def _log_message(self, name: str, tensors: list[Tensor], peer: int | None, tag: int) -> int:
         """Record that a message begins, and return its place in the log."""
         if self._meter.get_untimed_block() is not None:
             raise UserError(NO_UNTIMED_MESSAGES)

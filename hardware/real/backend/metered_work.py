@@ -124,7 +124,7 @@ def _wrap_wait(meter: Meter, owner: Any, name: str, may_stall: Callable[..., boo
     def record_wait(*arguments: Any, **options: Any) -> Any:
         if torch.compiler.is_compiling() or not may_stall(*arguments, **options):
             return wait(*arguments, **options)
-        with meter.stalling():
+        with meter.record_stall():
             return wait(*arguments, **options)
 
     vars(record_wait)["unmetered"] = wait

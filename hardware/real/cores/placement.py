@@ -80,10 +80,10 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
     length = ceil(tensor.nbytes / mmap.PAGESIZE) * mmap.PAGESIZE
     # The kernel reads one bit less of the node mask than the given length (mbind(2), BUGS).
     arguments = (tensor.data_ptr(), length, mode, mask.ctypes.data, MASK_BITS + 1, 0)
-    return _call(number, *arguments) or policy
+    return _call_kernel(number, *arguments) or policy
 
 
-def why_no_placement(nodes: Sequence[int]) -> str:
+def explain_placement_refusal(nodes: Sequence[int]) -> str:
     """Try to place a page on these NUMA nodes. Return why the system refuses that, or "" if it does not."""
     _, applied = allocate((1,), torch.uint8, "interleave", nodes)
     if applied == "interleave":
@@ -105,7 +105,7 @@ def prove(tensor: torch.Tensor) -> dict[str, int] | str:
     first = tensor.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
     pages = np.arange(first, tensor.data_ptr() + tensor.nbytes, mmap.PAGESIZE, dtype=np.uint64)
     status = np.full(len(pages), -1, dtype=np.int32)
-    refusal = _call(number, 0, len(pages), pages.ctypes.data, None, status.ctypes.data, 0)
+    refusal = _call_kernel(number, 0, len(pages), pages.ctypes.data, None, status.ctypes.data, 0)
     if refusal:
         return refusal
     return {str(node) if node >= 0 else "untouched": count for node, count in sorted(Counter(status.tolist()).items())}
@@ -116,7 +116,7 @@ def _name_architecture() -> str:
     return platform.machine() if is_linux() else "other systems than Linux"
 
 
-def _call(number: int, *arguments: int | None) -> str:
+def _call_kernel(number: int, *arguments: int | None) -> str:
     words = (ctypes.c_void_p(argument) for argument in arguments)
     if _libc.syscall(ctypes.c_long(number), *words) == 0:
         return ""

@@ -68,11 +68,11 @@ class CoreWatch:
             delay_s = 1e-9 * int((PROC / "thread-self/schedstat").read_text().split()[1])
             unused_s = _read_unused_s(self._cpus)
             now_s = time.perf_counter()
-            return host, (now_s, delay_s, len(self._cpus) * now_s - unused_s, *self._cpu_times())
+            return host, (now_s, delay_s, len(self._cpus) * now_s - unused_s, *self._read_cpu_times())
         except (OSError, LookupError):
             return None
 
-    def _cpu_times(self) -> tuple[float, float]:
+    def _read_cpu_times(self) -> tuple[float, float]:
         if self._is_thread:
             main = threading.main_thread().ident
             assert main is not None

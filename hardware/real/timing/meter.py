@@ -215,7 +215,7 @@ class Meter:
         queue_callback(begin_stall)
 
     @contextmanager
-    def stalling(self) -> Iterator[None]:
+    def record_stall(self) -> Iterator[None]:
         """Record that computing waits until the context ends, for any of the pending operations."""
         if self._is_stalling or not self._holds_worker_up() or self._is_capturing():
             yield

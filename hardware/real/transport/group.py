@@ -183,15 +183,15 @@ class SharedGroup:
         return collectives.reduce_scatter(self._board, result, parts, reduction), [output]
 
     def _plan_all_reduces(self, buffers: Buffers, opts: Any, tensors: list[Tensor]) -> Plan:
-        return _join([self._plan_all_reduce(buffers, opts, [tensor]) for tensor in tensors])
+        return _chain_plans([self._plan_all_reduce(buffers, opts, [tensor]) for tensor in tensors])
 
     def _plan_all_gathers(self, buffers: Buffers, opts: Any, outputs: list[Tensor], inputs: list[Tensor]) -> Plan:
         pairs = zip(outputs, inputs, strict=True)
-        return _join([self._plan_all_gather_single(buffers, opts, *pair) for pair in pairs])
+        return _chain_plans([self._plan_all_gather_single(buffers, opts, *pair) for pair in pairs])
 
     def _plan_reduce_scatters(self, buffers: Buffers, opts: Any, outputs: list[Tensor], inputs: list[Tensor]) -> Plan:
         pairs = zip(outputs, inputs, strict=True)
-        return _join([self._plan_reduce_scatter_single(buffers, opts, *pair) for pair in pairs])
+        return _chain_plans([self._plan_reduce_scatter_single(buffers, opts, *pair) for pair in pairs])
 
     def _is_one_per_rank(self, lists: list[list[Tensor]], single: list[Tensor]) -> bool:
         """Return whether `single` has one tensor, and `lists` has one list with a tensor like it for each rank."""
@@ -257,7 +257,7 @@ def _are_alike(tensors: Sequence[Tensor]) -> bool:
     return dtype in DTYPES and all(_is_dense(tensor) and tensor.dtype is dtype for tensor in tensors)
 
 
-def _join(plans: list[Plan]) -> Plan:
+def _chain_plans(plans: list[Plan]) -> Plan:
     """Return the plan that runs several in turn; None if any of them is left to gloo."""
     shared_plans = [plan for plan in plans if plan is not None]
     if not shared_plans or len(shared_plans) < len(plans):

@@ -71,7 +71,7 @@ def start_fork_server(modules: Sequence[str]) -> Any:
     """
     with _use_our_server():
         spawn.get_preparation_data("fork server")  # raises if this is a worker that is still importing the main script
-    preloaded = _preloaded(modules) if is_linux() else []
+    preloaded = _choose_preloads(modules) if is_linux() else []
     take_early_server(SERVER, preloaded)
     SERVER.set_forkserver_preload(
         ["twinclock_imports.own_process", "hardware.real.workers.fork_server_preload", *preloaded]
@@ -132,7 +132,7 @@ def explained() -> Iterator[None]:
         ) from error
 
 
-def _preloaded(modules: Sequence[str]) -> list[str]:
+def _choose_preloads(modules: Sequence[str]) -> list[str]:
     """Return the modules to preload: the safe ones, and the safe direct imports of the rest and of the main script."""
     unsafe = [name for name in ("__main__", *modules) if not _is_safe(name) and name in sys.modules]
     global_values = [value for name in unsafe for value in vars(sys.modules[name]).values()]

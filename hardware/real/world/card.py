@@ -62,7 +62,7 @@ def own_card(world: World) -> Card:
     device: int | None = world.local_rank
     if world.local_rank >= len(devices):  # if the launcher shows each rank only one device, it is number 0 for all
         device = 0 if len(devices) == 1 else None
-    interface_address = _address_of(os.environ.get("GLOO_SOCKET_IFNAME"))
+    interface_address = _read_interface_address(os.environ.get("GLOO_SOCKET_IFNAME"))
     return Card(
         host=platform.node(),
         pid=os.getpid(),
@@ -92,7 +92,7 @@ def address_towards(host: str) -> str:
         raise UserError(f"MASTER_ADDR={host} is no host that this one can reach ({error.strerror})") from error
 
 
-def _address_of(interface: str | None) -> str | None:
+def _read_interface_address(interface: str | None) -> str | None:
     """Return the address of the network interface that the user has chosen for gloo, or of the first of several."""
     if not interface:
         return None

@@ -65,10 +65,10 @@ class Job:
         return cls(
             crew=crew,
             names=names,
-            settings=_settings({name: getattr(program, name) for name in COMPONENTS}),
+            settings=_flatten_settings({name: getattr(program, name) for name in COMPONENTS}),
             num_samples=program.problem.num_samples,
             rest=encode({name: getattr(program, name) for name in SENT}),
-            dry_runs=list(_dry_runs(program.problem)),
+            dry_runs=list(_encode_dry_runs(program.problem)),
             path=list(map(os.path.abspath, sys.path)),
             clocks=clocks,
             saves=program.attempt.folder is not None,
@@ -102,7 +102,7 @@ class Job:
         Raises:
             UserError: naming the first setting that differs from rank 0's.
         """
-        settings = _settings(components)
+        settings = _flatten_settings(components)
         for key in (key for key in settings | self.settings if settings.get(key) != self.settings.get(key)):
             values = [side.get(key, "none") for side in (settings, self.settings)]
             if any(value.startswith(HIDDEN) for value in values):
@@ -138,7 +138,7 @@ def _flatten_value(value: Any, key: str) -> dict[str, str]:
     return {key: repr(value) if isinstance(value, int | float | Enum | None) else type(value).__qualname__}
 
 
-def _settings(components: Mapping[str, Any]) -> dict[str, str]:
+def _flatten_settings(components: Mapping[str, Any]) -> dict[str, str]:
     settings: dict[str, str] = {}
     for name in COMPONENTS:
         settings |= _flatten_value(components[name], name)
@@ -148,7 +148,7 @@ def _settings(components: Mapping[str, Any]) -> dict[str, str]:
     return settings | _flatten_value(weights_file, "weights.load")
 
 
-def _dry_runs(problem: Problem) -> Iterator[bytes]:
+def _encode_dry_runs(problem: Problem) -> Iterator[bytes]:
     findings = problem.findings()
     dry_runs = findings.pop("_dry_runs", {})
     for entry in [*findings.items(), *dry_runs.items()]:

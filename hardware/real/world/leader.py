@@ -114,7 +114,7 @@ class _Leader:
                 thread.join(wait_s)
                 self._monitor(processed(self._counters))
                 wait_s = self._pauses.look()
-                self._watch()
+                self._watch_heartbeats()
             self._wait_for_reports()
         except KeyboardInterrupt as interrupt:
             # torchrun also sends an interrupt after a rank's death; the death then takes precedence
@@ -138,7 +138,7 @@ class _Leader:
     def _has_failed(self) -> bool:
         return self._store.add("failures", 0) > 0
 
-    def _watch(self) -> None:
+    def _watch_heartbeats(self) -> None:
         """Fail the run if a rank's heartbeat has stopped; unless a launcher ends the world, nothing else notices."""
         now_s = time.monotonic()
         if now_s < self._watched_s + BEAT_S:
@@ -162,7 +162,7 @@ class _Leader:
 
     def _build_execution(self) -> Execution:
         """Return the result of the run. After a failure it has the earliest error, and the last measures of ranks."""
-        messages = [self._line.sent, *(self._messages(rank) for rank in range(1, self._num_ranks))]
+        messages = [self._line.sent, *(self._read_messages(rank) for rank in range(1, self._num_ranks))]
         observations: list[Observation] = []
         for snapshots, sent in zip(self._observations, messages, strict=True):
             observations += _correct_times(snapshots, sent)
@@ -182,7 +182,7 @@ class _Leader:
         execution.facts |= self._line.clock.facts()
         return execution
 
-    def _messages(self, rank: int) -> list:
+    def _read_messages(self, rank: int) -> list:
         """Return the messages that have arrived from a rank so far."""
         try:
             keys = (f"said {rank}/{number}" for number in range(self._store.add(f"claimed {rank}", 0)))

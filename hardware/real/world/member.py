@@ -183,14 +183,14 @@ def work(job: Job, rank: int, line: StoreLine, store: WorldStore, own: Callable[
         own: returns this rank's program for the job.
     """
     try:
-        with line.clock.answering():
-            _work(job, own(job), rank, line, store)
+        with line.clock.answer_in_background():
+            _run_rank(job, own(job), rank, line, store)
     except BaseException as error:
         with suppress(dist.DistError):  # without a store there is no rank 0 to report to
             say_failed(line, as_failure(job.names[rank], error))
 
 
-def _work(job: Job, program: Program, rank: int, line: StoreLine, store: WorldStore) -> None:
+def _run_rank(job: Job, program: Program, rank: int, line: StoreLine, store: WorldStore) -> None:
     hook = sys.excepthook
     crew = job.crew
     pin(crew.cpus[rank])  # pins only this thread

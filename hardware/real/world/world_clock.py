@@ -90,7 +90,7 @@ class WorldClock:
         return self.of_rank_0(own_s)
 
     @contextmanager
-    def answering(self) -> Iterator[None]:
+    def answer_in_background(self) -> Iterator[None]:
         """Let a thread of rank 0 answer `convert_midway` until the context ends."""
         if self._rank or not self._askers:
             yield

@@ -153,17 +153,21 @@ class Channel:
         if len(self.ranks) > 1:
             fabric.count_sent(global_rank, size_bytes, self._group)
 
-        # The last rank to call computes the values for all.
         if len(collective.calls) == len(self._simulated):
             del self._collectives[number]
-            exchange.has_values = not any(rank_call.is_fake for rank_call in collective.calls.values())
-            if exchange.has_values:
-                self._combine(collective, combine)
-            if collective.sent_bytes is not None:
-                for sender in sorted(collective.calls):
-                    collective.sent_bytes.append([nbytes(tensor) for tensor in collective.calls[sender].inputs])
-            exchange.moved(engine.env.now)
+            self._complete(collective, combine)
         return part
+
+    def _complete(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
+        """Compute the values for all ranks, and tell the exchange. The last rank to call a collective does this."""
+        exchange = collective.exchange
+        exchange.has_values = not any(call.is_fake for call in collective.calls.values())
+        if exchange.has_values:
+            self._combine(collective, combine)
+        if collective.sent_bytes is not None:
+            for sender in sorted(collective.calls):
+                collective.sent_bytes.append([nbytes(tensor) for tensor in collective.calls[sender].inputs])
+        exchange.moved(self._fabric.engine.env.now)
 
     def _combine(self, collective: Collective, combine: Callable[[Sequence[Call]], None]) -> None:
         """Compute the results of a collective into the tensors of all ranks, at no cost in virtual time."""

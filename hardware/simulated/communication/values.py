@@ -75,11 +75,11 @@ class Call:
 
 def described(tensor: torch.Tensor) -> str:
     """Return a tensor's dtype and shape, such as "float32[2, 3]"."""
-    return f"{_name(tensor.dtype)}{list(tensor.shape)}"
+    return f"{_name_dtype(tensor.dtype)}{list(tensor.shape)}"
 
 
 @cache
-def _name(dtype: torch.dtype) -> str:
+def _name_dtype(dtype: torch.dtype) -> str:
     return str(dtype).removeprefix("torch.")
 
 

@@ -283,7 +283,7 @@ class Roofline(Compute):
         moved = nbytes(stored) + (sum(map(distinct_bytes, loaded.values())) if self.streams else nbytes(loaded))
         if name in PICK:
             moved += min(nbytes(stored), nbytes(tensors(inputs[:1])))
-        move_s = moved / self._bytes_per_s(moved)
+        move_s = moved / self._choose_bandwidth(moved)
         product = counted(operator)
         extra_s = self.kernel_latency_s + moved * self.operator_byte_s.get(name, 0.0)
         if self.operator_row_s and (row_s := self.operator_row_s.get(rows.kind(operator))):
@@ -322,14 +322,14 @@ class Roofline(Compute):
             return self.kernels.attention_s(attention, flops_per_s, self.gpu.num_multiprocessors)
         return attention.flops / (flops_per_s * (self.attention_efficiency or 1.0))
 
-    def _bytes_per_s(self, moved: float) -> float:
+    def _choose_bandwidth(self, moved: float) -> float:
         """Return the bandwidth of an operator that moves this many bytes."""
         fits = [size for size in self.cached_bytes_per_s if moved <= size]
         return self.cached_bytes_per_s[min(fits)] if fits else self.memory_bytes_per_s
 
     def reached(self, dtype: torch.dtype, product: Any) -> float:
         """Return the flops per second in a dtype, for a kind of matmul or, with None, for other operators."""
-        name = _name(dtype) if product is None else self.precision_of(_name(dtype), product)
+        name = _name_dtype(dtype) if product is None else self.precision_of(_name_dtype(dtype), product)
         if name == "float8" and name not in self.flops_per_s and not self.streams:
             name = "float32"  # in which a CPU emulates it
         if name == "bfloat16" and name not in self.flops_per_s and self.matmul_precision == "float16":
@@ -345,7 +345,7 @@ class Roofline(Compute):
 
 
 @cache
-def _name(dtype: torch.dtype) -> str:
+def _name_dtype(dtype: torch.dtype) -> str:
     """Return the key of a dtype in `flops_per_s`; all kinds of float8 have the same one."""
     return str(dtype).removeprefix("torch.").partition("_")[0]
 

@@ -80,7 +80,7 @@ class GpuMeter(Meter):
 
     @override
     def prepared(self) -> AbstractContextManager[None]:
-        return REPLACEMENTS.charged_to(self)
+        return REPLACEMENTS.charge_to(self)
 
     @property
     @override

@@ -90,7 +90,7 @@ class Account:
         if begin_s < end_s and len(self.waits) < self.events_kept:
             self.waits.append(Waited(name, begin_s, end_s))
 
-    def on_run_clock(self, intervals: "Intervals", end_s: float = inf) -> np.ndarray:
+    def clip_to_run(self, intervals: "Intervals", end_s: float = inf) -> np.ndarray:
         """Return the parts of intervals between `origin_s` and `end_s`, counted from `origin_s`."""
         bounds = intervals.until(end_s)
         if not self.origin_s:
@@ -107,14 +107,14 @@ class Account:
         >>> account.split(10.0)
         Split(compute_s=4.0, exposed_s=2.0, issuing_s=0.0, idle_s=4.0, hidden_s=1.0)
         """
-        computing = np.concatenate([self.on_run_clock(stream, finish_s) for stream in self.streams])
-        communicating = self.on_run_clock(self.communicating, finish_s)
+        computing = np.concatenate([self.clip_to_run(stream, finish_s) for stream in self.streams])
+        communicating = self.clip_to_run(self.communicating, finish_s)
         compute_s = _covered_s(computing)
         communicate_s = _covered_s(communicating)
         busy_s = _covered_s(np.concatenate([computing, communicating]))
         # Issuing counts only while the device does not compute, communicate or wait for something else.
-        occupied = np.concatenate([computing, communicating, self.on_run_clock(self.waiting, finish_s)])
-        issuing = self.on_run_clock(self.issuing, finish_s)
+        occupied = np.concatenate([computing, communicating, self.clip_to_run(self.waiting, finish_s)])
+        issuing = self.clip_to_run(self.issuing, finish_s)
         issuing_s = _covered_s(np.concatenate([occupied, issuing])) - _covered_s(occupied)
         hidden_s = compute_s + communicate_s - busy_s
         idle_s = finish_s - self.origin_s - busy_s - issuing_s

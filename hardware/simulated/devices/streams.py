@@ -150,14 +150,14 @@ class Stream(StreamCalls):
             elif task.happened:
                 # A mark passes on the last exchange that its stream has waited for. Other signals count by their time.
                 self.behind_s = max(self.behind_s, task.behind_s if isinstance(task, Mark) else task.at_s)
-                self._make_up()
-                self._waited(max(self.end_s, issued_s), task.at_s)
+                self._add_lost_time()
+                self._record_wait(max(self.end_s, issued_s), task.at_s)
             else:
                 task.then(self._advance)
                 return
             self._tasks.popleft()
 
-    def _make_up(self) -> None:
+    def _add_lost_time(self) -> None:
         """Add the compute time that this stream has lost to concurrent collectives that have now ended."""
         collectives = self.device.collectives
         share = self.device.share
@@ -172,7 +172,7 @@ class Stream(StreamCalls):
                 self.computing.add(self.end_s, self.end_s + lost_s)
                 self.end_s += lost_s
 
-    def _waited(self, begin_s: float, end_s: float) -> None:
+    def _record_wait(self, begin_s: float, end_s: float) -> None:
         self.end_s = max(self.end_s, end_s)
         if self._waiting is not None and begin_s < end_s:
             self._waiting.add(begin_s, end_s)

@@ -36,7 +36,7 @@ def _build_timeline(name: str, account: Account) -> WorkerTimeline:
     origin_s = account.origin_s
     # A device that failed never reached some steps.
     steps_s = [step.at_s - origin_s for step in account.steps if step.at_s < inf]
-    computing_s = [account.on_run_clock(stream) for stream in account.streams]
+    computing_s = [account.clip_to_run(stream) for stream in account.streams]
     exchanges = [
         exchange._replace(
             came_s=exchange.came_s - origin_s, begin_s=exchange.begin_s - origin_s, end_s=exchange.end_s - origin_s

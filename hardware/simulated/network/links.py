@@ -135,7 +135,7 @@ class Links:
             ended: called with ranks of the plan, shape (some,), at the virtual time at which all that they send and
                 receive has arrived; every rank is passed once.
         """
-        self.begin(self._program(plan, devices), ended)
+        self.begin(self._get_program(plan, devices), ended)
 
     def begin(self, made: Program, ended: Ended) -> None:
         """Begin the program `made` now; see `carry`."""
@@ -185,7 +185,7 @@ class Links:
         has_transfers = links["head"] >= 0
         return [self._wires.names[link] for link in np.flatnonzero((links["capacity"] <= 0.0) & has_transfers)]
 
-    def _program(self, plan: Plan, devices: np.ndarray) -> Program:
+    def _get_program(self, plan: Plan, devices: np.ndarray) -> Program:
         """Return the program of a plan on these devices, from the cache if possible."""
         key = plan, devices.tobytes()
         if key not in self._programs:
@@ -228,7 +228,7 @@ class Links:
         if self._alone is not None:
             alone, self._alone = self._alone, None
             self._start_job(alone.made, alone.ended, alone.begin_s)
-            self._run(self._env.now)
+            self._run_solver(self._env.now)
 
     def _finish_alone(self, alone: _Alone) -> None:
         """End a program that has stayed alone, and count its traffic, which the solver has not seen."""
@@ -261,7 +261,7 @@ class Links:
 
         # Solve up to now, unless the solver has run ahead and has found the ranks already.
         if not self._over:
-            self._run(max(self._env.now, self._due_s))
+            self._run_solver(max(self._env.now, self._due_s))
         self._call_ended()
         if turn != self._turn:
             return  # a callback has scheduled a newer wake-up, by beginning another plan for example
@@ -269,7 +269,7 @@ class Links:
         # Run ahead until just before the engine's next event, at which another plan could begin.
         horizon_s = self._engine.next_s()
         if horizon_s > self._env.now:
-            self._run(np.nextafter(horizon_s, 0.0))
+            self._run_solver(np.nextafter(horizon_s, 0.0))
         # If ranks have ended on the way, the solver has stopped at their end, which SimPy's clock has yet to reach.
         self._wake_at(self._state.clock[_NOW if self._over else _NEXT_EVENT])
 
@@ -278,7 +278,7 @@ class Links:
         for ended, ranks in finished:
             ended(ranks)
 
-    def _run(self, until_s: float) -> None:
+    def _run_solver(self, until_s: float) -> None:
         """Solve until a rank has ended or the next event is later than `until_s`."""
         while not self._over:
             status = solver.run(self._state, until_s)

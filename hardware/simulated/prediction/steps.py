@@ -99,7 +99,7 @@ class Predicted:
 
     def metrics(self, program: Program) -> dict[str, Any]:
         """Return the predictions, by key of docs/reference/metrics.md."""
-        metrics = {"predicted/simulated_ranks": len(self.steps) + len(self.servers)} | self._memory()
+        metrics = {"predicted/simulated_ranks": len(self.steps) + len(self.servers)} | self._report_memory()
         try:
             windows, times = self._time_rounds(program) if program.preflight.rounds else self._time_steps(program)
         except Unknown as reason:
@@ -190,7 +190,7 @@ class Predicted:
             rates["predicted/mfu"] = problem.flops_per_sample * samples_per_s / fmean(peaks)
         return rates
 
-    def _memory(self) -> dict[str, Any]:
+    def _report_memory(self) -> dict[str, Any]:
         """Return the peaks, and the memory of the fullest worker by kind, if its algorithm has declared its passes."""
         memory = self.steps[self._fullest].device.memory
         capacity_bytes = self.device_of(self._fullest).memory_bytes

@@ -328,7 +328,7 @@ class CacheLines:
             self.native = self.native._replace(wide=np.pad(self.native.wide, ((0, count), (0, 0))))
         if first + count > self._capacity:
             if not len(self.native.set_of):
-                self._limit(first)
+                self._limit_caches(first)
             sets = sets_of(count, self.native.cached.shape[1], memory.line_bytes, first)
             self.native = self.native._replace(set_of=np.concatenate([self.native.set_of, sets]))
         return first
@@ -361,7 +361,7 @@ class CacheLines:
         miss_s = memory.shared_cache_s
         return float(np.maximum(miss_s * (misses > 0), misses * miss_s / memory.outstanding_misses).sum())
 
-    def _limit(self, count: int) -> None:
+    def _limit_caches(self, count: int) -> None:
         """Switch to caches of finite size. Until now each core kept all that it read of `count` lines."""
         memory = self._memory
         num_cores = len(self.native.cached)

@@ -28,7 +28,7 @@ from hardware.simulated.shared_memory.memory_locks import has_begun, has_ended, 
 from hardware.simulated.shared_memory.memory_records import BEGIN, NOBODY, READ, STORE, WRITE
 from harness.kernels.access import ATOMIC, PER_COORDINATE
 from harness.kernels.functions import prefetch_sample, read, write
-from harness.kernels.native import INLINE, as_pointer, borrowed, inlined
+from harness.kernels.native import INLINE, borrowed, cast_to_pointer, inlined
 from harness.kernels.numbers import Hot, Step
 
 ATOMICS = 8  # coordinates that an update adds to between two events, since atomic operations follow each other
@@ -45,7 +45,7 @@ def _compile_view_weights(worker, example):
 
 
 def _view_plain_weights(worker, example):
-    address: Any = as_pointer(worker.weights)
+    address: Any = cast_to_pointer(worker.weights)
     return carray(address, (worker.num_weights,), example.dtype)
 
 
@@ -60,14 +60,14 @@ def _select_shared(example: Any, row: Any, slots: Any, block: Any, buffer: Any) 
 
 @overload(_select_shared, jit_options=INLINE)
 def _compile_select_shared(example, row, slots, block, buffer):
-    return _cold if isinstance(example, types.NamedTuple) else _select_all
+    return _select_cold if isinstance(example, types.NamedTuple) else _select_all
 
 
 def _select_all(example, row, slots, block, buffer):
     return row
 
 
-def _cold(example, row, slots, block, buffer):
+def _select_cold(example, row, slots, block, buffer):
     count = 0
     for j in row:
         buffer[count] = j
@@ -85,7 +85,7 @@ def _find_earliest(workers):
 
 
 @inlined
-def _crowding(workers, worker, costs):
+def _get_crowding(workers, worker, costs):
     """Return the factor by which a worker computes longer while its sibling uses the core, too."""
     if worker.sibling == NOBODY or workers[worker.sibling].since_s < np.inf:
         return 1.0
@@ -110,7 +110,7 @@ def _add_s(worker, lines, touched, atomic, costs):
 def _read_sample(workers, worker, samples, row, touched, lines, kernel, weights, step, ledger, costs):
     """Compute the slope of a worker's sample from the present weights, and pay for the row, the lines and computing."""
     stall_s = read_lines_s(lines, worker.first_line, worker.core, touched, len(row), costs, worker.next_s)
-    crowding = _crowding(workers, worker, costs)
+    crowding = _get_crowding(workers, worker, costs)
     row_s = crowding * (worker.row_s + worker.row_nonzero_s * len(row))
     worker.slope = read(kernel, weights, samples[worker.position], step)
     worker.seen = ledger.versions[worker.model]
@@ -187,7 +187,7 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
             continue
         values = loaded.values[rank]
         additions = loaded.additions[rank]
-        weights = carray(as_pointer(worker.weights), (worker.num_weights,), loaded.values.dtype)
+        weights = carray(cast_to_pointer(worker.weights), (worker.num_weights,), loaded.values.dtype)
         if worker.event == WRITE and not _begin_write(
             worker, row, touched, lines, values, additions, weights, locks, ledger, costs
         ):

@@ -155,7 +155,7 @@ class SharedModels:
         engine.sync()
         if len(samples) == 0:
             return
-        with self._turn(rank):
+        with self._take_turn(rank):
             self._prepare_kernel(kernel, model, access)
             self._begin_chunk(rank, model, samples, learning_rate, salt)
             self._ends[rank] = Signal()
@@ -167,7 +167,7 @@ class SharedModels:
                 raise
 
     @contextmanager
-    def _turn(self, rank: int) -> Iterator[None]:
+    def _take_turn(self, rank: int) -> Iterator[None]:
         """Let ranks that share a core run their chunks in turn, so that staleness depends on the number of cores."""
         place = rank % self._memory.places
         done = Signal()
@@ -323,7 +323,7 @@ class SharedModels:
         worker["next_s"] = self._engine.env.now
         worker["learning_rate"] = learning_rate
         crowding = self._memory.crowding(rank, len(self._workers))  # the loop applies this factor update by update
-        crowding *= self._memory.ranks_at(rank, len(self._workers))  # `_turn` applies this factor
+        crowding *= self._memory.ranks_at(rank, len(self._workers))  # `_take_turn` applies this factor
         worker["pace"] = self._paces[rank].factor(self._engine.env.now) / crowding
         worker["weights"] = cold.data_ptr()
         worker["num_weights"] = cold.numel()

@@ -119,7 +119,7 @@ class Recorder(Follower):
         self._ranks = {place.rank: _Rank(place, fabric.sent_bytes) for place in simulation.places}
         # the groups used inside (True) and outside (False) of marked work
         self._groups: dict[bool, set[tuple[int, ...]]] = {False: set(), True: set()}
-        fabric.sizing = self._note
+        fabric.sizing = self._note_call
 
     @override
     def of_rank(self, place: SimulatedPlace) -> AbstractContextManager[object]:
@@ -131,7 +131,7 @@ class Recorder(Follower):
 
         return watched_by(None if self._is_one_replica else watcher)
 
-    def _note(self, kind: str, ranks: Sequence[int], size: Size) -> None:
+    def _note_call(self, kind: str, ranks: Sequence[int], size: Size) -> None:
         activity = self._machine.engine.current
         rank = self._ranks[activity.rank]
         is_inner = rank.is_working and activity.beside is None

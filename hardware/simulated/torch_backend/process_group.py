@@ -110,13 +110,13 @@ class SimulatedGroup(NamedGroup):
 
     def broadcast(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Copy the root's tensors to every rank."""
-        root = self._root("broadcast", opts)
+        root = self._read_root("broadcast", opts)
         call = Call(f"broadcast(root {root})", tensors, tensors, tensors, gives=self._my_rank == root)
         return self._meet(call, partial(values.broadcast, root=root), "broadcast", _count_bytes(tensors), root)
 
     def reduce(self, tensors: list[Tensor], opts: Any) -> dist.Work:
         """Reduce tensors into those of the root."""
-        root = self._root("reduce", opts)
+        root = self._read_root("reduce", opts)
         by, factor = self._read_reduction(opts.reduceOp, tensors)
         gives = self._my_rank != root
         call = Call(f"reduce({by.name}, root {root})", tensors, tensors, tensors, gives, factor)
@@ -195,7 +195,7 @@ class SimulatedGroup(NamedGroup):
 
     def gather(self, outputs: list[list[Tensor]], inputs: list[Tensor], opts: Any) -> dist.Work:
         """Give the root the tensors of all ranks."""
-        root = self._root("gather", opts)
+        root = self._read_root("gather", opts)
         if self._my_rank == root:
             arguments.check_list("gather", "its list", outputs[0], self._num_ranks)
             arguments.check_shapes("gather", outputs[0], inputs[0])
@@ -210,7 +210,7 @@ class SimulatedGroup(NamedGroup):
 
     def scatter(self, outputs: list[Tensor], inputs: list[list[Tensor]], opts: Any) -> dist.Work:
         """Give rank i the root's i-th tensor."""
-        root = self._root("scatter", opts)
+        root = self._read_root("scatter", opts)
         if self._my_rank == root:
             arguments.check_list("scatter", "its list", inputs[0], self._num_ranks)
             arguments.check_shapes("scatter", inputs[0], outputs[0])
@@ -237,7 +237,9 @@ class SimulatedGroup(NamedGroup):
             parts = self._split_evenly(input)
             call = Call("all_to_all", parts, parts, self._split_evenly(output))
             return self._meet(call, values.all_to_all, "all_to_all", _count_bytes(parts))
-        return self._all_to_all("all_to_all_single", self._rows(output, output_sizes), self._rows(input, input_sizes))
+        return self._all_to_all(
+            "all_to_all_single", self._split_rows(output, output_sizes), self._split_rows(input, input_sizes)
+        )
 
     def permute(self, output: Tensor, input: Tensor, targets: tuple[int, ...]) -> dist.Work:
         """Give rank `targets[i]` the tensor of rank i; see harness/core/declarations/permutations.py."""
@@ -362,7 +364,7 @@ class SimulatedGroup(NamedGroup):
         backend = str(dist.get_backend(self))
         return backend if backend in ("gloo", "nccl") else self._channel.library
 
-    def _root(self, operation: str, opts: Any) -> int:
+    def _read_root(self, operation: str, opts: Any) -> int:
         arguments.check_root(operation, opts.rootRank, self._num_ranks)
         return opts.rootRank
 
@@ -380,7 +382,7 @@ class SimulatedGroup(NamedGroup):
             return [tensor]  # its parts have no values either
         return list(tensor.detach().view(-1).chunk(self._num_ranks))
 
-    def _rows(self, tensor: Tensor, sizes: list[int]) -> list[Tensor]:
+    def _split_rows(self, tensor: Tensor, sizes: list[int]) -> list[Tensor]:
         """Return a view of the tensor for each rank, with `sizes` rows, or with equally many if `sizes` is empty."""
         equal_sizes = [len(tensor) // self._num_ranks] * self._num_ranks
         return list(tensor.detach().split(sizes or equal_sizes))

@@ -81,7 +81,7 @@ class SimulatedStore(dist.Store):
     def set(self, key: str, value: str | bytes) -> None:
         """Write a value."""
         self._engine.sync()
-        self._values[key] = _bytes(value)
+        self._values[key] = _to_bytes(value)
         self._announce(key)
 
     def _announce(self, key: str) -> None:
@@ -132,14 +132,14 @@ class SimulatedStore(dist.Store):
     def append(self, key: str, value: str | bytes) -> None:
         """Append to a value, empty at first."""
         self._engine.sync()
-        self.set(key, self._values.get(key, b"") + _bytes(value))
+        self.set(key, self._values.get(key, b"") + _to_bytes(value))
 
     def compare_set(self, key: str, expected: str | bytes, desired: str | bytes) -> bytes:
         """Write `desired` if the value is `expected`, an absent one counting as empty; return the value afterwards."""
         self._engine.sync()
-        if self._values.get(key, b"") == _bytes(expected):
+        if self._values.get(key, b"") == _to_bytes(expected):
             self.set(key, desired)
-        return self._values.get(key, _bytes(expected))
+        return self._values.get(key, _to_bytes(expected))
 
     def multi_get(self, keys: Sequence[str]) -> list[bytes]:
         """Return several values, after waiting until they exist."""
@@ -153,7 +153,7 @@ class SimulatedStore(dist.Store):
     def queue_push(self, key: str, value: str | bytes) -> None:
         """Append a value to a queue."""
         self._engine.sync()
-        self._queues.setdefault(key, deque()).append(_bytes(value))
+        self._queues.setdefault(key, deque()).append(_to_bytes(value))
         self._announce(key)
 
     def queue_pop(self, key: str, block: bool = True) -> bytes:
@@ -202,5 +202,5 @@ class SimulatedStore(dist.Store):
     deleteKey, getNumKeys = delete_key, num_keys  # the names by which a PrefixStore calls them
 
 
-def _bytes(value: str | bytes) -> bytes:
+def _to_bytes(value: str | bytes) -> bytes:
     return value.encode() if isinstance(value, str) else bytes(value)

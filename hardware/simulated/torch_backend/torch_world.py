@@ -21,7 +21,7 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-import torch.distributed.nn.functional  # before there is a group, which would become the default of its arguments
+import torch.distributed.nn.functional  # noqa: F401 - imported later, it would keep a group as its default
 from torch.distributed import distributed_c10d as c10d
 
 from hardware.simulated.costs import phases
@@ -132,7 +132,7 @@ def isolated(seed: int, fake: bool = False) -> Iterator[None]:
             futures.simulated(_get_futures),
             _disable_monitors(),
             _adapt_to_fakes() if fake else nullcontext(),
-            device_memory.resizes_seen(_memory) if fake else nullcontext(),
+            device_memory.resizes_seen(_get_memory) if fake else nullcontext(),
         ):
             torch.manual_seed(seed)
             yield
@@ -164,7 +164,7 @@ def _get_device() -> Any:
     return _thread.world.device if hasattr(_thread, "world") else None
 
 
-def _memory() -> Any:
+def _get_memory() -> Any:
     """Return the memory of the calling thread's rank; None outside the simulation."""
     return _thread.world.device.memory if hasattr(_thread, "world") else None
 

@@ -22,7 +22,7 @@ def main(arguments: Sequence[str]) -> int:
         if "hardware=gpus" in options.settings:
             return _check_gpus(options.settings, options.suite, options.timeout)
         hide_devices()
-        _run(SUITES[options.suite].changed(options.settings), time.monotonic())
+        _run_suite(SUITES[options.suite].changed(options.settings), time.monotonic())
     except MISTAKES as error:
         raise UserError(sentence(error)) from error
     return 0
@@ -36,7 +36,7 @@ def _check_gpus(settings: Sequence[str], suite: str, timeout_s: float) -> int:
     return check_gpus(settings, timeout_s)
 
 
-def _run(suite: Suite, begin_s: float) -> None:
+def _run_suite(suite: Suite, begin_s: float) -> None:
     """Measure a suite, print its tables and errors, and store the errors of its predictions."""
     from harness.commands.fidelity import errors, measuring  # noqa: PLC0415 - imports torch, unlike --help
     from harness.compare.reading import runs  # noqa: PLC0415

@@ -30,7 +30,7 @@ from harness.records.manifest import RunInfo, manifest
 from harness.records.metrics import Row, Summary
 from harness.records.outcome import Outcome
 from harness.records.record import Record
-from harness.records.tracking import with_destination
+from harness.records.tracking import add_destination
 from harness.settings.folders import shown
 from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
@@ -103,7 +103,7 @@ def launch(
         summary |= info.stamp(info.tags[3:]) | {"time/wall_s": time.perf_counter() - began_s}
         if baseline is not None and last.failure is None:
             summary |= metrics.speedup(summary, baseline or summary, options.scaling)
-        outcome = _outcome(last, rows, summary, options)
+        outcome = _make_outcome(last, rows, summary, options)
         if record is not None:
             outcome.keep(record)
             RunIndex(setup.runs_dir).add(digest({"script run": info.id}), record)  # no other run can replace it
@@ -111,7 +111,7 @@ def launch(
         raise KeyboardInterrupt
     if isinstance(last.failure, OutputClosed):
         raise last.failure
-    info = replace(info, folder=directory if record else None, config=with_destination(info.config))
+    info = replace(info, folder=directory if record else None, config=add_destination(info.config))
     if record is not None:
         record.amend({"config": info.config})
     with setup.tracking.open(info) as tracker:  # only now: ranks are forked, and the script may use W&B itself
@@ -159,7 +159,7 @@ def _execute(setup: ScriptSetup) -> list[Attempt]:
         return [Attempt(failure=failure)]
 
 
-def _outcome(last: Attempt, rows: list[Row], summary: Summary, options: Options) -> Outcome:
+def _make_outcome(last: Attempt, rows: list[Row], summary: Summary, options: Options) -> Outcome:
     """Return what is recorded of a run. A closed output, as behind `| head`, counts as an interrupt."""
     failure = KeyboardInterrupt(str(last.failure)) if isinstance(last.failure, OutputClosed) else last.failure
     timeline = None if options.timeline == "" else last.timeline

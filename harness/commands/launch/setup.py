@@ -30,7 +30,7 @@ from harness.errors import UserError, require
 from harness.records.canonical import digest
 from harness.records.manifest import RunInfo, new_run_id, run_name
 from harness.records.tracking import Tracking
-from harness.records.tracking.users_tracker import as_tracking
+from harness.records.tracking.users_tracker import wrap_tracker
 from harness.settings.build import build
 from harness.settings.composing import composed
 from harness.settings.from_environment import recorded_config, settings_from_environment, with_types
@@ -76,7 +76,7 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
         config.tracking.id = None  # WANDB_RUN_ID names the script's own run
     options = _apply_layout(config.hardware, options)
     hardware = build(config.hardware, "hardware")
-    tracking = as_tracking(build(config.tracking, "tracking"))
+    tracking = wrap_tracker(build(config.tracking, "tracking"))
     _check_options(options, hardware.workers_offered)
     if hardware.known_settings.tf32 is not None or hardware.known_settings.cudnn_benchmark:
         fix = "set torch.backends.cuda.matmul.allow_tf32 and torch.backends.cudnn.benchmark in the script"

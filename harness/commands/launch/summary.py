@@ -33,7 +33,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
         ("spawns", _describe_spawns(summary)),
         ("time", time_fractions(summary)),
         ("sent", _describe_traffic(summary)),
-        ("memory", _memory(summary)),
+        ("memory", _describe_memory(summary)),
         ("losses", ", ".join(f"{key} {summary[key]:.4g}" for key in ("train/loss", "eval/loss") if key in summary)),
     ]
     for restart in summary.get("run/restarts", ()):
@@ -41,7 +41,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
     for death in summary.get("run/deaths", ()):
         lines.append(("died", f"rank {death['rank']} at {seconds(death['time_s'], summary)}"))
     lines += [("no value", line) for line in _describe_reads(summary)]
-    lines += [("speedup", _speedup(summary)), *label_caveats(summary)]
+    lines += [("speedup", _describe_speedup(summary)), *label_caveats(summary)]
     lines += [("timeline", timeline), ("files", files), (tracker, tracking)]
     show_lines(console, summary["run/name"], lines)
 
@@ -89,7 +89,7 @@ def _describe_spawns(summary: Summary) -> str:
 
 def _describe_traffic(summary: Summary) -> str:
     sizes = {"a step": "comm/bytes_per_update", "in all": "comm/bytes_total"}
-    sent = ", ".join(f"{_bytes(summary[key])} {words}" for words, key in sizes.items() if key in summary)
+    sent = ", ".join(f"{_format_bytes(summary[key])} {words}" for words, key in sizes.items() if key in summary)
     if sent and "sim/busiest_link" in summary:
         sent += (
             f"; busiest link {summary['sim/busiest_link']}, in use {summary['sim/busiest_link_frac']:.0%} of the time"
@@ -97,11 +97,11 @@ def _describe_traffic(summary: Summary) -> str:
     return sent
 
 
-def _bytes(count: float) -> str:
+def _format_bytes(count: float) -> str:
     return format_quantity(count, BYTE_UNITS)
 
 
-def _memory(summary: Summary) -> str:
+def _describe_memory(summary: Summary) -> str:
     for key, words in (("device", "of tensors on a GPU"), ("worker", "in the process of a rank")):
         if peak_bytes := summary.get(f"mem/{key}_peak_bytes_max"):
             return f"at most {peak_bytes / 2**30:.4g} GiB {words}"
@@ -117,7 +117,7 @@ def _describe_reads(summary: Summary) -> Iterator[str]:
         yield f"{len(reads) - LISTED} more places: see predicted/reads in summary.json"
 
 
-def _speedup(summary: Summary) -> str:
+def _describe_speedup(summary: Summary) -> str:
     if summary.get("speedup/baseline_id", summary["run/id"]) == summary["run/id"]:
         return ""
     against = f"{written(summary['speedup/throughput'])}x throughput against {summary['speedup/baseline_name']}"

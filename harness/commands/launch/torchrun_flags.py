@@ -67,16 +67,18 @@ def agent_of(given: Namespace) -> Agent:
         if value := values[name]:
             flags.append(f"--{name}" if value is True else f"--{name}={value}")
     ignored = [f"--{name}" for name in OF_LOG_FILES if values[name] not in (None, "0")]
-    interval_s = _number("--monitor-interval", given.monitor_interval, defaults.monitor_interval_s)
+    interval_s = _parse_number("--monitor-interval", given.monitor_interval, defaults.monitor_interval_s)
     require(interval_s > 0, "--monitor-interval", "must be > 0", interval_s)
-    master_port = _number("--master-port", given.master_port, defaults.master_port)
+    master_port = _parse_number("--master-port", given.master_port, defaults.master_port)
     is_static = (given.rdzv_backend or "static") == "static" and not given.standalone
     endpoint = given.rdzv_endpoint if is_static else None  # a static rendezvous is at the master's address
     host, _, port = (endpoint or "").partition(":")
     return Agent(
-        max_restarts=int(_number("--max-restarts", given.max_restarts, defaults.max_restarts)),
+        max_restarts=int(_parse_number("--max-restarts", given.max_restarts, defaults.max_restarts)),
         monitor_interval_s=interval_s,
-        shutdown_timeout_s=_number("--shutdown-timeout", given.shutdown_timeout, int(defaults.shutdown_timeout_s)),
+        shutdown_timeout_s=_parse_number(
+            "--shutdown-timeout", given.shutdown_timeout, int(defaults.shutdown_timeout_s)
+        ),
         is_elastic=not is_static,
         role=given.role or defaults.role,
         run_id=given.rdzv_id or defaults.run_id,
@@ -88,7 +90,7 @@ def agent_of(given: Namespace) -> Agent:
     )
 
 
-def _number(flag: str, text: str | None, default: float) -> float:
+def _parse_number(flag: str, text: str | None, default: float) -> float:
     """Return a value of the type of its default."""
     try:
         value = default if text is None else type(default)(text)

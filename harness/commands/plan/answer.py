@@ -32,7 +32,7 @@ def title(question: Question) -> str:
     weights = list(shapes_of(setup.problem).parameters())
     total = sum(weight.numel() for weight in weights)
     trainable = sum(weight.numel() for weight in weights if weight.requires_grad)
-    size = f"{_short(total)} parameters" + (f", {_short(trainable)} trainable" if trainable < total else "")
+    size = f"{_abbreviate(total)} parameters" + (f", {_abbreviate(trainable)} trainable" if trainable < total else "")
     first_ranks = [0, *sorted(hardware.compute_from_rank), question.gpus]
     names = [getattr(device.gpu, "name", "GPU") for device in hardware.devices]
     kinds = zip(names, first_ranks, first_ranks[1:], strict=False)
@@ -141,9 +141,8 @@ class Answer:
     def _describe_ranking(self) -> list[str]:
         first = self.found.fitting[0]
         fastest = self._fastest
-        sentences = [
-            f"Times are virtual. Memory is the peak of the fullest GPU, which has {self._limit(first)} for tensors."
-        ]
+        limit = self._format_limit(first)
+        sentences = [f"Times are virtual. Memory is the peak of the fullest GPU, which has {limit} for tensors."]
         if not fastest.error_frac:
             ties = f" Layouts within {fastest.tie_frac:.0%} count as a tie (=)." if self._ties > 1 else ""
             sentences.append(f"The error of such predictions is not known.{ties}")
@@ -199,7 +198,9 @@ class Answer:
     def _describe_shortage(self) -> list[str]:
         nearest = self.found.nearest
         needs = f"{nearest.memory_bytes / GIB:.1f} GiB, {nearest.missing_bytes / GIB:.3g} GiB more"
-        shortage = f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {self._limit(nearest)}."
+        shortage = (
+            f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {self._format_limit(nearest)}."
+        )
         if self.found.logits_bytes > nearest.missing_bytes:
             shortage += f" Its logits take about {self.found.logits_bytes / GIB:.3g} GiB{self._chunks}."
         if self.found.larger is None:
@@ -229,7 +230,7 @@ class Answer:
         return [*not_searched, f"Of {outcome.total:,} layouts, {'; '.join(counts)}.", *reasons]
 
     @staticmethod
-    def _limit(prediction: Prediction) -> str:
+    def _format_limit(prediction: Prediction) -> str:
         return f"{(prediction.memory_bytes - prediction.missing_bytes) / GIB:.1f} GiB"
 
 
@@ -248,7 +249,7 @@ def cells(entry: dict[str, Any], among: Sequence[dict[str, Any]] = ()) -> dict[s
     row["checkpointing"] = {"False": "none", "True": "full"}.get(str(entry["checkpointing"]), entry["checkpointing"])
     row["step, s"] = f"{entry['step_s']:.4g}"
     unit = "tokens" if entry["tokens_per_s"] else "samples"
-    row[f"{unit}/s"] = _short(entry[f"{unit}_per_s"])
+    row[f"{unit}/s"] = _abbreviate(entry[f"{unit}_per_s"])
     if entry["mfu"]:
         row["MFU"] = f"{entry['mfu']:.1%}"
     parts = " + ".join(f"{entry['memory_by_kind'][kind] / GIB:4.1f}" for kind in KINDS)
@@ -289,10 +290,10 @@ def _format_table(ranks: Sequence[str], entries: Sequence[dict[str, Any]]) -> li
     return ["  ".join(line).rstrip() for line in zip(*columns, strict=True)]
 
 
-def _short(number: float) -> str:
+def _abbreviate(number: float) -> str:
     """Return three digits and a letter.
 
-    >>> _short(8.03e9), _short(412_345), _short(12)
+    >>> _abbreviate(8.03e9), _abbreviate(412_345), _abbreviate(12)
     ('8.03B', '412k', '12')
     """
     letter, scale = choose_unit(number, {"B": 1e9, "M": 1e6, "k": 1e3, "": 1.0})

@@ -73,12 +73,12 @@ def _in_layers_s(model: Model, network: _Links, layout: Layout) -> float:
     if model.question.algorithm.expert_dispatch == "per_token":  # once to each host, and from there to each GPU
         hosts = math.ceil(layout.expert / per_host)
         near = min(layout.expert, per_host)
-        between_s = _reached(hosts, experts.chosen) * (hosts - 1) / hosts / outside
-        routing_s = 2 * (between_s + _reached(layout.expert, experts.chosen) * (near - 1) / near / inside)
+        between_s = _count_reached(hosts, experts.chosen) * (hosts - 1) / hosts / outside
+        routing_s = 2 * (between_s + _count_reached(layout.expert, experts.chosen) * (near - 1) / near / inside)
     return passes * (len(model.layers) * (summing_s + heads_s) + experts.layers * routing_s)
 
 
-def _reached(places: int, choices: int) -> float:
+def _count_reached(places: int, choices: int) -> float:
     """Return the expected number of places among some random choices."""
     return places * (1 - (1 - 1 / places) ** choices)
 

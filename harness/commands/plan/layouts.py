@@ -63,7 +63,7 @@ class Layout:
         algorithm = question.algorithm
         mesh = replace(algorithm.mesh, data=None, **self._degrees())
         schedule = Interleaved(self.stages) if self._interleaves(question) else algorithm.pipeline_schedule
-        algorithm = replace(algorithm, mesh=mesh, pipeline_schedule=schedule, **self._fields())
+        algorithm = replace(algorithm, mesh=mesh, pipeline_schedule=schedule, **self._get_algorithm_fields())
         budget = replace(setup.settings.budget, epochs=self._compute_epochs(question))
         return replace(setup, algorithm=algorithm, settings=replace(setup.settings, budget=budget))
 
@@ -76,7 +76,7 @@ class Layout:
                 degrees[axis] = size
         if mesh.data not in (None, self.data):
             degrees["data"] = self.data
-        values = {f"mesh.{axis}": size for axis, size in degrees.items()} | self._fields()
+        values = {f"mesh.{axis}": size for axis, size in degrees.items()} | self._get_algorithm_fields()
         changed = {key: value for key, value in values.items() if getattr(question.algorithm, key, None) != value}
         overrides = {f"algorithm.{key}": str(value).lower() for key, value in changed.items()}
         if self._interleaves(question):
@@ -91,7 +91,7 @@ class Layout:
     def _degrees(self) -> dict[str, int]:
         return {axis: getattr(self, axis) for axis in AXES if axis != "data"}
 
-    def _fields(self) -> dict[str, Any]:
+    def _get_algorithm_fields(self) -> dict[str, Any]:
         return {
             "batch_size": self.micro_batch * self.micro_batches,
             "micro_batches": self.micro_batches,

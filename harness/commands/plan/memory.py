@@ -60,7 +60,7 @@ class Memory:
     def _estimate_rank_peak(self, layout: Layout, rank: Rank) -> Peak:
         model = self._model
         samples = layout.micro_batch / layout.context
-        state_bytes, gathered_bytes, update_bytes = self._state(layout, rank)
+        state_bytes, gathered_bytes, update_bytes = self._estimate_state(layout, rank)
         kept_per_sample, backward_per_sample = model.activations(rank, layout.checkpointing)
         micro_batch_bytes = samples * self._split(layout, kept_per_sample, len(rank.layers))
         kept_bytes = micro_batch_bytes * self._count_in_flight(layout, rank)
@@ -74,7 +74,7 @@ class Memory:
         passing_bytes = max(kept_bytes + max(backward_bytes, loss_bytes) + gathered_bytes, update_bytes)
         return Peak(state_bytes, passing_bytes, loss_bytes if loss_bytes > backward_bytes else 0.0)
 
-    def _state(self, layout: Layout, rank: Rank) -> tuple[float, float, float]:
+    def _estimate_state(self, layout: Layout, rank: Rank) -> tuple[float, float, float]:
         """Return the bytes that stay, those of layers that FSDP has gathered, and the optimizer's temporary ones."""
         trainable, frozen = rank.weights
         bytes_each = self._model.bytes_each

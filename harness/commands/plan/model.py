@@ -165,7 +165,7 @@ class Model:
     def ranks(self, pipeline: int, stages: int) -> list[Rank]:
         """Return the ranks of a pipeline with this many stages on each."""
         if (key := ("ranks", pipeline, stages)) not in self._known:
-            self._known[key] = list(self._ranks(pipeline, stages))
+            self._known[key] = list(self._build_ranks(pipeline, stages))
         return self._known[key]
 
     def fullest_ranks(self, pipeline: int, stages: int) -> list[Rank]:
@@ -179,7 +179,7 @@ class Model:
             self._known[key] = fullest
         return self._known[key]
 
-    def _ranks(self, pipeline: int, stages: int) -> Iterator[Rank]:
+    def _build_ranks(self, pipeline: int, stages: int) -> Iterator[Rank]:
         """Divide the layers into stages as the algorithm would, and yield each rank with the layers of its stages."""
         problem = self.question.setup.problem
         algorithm = self.question.algorithm

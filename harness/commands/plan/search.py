@@ -88,7 +88,7 @@ def search(question: Question, top: int, everything: bool, progress: Progress) -
             larger, *others = (probed for probed in results if isinstance(probed, Prediction))
             estimates = Estimates(Model(question, dict(zip(kinds, others, strict=True)), larger))
             done = partial(_advance, update, len(probes), outcome, most)
-            _Search(question, estimates, predict_all, outcome, left, done).fastest(top, most, everything)
+            _Search(question, estimates, predict_all, outcome, left, done).simulate_fastest(top, most, everything)
             if not outcome.simulated:
                 raise _explain_no_layout(question, outcome)
             if not outcome.fitting:
@@ -141,7 +141,7 @@ class _Search:
     done: Callable[[], None]
     _running: deque[tuple[Layout, Iterator[Prediction | str]]] = field(default_factory=deque)
 
-    def fastest(self, top: int, most: int, everything: bool) -> None:
+    def simulate_fastest(self, top: int, most: int, everything: bool) -> None:
         """Keep the pool busy with promising layouts. If none of them fits, try those that need the least memory."""
         at_once = max(2, len(cores())) + 1
         limit_bytes = _HOPELESS * self._limit_bytes(is_pipeline=True)
@@ -186,12 +186,12 @@ class _Search:
     def _choose_any(self, among: Sequence[Layout]) -> Layout | None:
         return next(iter(self.may_fit(self._select_untried(among))), None)
 
-    def _begun(self) -> list[Layout]:
+    def _list_begun(self) -> list[Layout]:
         return [*(prediction.layout for prediction in self.found.simulated), *(layout for layout, _ in self._running)]
 
     def _choose_next(self, among: Sequence[Layout], top: int, most: int) -> Layout | None:
         """Return the most promising layout that the search can afford; None if it should not simulate another now."""
-        begun = self._begun()
+        begun = self._list_begun()
         lacking = top - len(self.found.fitting) - len(self._running)
         limit = 2 * most if lacking > 0 else most
         if len(begun) >= limit or not (ranked := self._list_promising(among, top)):

@@ -24,10 +24,10 @@ def following(world: World, arguments: Sequence[str]) -> int:
     config = composed_as_typed(arguments)  # also fills Hydra's caches while rank 0 prepares
     if config is not None and OmegaConf.select(config, "hardware.backend", throw_on_resolution_failure=False) == "gloo":
         hide_devices()
-    return follow(world, partial(_program, world.rank, arguments))
+    return follow(world, partial(_build_typed_program, world.rank, arguments))
 
 
-def _program(rank: int, arguments: Sequence[str], job: Job) -> Program:
+def _build_typed_program(rank: int, arguments: Sequence[str], job: Job) -> Program:
     return build_program(rank, partial(_compose, arguments), job)
 
 

@@ -41,10 +41,10 @@ def command_line(main: Callable[[], None]) -> None:
     """
     handle_interrupts()
     end_quickly()
-    world = _joined(sys.argv[1:])
+    world = _find_own_world(sys.argv[1:])
     with as_sigterm():
         if world is None:
-            status = _status(main)
+            status = _run_hydra(main)
         else:
             os.environ.setdefault("TORCH_CPP_LOG_LEVEL", "ERROR")  # our own message says which connection was lost
             status = _run_leader(world, main) if world.rank == 0 else _run_follower(world)
@@ -53,7 +53,7 @@ def command_line(main: Callable[[], None]) -> None:
     sys.exit(status)
 
 
-def _joined(arguments: Sequence[str]) -> World | None:
+def _find_own_world(arguments: Sequence[str]) -> World | None:
     """Return the world that this process is a rank of. Under srun a preset or a resumed run may choose the hardware."""
     world = find_world(os.environ)
     here = os.getcwd()
@@ -81,7 +81,7 @@ def _run_leader(world: World, main: Callable[[], None]) -> int:
             starts = f"{world.launcher} starts the ranks of a single one: start it once for each job"
             say(f"{sweep_flags.pop()} runs several jobs, and {starts}")
         else:
-            status = _status(partial(_open_store_and_run, world, main))
+            status = _run_hydra(partial(_open_store_and_run, world, main))
     finally:
         from hardware.real.world.leader import dismiss  # noqa: PLC0415 - imports torch, which --help must not wait for
 
@@ -112,7 +112,7 @@ def _run_follower(world: World) -> int:
         return 130
 
 
-def _status(main: Callable[[], None]) -> int:  # noqa: C901 - one independent case for each kind of error
+def _run_hydra(main: Callable[[], None]) -> int:  # noqa: C901 - one independent case for each kind of error
     """Run Hydra's `main` and return the exit status."""
     wants_traceback = "HYDRA_FULL_ERROR" in os.environ
     os.environ["HYDRA_FULL_ERROR"] = "1"  # makes Hydra raise the exception instead of printing it

@@ -70,7 +70,7 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
             raise
         return get_worst_objective()
     origin = "" if trained_by is None else f" (trained by job {trained_by})"
-    _record_end("finished", start_s, directory, _result(summary, key) + origin, value)
+    _record_end("finished", start_s, directory, _describe_result(summary, key) + origin, value)
     return value
 
 
@@ -133,16 +133,16 @@ def is_local(hydra: Any) -> bool:
     return str(hydra.launcher._target_).endswith(".BasicLauncher") and not are_claims_shared()
 
 
-def _result(summary: Summary, key: str) -> str:
+def _describe_result(summary: Summary, key: str) -> str:
     """Return the result of a run in a few words.
 
-    >>> _result({"target/reached": True, "target/time_s": 0.0123, "time/clock": "virtual"}, "target/time_s")
+    >>> _describe_result({"target/reached": True, "target/time_s": 0.0123, "time/clock": "virtual"}, "target/time_s")
     'target after 12.3 virtual ms'
-    >>> _result({"target/reached": False, "target/value": 0.4, "train/loss": 0.98}, "target/time_s")
+    >>> _describe_result({"target/reached": False, "target/value": 0.4, "train/loss": 0.98}, "target/time_s")
     'train/loss 0.98, target 0.4 missed'
-    >>> _result({"target/value": 0.9, "target/metric": "eval/accuracy", "eval/accuracy": 0.8}, "target/time_s")
+    >>> _describe_result({"target/value": 0.9, "target/metric": "eval/accuracy", "eval/accuracy": 0.8}, "target/time_s")
     'eval/accuracy 0.8, target 0.9 missed'
-    >>> _result({BLEW_UP: True, "target/value": 0.4, "train/loss": 22.5}, "target/time_s")
+    >>> _describe_result({BLEW_UP: True, "target/value": 0.4, "train/loss": 22.5}, "target/time_s")
     'blew up, to train/loss 22.5'
     """
     if key != DEFAULT and key in summary:

@@ -313,12 +313,12 @@ def combinations(overrides: Sequence[str], loader: ConfigLoader | None = None) -
     effective = {override.get_key_element(): override for override in all_overrides}.values()
     for override in effective:
         JOBS.check(num_values(override), f"{override.input_line!s:.60}", "take fewer values")
-    values = list(map(_values, effective))
+    values = list(map(_expand_override, effective))
     JOBS.check(math.prod(map(len, values)), "the sweep", "take fewer values")
     return [list(job) for job in itertools.product(*values)]
 
 
-def _values(override: Override) -> list[str]:
+def _expand_override(override: Override) -> list[str]:
     if not override.is_sweep_override():
         return [str(override.input_line)]
     key = override.get_key_element()

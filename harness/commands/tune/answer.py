@@ -95,7 +95,7 @@ class Measured:
         """The times to the target, as the judge takes them. At least one seed must have reached it."""
         by_seed = {seed: [summary["target/time_s"]] for seed, summary in self.summaries.items()}
         widths = [summary["target/uncertainty_frac"] for summary in self.summaries.values() if is_rough(summary)]
-        noise = Noise.of_target(next(iter(self.summaries.values())))
+        noise = Noise.from_target(next(iter(self.summaries.values())))
         return Times(by_seed, uncertainty=max(widths, default=0.0), needs_seeds=True, noise=noise)
 
     def samples(self, key: str) -> list[list[float]]:

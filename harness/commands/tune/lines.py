@@ -116,9 +116,9 @@ def table(contest: Contest) -> list[Cells]:
         cells["tuned"] = _format_tuned(row, False) if row.winner.runs else ""
         cells["time to target"] = ("~" if entry["rough"] else "") + _format_time(contest, entry["time_to_target_s"])
         cells["95% interval"] = _format_interval(row)
-        cells["speedup = throughput x stat."] = _speedup(entry)
+        cells["speedup = throughput x stat."] = _format_speedup(entry)
         ends = entry["speedup_low"], entry["speedup_high"]
-        cells["its interval"] = "" if None in ends else " to ".join(map(_factor, ends))
+        cells["its interval"] = "" if None in ends else " to ".join(map(_format_factor, ends))
         cells[" "] = "disturbed" if entry["disturbed"] else ""
         needs_no_count = row.is_whole or not row.winner.runs
         cells["seeds"] = "" if needs_no_count else f"{len(row.summaries)} of {len(row.winner.runs)}"
@@ -139,8 +139,8 @@ def predictions(contest: Contest, scalings: Sequence[Scaling]) -> list[Cells]:
             cells = {"algorithm": name_of(scaling, scalings), "workers": str(entry["num_workers"])}
             cells["predicted steps"] = written(entry["steps_to_target"])
             cells["time to target"] = _format_time(contest, entry["time_to_target_s"])
-            cells["speedup"] = _factor(entry["speedup"])
-            cells["stat. efficiency"] = _factor(entry["statistical_efficiency"])
+            cells["speedup"] = _format_factor(entry["speedup"])
+            cells["stat. efficiency"] = _format_factor(entry["statistical_efficiency"])
             rows.append(cells)
     return rows
 
@@ -211,10 +211,10 @@ def _format_interval(row: Measured) -> str:
     return f"{mean.low / mean.value - 1:+.0%} to {mean.high / mean.value - 1:+.0%}"
 
 
-def _speedup(entry: Entry) -> str:
+def _format_speedup(entry: Entry) -> str:
     factors = entry["speedup"], entry["throughput_speedup"], entry["statistical_efficiency"]
-    return "" if entry["speedup"] is None else "{} = {} x {}".format(*map(_factor, factors))
+    return "" if entry["speedup"] is None else "{} = {} x {}".format(*map(_format_factor, factors))
 
 
-def _factor(value: float | None) -> str:
+def _format_factor(value: float | None) -> str:
     return "" if value is None else format_ratio(value, digits=2)

@@ -79,7 +79,7 @@ def bars(
 
 
 class Bar(NamedTuple):
-    """A bar of `paired`: its name, its clock, its length with the ends of its error bar, and its label."""
+    """A bar of `draw_paired_bars`: its name, its clock, its length with the ends of its error bar, and its label."""
 
     name: str
     kind: str
@@ -90,7 +90,7 @@ class Bar(NamedTuple):
     label: str
 
 
-def paired(
+def draw_paired_bars(
     drawn: Sequence[Bar], x: Axis, title: str = "", baseline: float | None = None, is_beside_real: bool = False
 ) -> go.Figure:
     """Return a bar chart in which the real and the simulated bar of a name stand together.

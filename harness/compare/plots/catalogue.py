@@ -24,7 +24,7 @@ from harness.compare.plots import (
     winners,
 )
 from harness.compare.plots.captions import describe_tuning, get_caption
-from harness.compare.plots.panels import can_share_legend, has_panels, in_two_columns
+from harness.compare.plots.panels import can_share_legend, has_panels, join_in_two_columns
 from harness.compare.plots.style import mark_timed
 from harness.compare.ranking.lines import SPEEDUPS, TARGET, Line
 from harness.compare.ranking.rows import Table
@@ -194,7 +194,7 @@ def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
     panels = [figures[name] for name in choose_overview(figures)]
     if has_panels(panels[0]):
         return panels[0]
-    return in_two_columns(*panels)
+    return join_in_two_columns(*panels)
 
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:

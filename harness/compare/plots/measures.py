@@ -227,7 +227,7 @@ def _read_speedup(line: Line, name: str) -> Reading | None:
         return None
     marks += line.mark(EFFICIENCY if name == EFFICIENCY else SPEEDUP)
     run = line.cell.first_run
-    margin = estimate_margin(Noise.of_throughput(run.summary), Noise.of_throughput((run.baseline or run).summary))
+    margin = estimate_margin(Noise.from_throughput(run.summary), Noise.from_throughput((run.baseline or run).summary))
     if name == "throughput" and margin and not mean.is_known:  # runs store no interval of their throughput
         mean = widen_interval(mean, margin)
     values = [mean.value, *line.cell.values(key)]

@@ -49,7 +49,7 @@ def side_by_side(*figures: go.Figure) -> go.Figure:
     return go.Figure(traces, layout)
 
 
-def in_two_columns(*figures: go.Figure) -> go.Figure:
+def join_in_two_columns(*figures: go.Figure) -> go.Figure:
     """Return one figure with these figures of `lines` or `paired` as panels, two in a row, above one legend for all.
 
     Up to three figures make one row, which leaves no gap. Legend entries with the same name become one, and a click on

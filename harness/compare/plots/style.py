@@ -131,7 +131,7 @@ class Axis:
         layout: dict[str, Any] = {"title": {"text": text(self.title)}, "type": "log" if self.log else "linear"}
         ticks = self.ticks or (_choose_log_ticks(self._select_visible_values(values)) if self.log else ())
         if ticks:
-            labels = ticks.values() if isinstance(ticks, Mapping) else list(map(_number, ticks))
+            labels = ticks.values() if isinstance(ticks, Mapping) else list(map(_format_tick, ticks))
             layout |= {"tickvals": list(ticks), "ticktext": [text(f"{label}{self.suffix}") for label in labels]}
         elif self.suffix:
             layout["ticksuffix"] = text(self.suffix)
@@ -199,10 +199,10 @@ def _choose_log_ticks(values: Sequence[float]) -> list[float]:
     return ticks
 
 
-def _number(value: float) -> str:
+def _format_tick(value: float) -> str:
     """Format a number briefly, with powers of ten as in a paper.
 
-    >>> _number(0.05), _number(1e-5), _number(2e6)
+    >>> _format_tick(0.05), _format_tick(1e-5), _format_tick(2e6)
     ('0.05', '10⁻⁵', '2·10⁶')
     """
     digits, _, power = f"{value:g}".partition("e")

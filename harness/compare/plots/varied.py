@@ -14,7 +14,7 @@ import plotly.graph_objects as go
 
 from harness.compare.grouping.cells import Cell
 from harness.compare.plots import captions, facets
-from harness.compare.plots.bars import Bar, paired
+from harness.compare.plots.bars import Bar, draw_paired_bars
 from harness.compare.plots.lines import Line, Plan, is_spread, plan_lines
 from harness.compare.plots.looks import PALETTE, choose_colour, choose_shape, looks
 from harness.compare.plots.measures import Measure, Reading, measure_result
@@ -187,7 +187,7 @@ def _draw_bars(
     plans = []
     for heading, shown in panels.items():
         bars = [_make_bar(series, measure, styles[series.pair]["colour"]) for series in shown]
-        plans.append(paired(bars, axis, heading or title, measure.baseline, has_real).to_plotly_json())
+        plans.append(draw_paired_bars(bars, axis, heading or title, measure.baseline, has_real).to_plotly_json())
     readings = _read_shown_cells(panels, measure)
     cells = [line.cell for line, _ in readings]
     sentences = [captions.describe_means("bar", cells)]

@@ -47,10 +47,10 @@ def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
         times[seed] = [1 / speedup for speedup in dict.fromkeys(speedups)]
     parallel = replace(_read_times(replace(line, cell=Cell(runs)), key), by_seed=times)
     baselines = [(run.baseline or run).summary for run in runs]
-    noise = Noise.of_throughput(baselines[0])
+    noise = Noise.from_throughput(baselines[0])
     uncertainty = 0.0
     if key == TARGET:
-        noise = Noise.of_target(baselines[0])
+        noise = Noise.from_target(baselines[0])
         uncertainty = max((summary["target/uncertainty_frac"] for summary in baselines if is_rough(summary)), default=0)
     ones = {seed: [1.0] * len(repetitions) for seed, repetitions in times.items()}
     verdict = judge(parallel, replace(parallel, by_seed=ones, uncertainty=uncertainty, noise=noise))
@@ -132,6 +132,6 @@ def _read_times(line: Line, key: str) -> Times:
             times[seed] = [time_s / line.work for time_s in distinct]
     summary = line.cell.first_run.summary
     if key != TARGET:
-        return Times(times, is_exact=line.cell.kind != "real", noise=Noise.of_throughput(summary))
+        return Times(times, is_exact=line.cell.kind != "real", noise=Noise.from_throughput(summary))
     uncertainty = line.uncertainty if line.is_rough else 0.0
-    return Times(times, uncertainty, needs_seeds=True, noise=Noise.of_target(summary))
+    return Times(times, uncertainty, needs_seeds=True, noise=Noise.from_target(summary))

@@ -76,7 +76,7 @@ def _follow_duel(
         present = tuple(name for name in rivals if name in lines_by_name)
         if present and favourite in lines_by_name:
             rival_lines = [line for name in present for line in lines_by_name[name]]
-            meetings.append(_meet(contest, lines_by_name[favourite], rival_lines))
+            meetings.append(_judge_meeting(contest, lines_by_name[favourite], rival_lines))
             line_ups.add(present)
     return Rivalry(favourite, list(line_ups.pop()) if len(line_ups) == 1 else [], meetings)
 
@@ -118,7 +118,7 @@ def _enter_competitors(contests: Sequence[Contest]) -> list[dict[str, list[Line]
     return entries
 
 
-def _meet(contest: Contest, own_lines: Sequence[Line], rival_lines: Sequence[Line]) -> Meeting:
+def _judge_meeting(contest: Contest, own_lines: Sequence[Line], rival_lines: Sequence[Line]) -> Meeting:
     """Judge the best cell of one side, which is the first of `own_lines`, against all cells of the other side."""
     has_result = bool(collect_times(own_lines[0], contest.key).by_seed)
     finishers = [line for line in rival_lines if collect_times(line, contest.key).by_seed]

@@ -123,7 +123,7 @@ class CheckpointFolder:
         if (latest := self.latest()) is None:
             return []
         checkpoints = [latest]
-        for number in self._numbers():
+        for number in self._list_numbers():
             if number < latest.number:
                 with suppress(UserError):
                     checkpoints.append(described(self.of(number) / DESCRIPTION))
@@ -153,8 +153,8 @@ class CheckpointFolder:
         resumes from an earlier checkpoint.
         """
         with durable(self.of(checkpoint.number) / DESCRIPTION) as file:
-            file.write(_text(checkpoint))
-        self._name(checkpoint)
+            file.write(_encode_description(checkpoint))
+        self._mark_as_latest(checkpoint)
         if not checkpoint.is_last:
             complete = self.kept()
             finite = [saved for saved in complete if saved.is_finite]
@@ -166,7 +166,7 @@ class CheckpointFolder:
             (self.path / LATEST).unlink(missing_ok=True)
             self.tidy()
         elif checkpoint != self.latest():
-            self._name(checkpoint)
+            self._mark_as_latest(checkpoint)
             self.tidy()
 
     def finish(self, keep: int) -> None:
@@ -190,18 +190,18 @@ class CheckpointFolder:
             (self.path / LATEST).unlink()
         shutil.rmtree(self.path, ignore_errors=True)
 
-    def _name(self, checkpoint: Checkpoint) -> None:
+    def _mark_as_latest(self, checkpoint: Checkpoint) -> None:
         with durable(temporary := self.path / "next.json") as file:
-            file.write(_text(checkpoint))
+            file.write(_encode_description(checkpoint))
         with writable(temporary):
             temporary.replace(self.path / LATEST)
             sync(self.path)
 
-    def _numbers(self) -> Sequence[int]:
+    def _list_numbers(self) -> Sequence[int]:
         return [int(path.name) for path in self.path.glob("*") if path.name.isdecimal()]
 
     def _delete_all_but(self, to_keep: Collection[Checkpoint]) -> None:
-        for number in set(self._numbers()) - {checkpoint.number for checkpoint in to_keep}:
+        for number in set(self._list_numbers()) - {checkpoint.number for checkpoint in to_keep}:
             with suppress(OSError):  # delete the description first, so a half-deleted checkpoint is never complete
                 (self.of(number) / DESCRIPTION).unlink()
             shutil.rmtree(self.of(number), ignore_errors=True)
@@ -210,5 +210,5 @@ class CheckpointFolder:
         return self.of(number) / f"rank{rank}.pt"
 
 
-def _text(checkpoint: Checkpoint) -> bytes:
+def _encode_description(checkpoint: Checkpoint) -> bytes:
     return json.dumps(asdict(checkpoint), indent=2).encode() + b"\n"

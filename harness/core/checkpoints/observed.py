@@ -61,10 +61,10 @@ def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iter
             else:
                 pieces += [(part[span] - slot.start, values[span]) for span in slices[number]]
         if pieces:
-            yield slot.name, _mean(pieces, slot.stop - slot.start).view(slot.shape)
+            yield slot.name, _average_pieces(pieces, slot.stop - slot.start).view(slot.shape)
 
 
-def _mean(pieces: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
+def _average_pieces(pieces: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
     """Return the elementwise mean. It sums differences from one replica, so the mean of equal replicas is exact."""
     base = pieces[0][1].new_full((length,), torch.nan)
     shift = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32))

@@ -71,7 +71,9 @@ class ModelSaver:
             own: the state that goes into the rank's own file.
             part_states: the rank's share of `Checkpoint.part_states`.
         """
-        weights, optimizer = ([], []) if named is None else (list(self._weights(named)), list(named.optimizer_items()))
+        weights, optimizer = (
+            ([], []) if named is None else (list(self._list_weights(named)), list(named.optimizer_items()))
+        )
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
         buffers = list(self._list_buffers(changed))
         attributes = self._models.attributes_of_first()
@@ -129,7 +131,7 @@ class ModelSaver:
         }
         finish(folder, entries, index_fields)
 
-    def _weights(self, named_state: NamedState) -> Iterator[Item]:
+    def _list_weights(self, named_state: NamedState) -> Iterator[Item]:
         """Yield the weights that would be evaluated, and those that train if they are other ones."""
         weights = {plain_name(name): shard for name, shard in named_state.weights().items()}
         if not self._point.moves_weights:

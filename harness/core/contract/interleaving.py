@@ -115,7 +115,7 @@ def write(path: Path, interleavings: Sequence[Interleaving]) -> None:
             file.write(", {" if rank else "{")
             for index, kind in enumerate(_KINDS):
                 file.write(f'{", " if index else ""}"{kind}": [')
-                file.writelines(_text(kind, getattr(interleaving, kind)))
+                file.writelines(_encode_decisions(kind, getattr(interleaving, kind)))
                 file.write("]")
             file.write("}")
         file.write("]\n")
@@ -143,7 +143,7 @@ _KINDS = tuple(declared.name for declared in fields(Interleaving) if not declare
 _PAIRED = ("counts",)  # these decisions are written as pairs [samples, updates]
 
 
-def _text(kind: str, values: array) -> Iterator[str]:
+def _encode_decisions(kind: str, values: array) -> Iterator[str]:
     """Yield the items as JSON in chunks: Python objects of all items at once would take many times the memory."""
     for begin in range(0, len(values), CHUNK):
         chunk: list = values[begin : begin + CHUNK].tolist()

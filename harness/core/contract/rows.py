@@ -124,7 +124,7 @@ class PermutedRows:
         if epoch == self._epoch:
             return False
         self._epoch = epoch
-        rows = self._rows(epoch)
+        rows = self._order_rows(epoch)
         self._place.gather(self._source, self._targets[epoch % 2], rows, self._begin, self._end)
         return True
 
@@ -137,9 +137,9 @@ class PermutedRows:
         data = self._source.kernel.row_data
         target = self._targets[0].kernel.row_data
         assert data is not None and target is not None
-        data.gather_into(target, self._rows(0), 0, 0, self._source.first)
+        data.gather_into(target, self._order_rows(0), 0, 0, self._source.first)
 
-    def _rows(self, epoch: int) -> torch.Tensor:
+    def _order_rows(self, epoch: int) -> torch.Tensor:
         return self._order.rows(epoch * self._epoch_rows, (epoch + 1) * self._epoch_rows)
 
 

@@ -72,7 +72,7 @@ class Gathering:
             self._poll_s = time.perf_counter() + POLL_S
             if self._should_stop():
                 self._run_round(_STOP)
-        if self._held(name) == self.likes[name].numel():
+        if self._count_held(name) == self.likes[name].numel():
             return self._fill_buffer([name])[1][name]
         if name not in self._unused:
             self._run_round(self._numbers[name])
@@ -92,7 +92,7 @@ class Gathering:
         """Return this worker's shards of the mean of several replicas, on the CPU, and their consensus distance."""
         means = {}
         squares = 0.0
-        held_by_all = self.summed(list(map(self._held, self.likes)))
+        held_by_all = self.summed(list(map(self._count_held, self.likes)))
         for (name, template), num_held in zip(self.likes.items(), held_by_all, strict=True):
             pieces = self._shards.get(name, ())
             copies = num_held / max(1, template.numel())
@@ -128,7 +128,7 @@ class Gathering:
             del flat, views
         return bool(numbers)
 
-    def _held(self, name: str) -> int:
+    def _count_held(self, name: str) -> int:
         return sum(piece.values.numel() for piece in self._shards.get(name, ()))
 
     def _fill_buffer(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:

@@ -94,7 +94,7 @@ class WorkerEvaluator:
         if rank == 0 or self._problem.shares_evaluation:
             sharing = (rank, self._place.num_workers, gathering.summed) if self._problem.shares_evaluation else ()
             with (
-                self._model(gathering, buffers, is_saved=False) as model,
+                self._build_lazy_model(gathering, buffers, is_saved=False) as model,
                 read_for_forward(model),
                 EvaluationShare(self._batch_size, *sharing).active(),
             ):
@@ -106,7 +106,7 @@ class WorkerEvaluator:
         """Let rank 0 write the model into the run's folder, one parameter after the other."""
         gathering = Gathering(self._place, self._widen_templates(shards), shards, self._device)
         if self._place.rank == 0:
-            with self._model(gathering, buffers, is_saved=True) as model:
+            with self._build_lazy_model(gathering, buffers, is_saved=True) as model:
                 add_files(folder, partial(write_models, self._problem, [model], buffers, folder))
         gathering.finish()
 
@@ -129,7 +129,7 @@ class WorkerEvaluator:
         return self._likes | widened
 
     @contextmanager
-    def _model(self, gathering: Gathering, buffers: Buffers, is_saved: bool) -> Iterator[nn.Module]:
+    def _build_lazy_model(self, gathering: Gathering, buffers: Buffers, is_saved: bool) -> Iterator[nn.Module]:
         """Yield a new model in eval mode, with freshly seeded random generators. The worker's are restored after."""
         device = CPU if is_saved else self._device
 

@@ -52,7 +52,7 @@ def whole_pass(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: 
     """Run one forward and backward pass, for an algorithm whose workers hold the whole model."""
     model = problem.build_model(batch.device, seed)
     with eager():
-        _loss(problem, model, batch, compute_dtype).backward()
+        _compute_loss(problem, model, batch, compute_dtype).backward()
 
 
 def pass_of_one_layer(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: str) -> None:
@@ -65,11 +65,11 @@ def pass_of_one_layer(problem: Problem, batch: torch.Tensor, seed: int, compute_
     with suppress(RuntimeError), eager():
         model = with_one_layer(on_meta(problem, seed, batch.device), batch.device)
         with sharing_activations():
-            loss = _loss(problem, model, batch, compute_dtype)
+            loss = _compute_loss(problem, model, batch, compute_dtype)
         backward_without_memory(model, [loss])
 
 
-def _loss(problem: Problem, model: nn.Module, batch: torch.Tensor, compute_dtype: str | None) -> torch.Tensor:
+def _compute_loss(problem: Problem, model: nn.Module, batch: torch.Tensor, compute_dtype: str | None) -> torch.Tensor:
     precision: AbstractContextManager[Any] = nullcontext()
     if compute_dtype in ("bfloat16", "float16") and compute_dtype != problem.dtype:
         precision = torch.autocast(batch.device.type, getattr(torch, compute_dtype))

@@ -192,7 +192,7 @@ class _Reader:
             case ["object", name, dict(named)]:
                 return self._rebuild_object(name, dict(zip(named, self._values(named.values()), strict=True)))
             case ["error", names, str(text), dict(plain)]:
-                return self._error(names, text, plain)
+                return self._rebuild_error(names, text, plain)
             case ["tensor", dtype, shape, span]:
                 content = bytearray(self._block(span))
                 if not content and 0 in shape:
@@ -249,7 +249,7 @@ class _Reader:
             object.__setattr__(instance, field, value)
         return instance
 
-    def _error(self, names: list[str], text: str, plain: dict[str, Any]) -> BaseException:
+    def _rebuild_error(self, names: list[str], text: str, plain: dict[str, Any]) -> BaseException:
         """Rebuild an error as its own class, or as the nearest base class that is allowed."""
         kinds = [allowed for allowed in self._classes.values() if issubclass(allowed, BaseException)]
         for kind in kinds:  # the list grows, so that the loop reaches all subclasses

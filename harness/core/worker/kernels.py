@@ -66,7 +66,7 @@ class Kernels(Stateful):
         indices.check_at_hand()
         with self._place.clock.paused():
             rows = indices.rows(kernel, num_samples)
-        for batch in indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples):
+        for batch in indices.within_epochs(self._sampler._iterate_positions(num_samples, batch_size), num_samples):
             if rows.turn(batch.epoch):
                 self._barrier()
             if batch.start < batch.stop:  # other workers may have claimed a whole epoch
@@ -146,7 +146,7 @@ class Kernels(Stateful):
             yield from read_batches(batches)
 
         for _ in self._sampler._state.intervals():
-            batches = indices.within_epochs(self._sampler._positions(num_samples, batch_size), num_samples)
+            batches = indices.within_epochs(self._sampler._iterate_positions(num_samples, batch_size), num_samples)
             if self._program.data.order != "permuted":
                 yield rows.kernel, read_batches(batches)
                 continue

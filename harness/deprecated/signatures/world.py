@@ -15,7 +15,7 @@ from hardware.real.world.job import Job
 from hardware.real.world.member import StoreLine
 from hardware.real.world.snapshots import SnapshotSender, following_flag
 from hardware.real.world.world_store import WorldStore
-from harness.commands.run.following import _program, following
+from harness.commands.run.following import _build_typed_program, following
 from harness.core.program.program import Program
 from harness.deprecated.old_calls import only_if
 
@@ -66,7 +66,7 @@ def init_store_line(self: StoreLine, store: WorldStore, rank: int, job: Job) -> 
 @only_if(lambda program: not callable(program))
 def work(job: Job, rank: int, line: StoreLine, store: WorldStore, program: Program | None = None) -> None:
     """Run one rank with the given program, or else with that of the job or of this process's command line."""
-    build_program = unpack_program if "pickled" in vars(job) else partial(_program, rank, sys.argv[1:])
+    build_program = unpack_program if "pickled" in vars(job) else partial(_build_typed_program, rank, sys.argv[1:])
     member.work(job, rank, line, store, lambda job: program or build_program(job))
 
 

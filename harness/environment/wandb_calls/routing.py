@@ -87,7 +87,7 @@ def _route(wandb: ModuleType) -> None:
 
 def _replace_names(names: dict[str, Any]) -> None:
     """Let wandb's global names lead to the stand-in."""
-    replacements: dict[str, Any] = {name: partial(_call, name) for name in _FUNCTIONS if name in names}
+    replacements: dict[str, Any] = {name: partial(_call_current_run, name) for name in _FUNCTIONS if name in names}
     replacements |= {"summary": _RUN.summary, "config": _RUN.config}
     if getattr(names["init"], "func", None) is not _init:
         replacements["init"] = partial(_init, names["init"])
@@ -148,7 +148,7 @@ def _find_attribute(original: Callable[[str], Any] | None, name: str) -> Any:
     return original(name)
 
 
-def _call(name: str, /, *arguments: Any, **options: Any) -> Any:
+def _call_current_run(name: str, /, *arguments: Any, **options: Any) -> Any:
     return getattr(sys.modules["wandb"].run or _RUN, name)(*arguments, **options)
 
 

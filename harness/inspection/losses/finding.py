@@ -187,7 +187,7 @@ class _DryRun:
                 if reduction.labelled is not None and reduction.kind == "mean" and not term.is_counted:
                     # Ignored labels are ruled out only if all samples were inspected, and the labels are their rows.
                     labels = reduction.labelled.labels
-                    comparable = (row for row in whole.rows or () if _like(row, labels))
+                    comparable = (row for row in whole.rows or () if _is_comparable(row, labels))
                     is_a_row = any(torch.equal(labels.flatten(), row.flatten()) for row in comparable)
                     may_ignore |= not (self._inspected.are_all and is_a_row)
         sites = frozenset(site for forward_pass in passes for site in forward_pass.watcher.found)
@@ -276,5 +276,5 @@ def _has_free_sums(terms: LossTerms) -> bool:
     return kinds["sum"] > kinds["divisor"]
 
 
-def _like(first: torch.Tensor, second: torch.Tensor) -> bool:
+def _is_comparable(first: torch.Tensor, second: torch.Tensor) -> bool:
     return (first.dtype, first.layout) == (second.dtype, second.layout)

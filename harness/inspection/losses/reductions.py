@@ -153,14 +153,14 @@ class Reductions(TorchFunctionMode):
                 self._clamped.append(result := func(*args, **kwargs))
                 return result
         elif name in _LOSSES and func is getattr(functional, name, None):
-            return self._loss(func, _signature(func).bind(*args, **kwargs))
+            return self._run_loss(func, _signature(func).bind(*args, **kwargs))
         elif name in _OVER_ELEMENTS:
             return self._run_mean_or_sum(func, args, kwargs)
         elif name in _DIVISIONS and args[0].is_floating_point():
             return self._run_division(func, args, kwargs)
         return func(*args, **kwargs)
 
-    def _loss(self, func: Callable, bound: inspect.BoundArguments) -> Tensor:
+    def _run_loss(self, func: Callable, bound: inspect.BoundArguments) -> Tensor:
         """Compute one of torch's losses, and record it if it reduces to a scalar."""
         bound.apply_defaults()
         name = func.__name__
@@ -188,7 +188,7 @@ class Reductions(TorchFunctionMode):
         value = func(*bound.args, **bound.kwargs)
         site = self._sites.of_call(name)
         used = count or 1
-        return self._note(site, kind, count, used, value, is_loss=True, reads_values=weighted, labelled=labelled)
+        return self._record(site, kind, count, used, value, is_loss=True, reads_values=weighted, labelled=labelled)
 
     def _run_mean_on_gpu(self, func: Callable, bound: inspect.BoundArguments, labelled: Labelled) -> Tensor:
         """Compute a mean over labels as their sum divided by their count, which stays on the GPU."""
@@ -200,7 +200,7 @@ class Reductions(TorchFunctionMode):
         value = (total / used).to(total.dtype)
         weighted = labelled.weights is not None
         site = self._sites.of_call(func.__name__)
-        return self._note(site, "mean", count, used, value, is_loss=True, reads_values=weighted, labelled=labelled)
+        return self._record(site, "mean", count, used, value, is_loss=True, reads_values=weighted, labelled=labelled)
 
     def _run_mean_or_sum(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
         """Compute a tensor's mean or sum, and record it if it is a scalar float."""
@@ -215,7 +215,7 @@ class Reductions(TorchFunctionMode):
         count = float((~elements.isnan()).sum()) if name == "nanmean" else elements.numel()
         kind: Kind = "sum" if name.endswith("sum") else "mean"
         value = value if count else elements.nansum()  # 0 in place of the nan of an empty mean
-        return self._note(self._sites.of_call(name), kind, count, count or 1, value, reads_values=name == "nanmean")
+        return self._record(self._sites.of_call(name), kind, count, count or 1, value, reads_values=name == "nanmean")
 
     def _run_division(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
         numerator = args[0]
@@ -232,12 +232,12 @@ class Reductions(TorchFunctionMode):
             count = 0.0  # the divisor was count.clamp(min=1), or max(count, 1)
         self._counted_none = False
         value = func(numerator, self._pooled(site) or (divisor if count else used))
-        return self._note(site, "divisor", count, used, value, reads_values=is_scalar)
+        return self._record(site, "divisor", count, used, value, reads_values=is_scalar)
 
     def _is_clamped(self, value: Any) -> bool:
         return any(clamped is value for clamped in self._clamped)
 
-    def _note(self, site: Site, kind: Kind, count: Any, used: Any, value: Tensor, **details: Any) -> Tensor:
+    def _record(self, site: Site, kind: Kind, count: Any, used: Any, value: Tensor, **details: Any) -> Tensor:
         """Record a reduction, and return its value, or else the pooled value with the same autograd graph."""
         code = caller().f_code
         self.found[site] = Reduction(kind, count, used, value.detach().clone(), value.grad_fn, code, **details)

@@ -134,13 +134,13 @@ class LossTerms:
         for site, reduction in found.items():
             if (term_site := self.site_of(site)) and reduction.node is not None:
                 term = self.terms[term_site]
-                count_share = _share(reduction.used, totals.get(term_site, 0.0))
+                count_share = _compute_count_share(reduction.used, totals.get(term_site, 0.0))
                 factor = term.factor(share, count_share) * (multiplier if term.is_injected else 1)
                 if isinstance(factor, torch.Tensor) or factor != 1:
                     reduction.node.register_prehook(partial(_scale_gradients, factor))
 
 
-def _share(used: Any, total: Any) -> Any:
+def _compute_count_share(used: Any, total: Any) -> Any:
     """Return d / D, or 1 if D is 0."""
     return used / (total + (total == 0) * used)
 

@@ -60,7 +60,7 @@ def whole_loss(
     is_even = all(_is_proportional(reductions, sizes) for reductions in means.values())
     is_plain_mean = is_even and not (terms.is_weighted or terms.difference)
     if len(batches) == 1 or terms.is_mixed or is_plain_mean:
-        return _mean(losses, sizes)
+        return _compute_weighted_mean(losses, sizes)
     pooled = {site: _pool_reductions(reductions) for site, reductions in by_term.items()}
     for site, reductions in by_term.items():
         if reductions[0].kind != "divisor" and [float(reduction.value) for reduction in reductions] == losses:
@@ -73,7 +73,7 @@ def whole_loss(
     for number in complete:
         with Reductions(terms.in_model, partial(_get_pooled, terms, pooled)).watching():
             losses[number] = float(loss_of(batches[number]))
-    return _mean([losses[number] for number in complete], [sizes[number] for number in complete])
+    return _compute_weighted_mean([losses[number] for number in complete], [sizes[number] for number in complete])
 
 
 def _group_by_term(terms: LossTerms, by_batch: Sequence[Mapping[Site, Reduction]]) -> dict[Site, list[Reduction]]:
@@ -112,7 +112,7 @@ def _add_term_by_term(
     for site in pooled:
         first = next(number for number, reductions in enumerate(by_batch) if site in reductions)
         contributions.append(compute_loss(first, site) - bare_losses[first])
-    return _mean(bare_losses, list(map(len, batches))) + math.fsum(contributions)
+    return _compute_weighted_mean(bare_losses, list(map(len, batches))) + math.fsum(contributions)
 
 
 def _select_terms(terms: LossTerms, watcher: Reductions) -> dict[Site, Reduction]:
@@ -143,6 +143,6 @@ def _pool_reductions(reductions: Sequence[Reduction]) -> float:
     return math.fsum(float(reduction.value) * (reduction.used / (total or 1)) for reduction in reductions)
 
 
-def _mean(values: Sequence[float], weights: Sequence[float]) -> float:
+def _compute_weighted_mean(values: Sequence[float], weights: Sequence[float]) -> float:
     total = sum(value * weight for value, weight in zip(values, weights, strict=True) if weight)
     return total / (sum(weights) or 1)

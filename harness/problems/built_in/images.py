@@ -76,7 +76,7 @@ class ImageClassification(Layered):
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the pixels, shape (batch, channels, rows, columns), and the classes, shape (batch,)."""
-        return self._rows(self.train, samples)
+        return self._gather_normalized(self.train, samples)
 
     def build_model(self, device: torch.device, seed: int) -> nn.Sequential:
         """Return a model with random weights, drawn on the CPU, so that they are equal on every device."""
@@ -113,9 +113,9 @@ class ImageClassification(Layered):
         return note_untested_samples(self, self.evaluated_samples, len(self._sets[1]))
 
     def _read_evaluation_batches(self, images: Images, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
-        return (self._rows(images, part) for part in evenly(len(images), most).split(AT_ONCE))
+        return (self._gather_normalized(images, part) for part in evenly(len(images), most).split(AT_ONCE))
 
-    def _rows(self, images: Images, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
+    def _gather_normalized(self, images: Images, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         mean, deviation = self.scale
         return (images.images[samples].to(mean.dtype) - mean) / deviation, images.classes[samples]
 

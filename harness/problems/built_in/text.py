@@ -92,7 +92,7 @@ class CharacterTransformer(LanguageModel):
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Return the input characters, and the character after each; int64, shape (batch, context) each."""
-        return self._rows(samples, begin=0)
+        return self._gather_windows(samples, begin=0)
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the mean next-character loss on both sets, and the held-out loss in bits too."""
@@ -119,9 +119,9 @@ class CharacterTransformer(LanguageModel):
 
     def _read_evaluation_batches(self, begin: int, end: int, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
         samples = evenly(self._count_windows(end - begin), most)
-        return (self._rows(part, begin) for part in samples.split(AT_ONCE))
+        return (self._gather_windows(part, begin) for part in samples.split(AT_ONCE))
 
-    def _rows(self, windows: torch.Tensor, begin: int) -> tuple[torch.Tensor, ...]:
+    def _gather_windows(self, windows: torch.Tensor, begin: int) -> tuple[torch.Tensor, ...]:
         """Return the inputs and targets of these windows, where window 0 starts at character `begin`."""
         place = begin + torch.arange(self.context + 1, device=windows.device)
         characters = self._text[0][self.context * windows.long()[:, None] + place].long()  # (batch, context + 1)

@@ -131,7 +131,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             return output
         if entry is None:
             return super().dispatch(func, types, args, kwargs)
-        outputs = [self._made(info, args) for info in entry.output_infos]
+        outputs = [self._build_output(info, args) for info in entry.output_infos]
         return tuple(outputs) if entry.is_output_tuple else outputs[0]
 
     def _dispatch_label(self, func: Any, types: Sequence[type], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -174,7 +174,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
                 return None
         return entry
 
-    def _made(self, info: Any, args: Sequence[Any]) -> Any:
+    def _build_output(self, info: Any, args: Sequence[Any]) -> Any:
         """Build an output from a cache entry, as torch does."""
         if info.inplace_idx is not None:
             return args[info.inplace_idx]

@@ -68,14 +68,14 @@ def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Itera
         earlier = vars(head).get("forward")
         restore = partial(delattr, head, "forward") if earlier is None else partial(setattr, head, "forward", earlier)
         undo.callback(restore)
-        head.forward = partial(_losses, head, targets, chunks)
+        head.forward = partial(_compute_head_losses, head, targets, chunks)
         if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale the losses as if they were logits
             undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: head_losses.append(losses)))
             undo.enter_context(model.register_forward_hook(lambda *_: head_losses.pop()))
         yield
 
 
-def _losses(head: nn.Linear, targets: Tensor, chunks: Chunks, hidden: Tensor) -> Tensor:
+def _compute_head_losses(head: nn.Linear, targets: Tensor, chunks: Chunks, hidden: Tensor) -> Tensor:
     split = vars(head).get(SPLIT, HeadSplit())
     targets = targets[: len(hidden)]  # a pipeline may leave out its padding
     hidden = hidden if split.hidden is None else split.hidden(hidden)

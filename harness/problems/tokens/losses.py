@@ -46,7 +46,7 @@ def of_logits(logits: Tensor, targets: Tensor, split: FeatureSplit | None, in_fl
     logits = logits.flatten(0, -2)
     top = _find_top_logit(logits.detach(), in_float32)
     top = top if split is None else split.largest(top)
-    return _losses(_OfLogits.apply(logits, _locate_targets(targets, split), top), top, split).view_as(targets)
+    return _compute_losses(_OfLogits.apply(logits, _locate_targets(targets, split), top), top, split).view_as(targets)
 
 
 def of_hidden(
@@ -72,7 +72,7 @@ def _locate_targets(targets: Tensor, split: FeatureSplit | None) -> Tensor:
     return targets.flatten() if split is None else targets.flatten() - split.first
 
 
-def _losses(sums: Tensor, top: Tensor, split: FeatureSplit | None) -> Tensor:
+def _compute_losses(sums: Tensor, top: Tensor, split: FeatureSplit | None) -> Tensor:
     sum_exp, target_logit = sums if split is None else split.sum(sums)
     return sum_exp.log() + top - target_logit
 

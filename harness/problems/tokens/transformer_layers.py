@@ -109,13 +109,13 @@ class Attention(nn.Module):
         length = query.shape[2]
         positions = slice(length) if self.positions_of is None else self.positions_of(length, device=x.device)
         cosine, sine = self.rotation[:, positions]  # (T, S / 2) each
-        query = _rotated(query, cosine, sine)
-        key = _rotated(key, cosine, sine)
+        query = _rotate_halves(query, cosine, sine)
+        key = _rotate_halves(key, cosine, sine)
         mixed = scaled_dot_product_attention(query, key, value, is_causal=True, enable_gqa=True)
         return self.output(mixed.transpose(1, 2).flatten(2))
 
 
-def _rotated(x: torch.Tensor, cosine: torch.Tensor, sine: torch.Tensor) -> torch.Tensor:
+def _rotate_halves(x: torch.Tensor, cosine: torch.Tensor, sine: torch.Tensor) -> torch.Tensor:
     left, right = x.chunk(2, dim=-1)
     return torch.cat([left * cosine - right * sine, right * cosine + left * sine], dim=-1).to(x.dtype)
 

@@ -168,7 +168,7 @@ class WandB(Tracking):
         return cls(**settings, mode=os.environ.get("WANDB_MODE", "offline"))
 
     @classmethod
-    def recorded_in(cls, config: Mapping[str, Any]) -> "WandB | None":
+    def read_recorded(cls, config: Mapping[str, Any]) -> "WandB | None":
         """Return the settings with which a run with this configuration was tracked; None if it is not on W&B."""
         tracking = config.get("tracking", {})
         if not {"project", "entity", "mode", "directory"} <= tracking.keys() or tracking["mode"] == "disabled":
@@ -197,7 +197,7 @@ class WandB(Tracking):
         return BaselineTracker(tracker, settings, info, started, upload)
 
 
-def with_destination(config: dict[str, Any]) -> dict[str, Any]:
+def add_destination(config: dict[str, Any]) -> dict[str, Any]:
     """Return a run's configuration with the team and the project to which `wandb init` sends it, if it is online."""
     tracking = config.get("tracking", {})
     if tracking.get("_target_") != f"{__name__}.WandB" or MODES.get(tracking["mode"]) != "online":

@@ -20,7 +20,7 @@ from harness.records.tracking import Tracking
 logger = logging.getLogger(__name__)
 
 
-def as_tracking(component: Any) -> Tracking:
+def wrap_tracker(component: Any) -> Tracking:
     """Return the service for what the group `tracking` has built.
 
     Raises:

@@ -170,7 +170,7 @@ class OfflineRun:
         """
         parts = list(dict.fromkeys(folder.absolute() for folder in (*self.parts(), *absorbed)))
         self._axes = Axes(self._info)
-        records = [*self._encode_beginning(parts, tags), *self._encoded(rows, first_step=0)]
+        records = [*self._encode_beginning(parts, tags), *self._encode_rows(rows, first_step=0)]
         kept_kinds = OF_SERVICE if rows else OF_SERVICE | {wandb_log.HISTORY, wandb_log.FILES}
         old_records = self._read_old_records(parts, kept_kinds)
         has_environment = any(wandb_log.ENVIRONMENT in wandb_log.field_numbers(record) for record in old_records)
@@ -192,7 +192,7 @@ class OfflineRun:
 
     def append_rows(self, rows: Sequence[Row]) -> None:
         """Add rows to the file that `write` has begun."""
-        self._append(self._encoded(rows, self._num_rows))
+        self._append(self._encode_rows(rows, self._num_rows))
         self._num_rows += len(rows)
 
     def append_exit(self, summary: Summary, exit_code: int) -> None:
@@ -219,7 +219,7 @@ class OfflineRun:
         run = wandb_log.encode_run(fields, self._started_s, bool(self._settings.id and others), self._info.working_git)
         return [run, *(wandb_log.encode_metric(**definition) for definition in metric_definitions(self._info))]
 
-    def _encoded(self, rows: Sequence[Row], first_step: int) -> list[bytes]:
+    def _encode_rows(self, rows: Sequence[Row], first_step: int) -> list[bytes]:
         records = []
         for step, row in enumerate(rows, first_step):
             wall_s = row.get("time/wall_s", 0)

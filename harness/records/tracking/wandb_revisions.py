@@ -56,7 +56,7 @@ class Revision:
     baseline: Record | None = None
 
     @classmethod
-    def of_record(cls, settings: WandB, record: Record) -> Self:
+    def from_record(cls, settings: WandB, record: Record) -> Self:
         """Read a run's files.
 
         Raises:

@@ -150,7 +150,7 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
     yield from _charge_interruptions_(shares, run)
     overhead = max(1.0, _compare_work(alone, baseline))
     contention = _compare_work(run, baseline) / overhead  # so both multiply to the ratio behind the printed throughput
-    spread = hypot(Noise.of_throughput(run).timing or 0.0, run.get(SELF_MARGIN, 0.0))
+    spread = hypot(Noise.from_throughput(run).timing or 0.0, run.get(SELF_MARGIN, 0.0))
     factors = _list_rank_slowdowns(setup)
     if max(factors) > 1:
         excess = max(1.0, min(fmean(factors), contention))  # a slowdown may have lasted for only a part of the run

@@ -81,7 +81,7 @@ class Reference:
         """Return the run with its results at another target."""
         return replace(self, summary=retarget(self.summary, self.rows, target))
 
-    def extrapolated_to(self, samples: float) -> "Reference":
+    def extrapolate_throughput(self, samples: float) -> "Reference":
         """Return the run with the throughput that it would have had over `samples` samples.
 
         The first steps are slower than the others, so the missing samples get the rate of the run's last interval.

@@ -156,7 +156,9 @@ class _Search:
         # The run on one worker gives only a throughput, for which its first steps suffice.
         if role == "alone" and (first_steps := size.keep_first_steps(baseline)):
             short = self._find_or_measure(role, first_steps)
-            return short if short.limit else short.extrapolated_to(baseline.epochs * baseline.problem.num_samples)
+            if short.limit:
+                return short
+            return short.extrapolate_throughput(baseline.epochs * baseline.problem.num_samples)
 
         # A sequential baseline is trained again for longer if its time to the target is still undecided.
         reference = self._find_or_measure(role, baseline)

@@ -21,7 +21,7 @@ from harness.core.contract.loading import Loader
 from harness.errors import UnknownSetting, UserError
 from harness.problems.base import Problem
 from harness.records.tracking import DEFAULT_PROJECT, Tracking, WandB
-from harness.records.tracking.users_tracker import as_tracking
+from harness.records.tracking.users_tracker import wrap_tracker
 from harness.runner.defaults import apply_rules_
 from harness.runner.defaults.batch import find_num_workers
 from harness.runner.kinds import choose_kind
@@ -137,7 +137,7 @@ def _adapt_problem(problem: Problem, settings: Settings) -> Problem:
         problem = problem.starting_from(settings.weights.file)
     if settings.weights.large_bytes is not None:
         problem = problem.large_from(settings.weights.large_bytes)
-    return problem.with_test_target() if settings.target.metric.startswith("eval/") else problem
+    return problem.copy_with_test_target() if settings.target.metric.startswith("eval/") else problem
 
 
 def _calibrate_hardware(setup: Setup, config: DictConfig) -> Setup:
@@ -157,7 +157,7 @@ def _build_component(config: DictConfig, group: str, base: type) -> Any:
         raise UserError(f"{group} names no class: its YAML file needs a line `_target_: module.Class`{other}")
     component = built_problem(node) if group == "problem" else build(node, group)
     if base is Tracking:
-        return as_tracking(component)
+        return wrap_tracker(component)
     if not isinstance(component, base):
         path = f"{base.__module__}.{base.__name__}"
         raise UserError(f"{group}._target_={node['_target_']} is of another kind: derive it from {path}")

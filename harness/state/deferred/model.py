@@ -43,7 +43,7 @@ class OnMeta:
             aliases = {id(weight): nn.Parameter(weight.data, weight.requires_grad) for weight in movable}
             model = copy.deepcopy(model, aliases)
         self.model = model
-        replace_parameters_(model, lambda name, weight: _like(weight, "meta") if is_plain(weight) else None)
+        replace_parameters_(model, lambda name, weight: _allocate_like(weight, "meta") if is_plain(weight) else None)
 
     def initial(self, name: str, offsets: Sequence[int] = (), shape: Sequence[int] = ()) -> torch.Tensor:
         """Return a parameter's initial values on the CPU, or only the slice with these offsets and this shape."""
@@ -141,5 +141,5 @@ def bytes_of(parameter: torch.Tensor) -> int:
     return 0 if is_lazy(parameter) or parameter.layout != torch.strided else parameter.nbytes
 
 
-def _like(tensor: torch.Tensor, device: str) -> torch.Tensor:
+def _allocate_like(tensor: torch.Tensor, device: str) -> torch.Tensor:
     return torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device=device)

@@ -115,7 +115,9 @@ class Recording(DispatchMode):
         written = [argument.name for argument in func._schema.arguments if argument.is_write]
         can_wait = all(is_plain(tensor) and (self.view_of(tensor) or not self._is_large(tensor)) for tensor in tensors)
         if not written and "batch_norm" not in name:  # `batch_norm` writes its statistics without declaring it
-            return self._run_out_of_place(func, args, kwargs, tensors) if can_wait else self._now(func, args, kwargs)
+            return (
+                self._run_out_of_place(func, args, kwargs, tensors) if can_wait else self._run_now(func, args, kwargs)
+            )
         writes_self = written == ["self"] and isinstance(args[0], Tensor)
         if can_wait and writes_self and not name.startswith("resize"):
             if func is aten.copy_.default and self.view_of(args[1]) and not self.view_of(args[0]):
@@ -126,7 +128,7 @@ class Recording(DispatchMode):
         # The write cannot be recorded, so the tensors that it may change get their values for good.
         for tensor in tensors[:1] if writes_self else tensors:
             self.settle(tensor)
-        return self._now(func, args, kwargs)
+        return self._run_now(func, args, kwargs)
 
     def _allocate_and_fill(self, name: str, args: tuple, kwargs: dict) -> Tensor | None:
         """Run an operator such as `randn` or `clone` as an allocation and a fill; None for other operators."""
@@ -171,7 +173,7 @@ class Recording(DispatchMode):
         call = Call(target, func, frozen_args, frozen_kwargs, None, state, overwrites=is_copy and is_contiguous)
         # Run the operator now as well, since it may advance a generator or raise an error.
         if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):
-            self._now(func, (target.value({}), *args[1:]), kwargs)
+            self._run_now(func, (target.value({}), *args[1:]), kwargs)
         return call
 
     def _run_out_of_place(self, func: Any, args: tuple, kwargs: dict, tensors: list[Tensor]) -> Any:
@@ -179,7 +181,7 @@ class Recording(DispatchMode):
         views = [view for view in map(self.view_of, tensors) if view]
         depth = max((view.memory.depth for view in views), default=0) + (torch.Tag.pointwise not in func.tags)
         if depth > _DEPTH:
-            return self._now(func, args, kwargs)
+            return self._run_now(func, args, kwargs)
         state = _read_generator_state(func, args, kwargs)
         frozen = self._freeze_arguments((args, kwargs))
         shapes = {tensor.shape for tensor in tensors if tensor.ndim}
@@ -190,9 +192,9 @@ class Recording(DispatchMode):
                 Tensor, lambda tensor: tensor.new_ones(1) if tensor.ndim else tensor.new_ones(()), (args, kwargs)
             )
             result = torch.empty(shapes.pop(), dtype=func(*tiny[0], **tiny[1]).dtype, device="cpu")
-            result = result if self._is_large(result) else self._now(func, args, kwargs)
+            result = result if self._is_large(result) else self._run_now(func, args, kwargs)
         else:
-            result = self._now(func, args, kwargs)
+            result = self._run_now(func, args, kwargs)
         numbers = {id(leaf): number for number, leaf in enumerate(tree_leaves(result))}
 
         def record_output(output: Tensor) -> Tensor:
@@ -210,7 +212,7 @@ class Recording(DispatchMode):
 
         return tree_map_only(Tensor, record_output, result) if any(map(self._is_large, tree_leaves(result))) else result
 
-    def _now(self, func: Any, args: tuple, kwargs: dict) -> Any:
+    def _run_now(self, func: Any, args: tuple, kwargs: dict) -> Any:
         """Run an operator at once, on the computed values of its arguments."""
 
         def value(tensor: Tensor) -> Tensor:

@@ -102,7 +102,7 @@ def test_the_best_trial_equals_an_sgd_run_with_its_settings():
     trainer = Trainer(composed.algorithm, worker, composed.problem)
     model = composed.problem.build_model(torch.device("cpu"), 0)
     steps = torch.optim.SGD(model.parameters(), step, momentum=best["momentum"])
-    for batch in trainer._batches(0, best["samples"], size):
+    for batch in trainer._iterate_batches(0, best["samples"], size):
         steps.zero_grad()
         composed.problem.loss(model, batch).backward()
         steps.step()

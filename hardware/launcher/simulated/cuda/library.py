@@ -40,16 +40,16 @@ def library() -> ctypes.CDLL:
     Raises:
         NoGpus: if there is no compiler, or it cannot build the library for this version of torch.
     """
-    loaded = _loaded()
+    loaded = _load_once()
     if isinstance(loaded, NoGpus):
         raise loaded
     return loaded
 
 
 @cache
-def _loaded() -> ctypes.CDLL | NoGpus:
+def _load_once() -> ctypes.CDLL | NoGpus:
     try:
-        native = ctypes.CDLL(str(_compiled()))
+        native = ctypes.CDLL(str(_compile_sources()))
     except OSError as error:
         return NoGpus(f"the simulated GPU cannot be loaded into torch {torch.__version__} ({error}): {REMEDY}")
     except NoGpus as error:
@@ -71,7 +71,7 @@ def _hide_real_gpus() -> None:
         ctypes.CDLL("libcuda.so.1").cuInit(0)
 
 
-def _compiled() -> Path:
+def _compile_sources() -> Path:
     try:
         return compiled("cuda", _SOURCES)
     except NoCompiler:

@@ -81,7 +81,7 @@ class Costs(DispatchMode):
         self._gpu = gpu
         self._launch_s = roofline.operator_overhead_s
         self._latency_s = roofline.kernel_latency_s
-        self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never, self._made))
+        self.meter = cast(GpuMeter, roofline.watch(device.charge, self.wait, _never, self._count_output))
         self.memory: FusedMemory | None = None
         self.regions = Regions(self.meter)
         self._on_host: Any = host(roofline, gpu).watch(self._compute_on_host, _skip_wait, _never)
@@ -136,7 +136,7 @@ class Costs(DispatchMode):
         self.meter.end_kernel(*(argument for argument in arguments if isinstance(argument, torch.Tensor)))
         self._device.charge(self._launch_s, self._latency_s + run_s)
 
-    def _made(self, output: Any) -> None:
+    def _count_output(self, output: Any) -> None:
         if self.memory is not None:
             self.memory.store(output)
 

@@ -128,7 +128,7 @@ class SkipsLargeOperators(DispatchMode):
         if func is _aten.index.Tensor and any(map(_is_mask, args[1])):  # only the masks need values
             indices: list[Any] = []
             for index in args[1]:
-                indices.extend(self._positions(index) if _is_mask(index) else (index,))
+                indices.extend(self._find_true_positions(index) if _is_mask(index) else (index,))
             return self.__torch_dispatch__(func, (), (args[0], indices))
         if worst == UNWRITTEN:
             for tensor in tensors:
@@ -140,7 +140,7 @@ class SkipsLargeOperators(DispatchMode):
             self._reads.note(f"shape {list(first.shape)} from {func.overloadpacket.__name__}")
         return result
 
-    def _positions(self, mask: torch.Tensor) -> tuple[torch.Tensor, ...]:
+    def _find_true_positions(self, mask: torch.Tensor) -> tuple[torch.Tensor, ...]:
         return self._run_on_values(_aten.nonzero.default, (mask,), {}, [mask], values.state(mask)).unbind(1)
 
 

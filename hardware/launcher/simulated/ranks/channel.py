@@ -70,7 +70,7 @@ class RankChannel:
         """Call a collective; all arguments go to `Channel.meet` in the launcher."""
         factor = [call.factor] if isinstance(call.factor, torch.Tensor) else []
         parcel = Parcel(self._arena, [*call.inputs, *factor], call.outputs, call.matched)
-        part = self._begun(parcel, is_message=False)
+        part = self._begin_part(parcel, is_message=False)
         matched = parcel.places(call.matched)
         inputs = matched if call.inputs is call.matched else parcel.places(call.inputs)
         outputs = inputs if call.outputs is call.inputs else parcel.places(call.outputs)
@@ -87,13 +87,13 @@ class RankChannel:
         parcel = Parcel(self._arena, [tensor], [] if sends else [tensor], [])  # a message may fill a part of it
         peer = None if peer is None else int(peer)  # the wire takes no enums or numbers of NumPy
         tag = int(tag)
-        part = self._begun(parcel, is_message=True, peer=peer)
+        part = self._begin_part(parcel, is_message=True, peer=peer)
         self._engine.tell(
             "post", part.ended.number, self._number, parcel.specs[0], sends, rank, peer, tag, route, joins
         )
         return RankPost(part)
 
-    def _begun(self, parcel: Parcel, is_message: bool, peer: int | None = None) -> RankPart:
+    def _begin_part(self, parcel: Parcel, is_message: bool, peer: int | None = None) -> RankPart:
         part = RankPart(self._engine.signal(), parcel, is_message, peer)
         self._engine.begin(part)
         self._engine.tell_place()

@@ -90,7 +90,7 @@ class RankProcess:
         with suppress(ProcessLookupError):
             os.kill(self.pid, _WHERE_ARE_YOU)
         while time.monotonic() < give_up_s:
-            if code_place := self._place(known_bytes):
+            if code_place := self._read_place(known_bytes):
                 return code_place
             time.sleep(_ANSWER_S / 100)
         return None
@@ -157,9 +157,9 @@ class RankProcess:
             return Exited(f"rank {self.rank} exited with status {wait_info.si_status}", wait_info.si_status)
         self.killed_by, name = wait_info.si_status, signal.Signals(wait_info.si_status).name
         hint = "; the system does that where memory runs out: try --fake, or fewer ranks" if name == "SIGKILL" else ""
-        return WorkerFailed(f"rank {self.rank} was killed by {name}{self._place(0) or hint}")
+        return WorkerFailed(f"rank {self.rank} was killed by {name}{self._read_place(0) or hint}")
 
-    def _place(self, known_bytes: int) -> CodePlace | None:
+    def _read_place(self, known_bytes: int) -> CodePlace | None:
         """Return the innermost line of the user's code in the last stack written after the first `known_bytes`."""
         text = os.pread(self._stacks, 2**16, known_bytes).decode(errors="replace")
         last = text.rpartition("Stack (most recent call first)")[2]  # Python 3.14 adds a C stack trace behind it

@@ -226,15 +226,15 @@ class Proxy:
             collective, rank, call, _find_combine(*combine), kind, payload_bytes, root, unequal
         )
         sparse = {place: tensors[place] for place in written if isinstance(specs[place], bytes)}
-        self._begun(number, part, lambda: root, sparse)
+        self._track_part(number, part, lambda: root, sparse)
 
     def _on_post(
         self, number: int, channel: int, spec: Spec, sends: bool, rank: int, peer: int | None, tag: int, *route: Any
     ) -> None:
         post = self._channels[channel].post(sends, rank, peer, tag, self._views.tensor(spec), *route)
-        self._begun(number, post.part, lambda: post.peer, {})
+        self._track_part(number, post.part, lambda: post.peer, {})
 
-    def _begun(
+    def _track_part(
         self, number: int, part: Part, source: Callable[[], int | None], sparse: dict[int, torch.Tensor]
     ) -> None:
         """Keep a part under its number, and let later answers tell the rank when its values move and when it ends."""

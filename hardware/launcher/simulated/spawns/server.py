@@ -178,7 +178,7 @@ class Server:
             signal.signal(signal.SIGTERM, signal.default_int_handler)
             open_standard_streams()
             with _disable_current_modes():  # a fork of the parent has the parent's
-                attempt, ending = self._outcome(requests, answer)
+                attempt, ending = self._simulate_spawn(requests, answer)
             with open(f"/proc/self/fd/{self._records}", "ab", buffering=0) as records:
                 records.write(pickle.dumps((requests[0].number, attempt)))
             if ending.failure is None and len(attempt.steps_s) == self._steps:
@@ -190,7 +190,7 @@ class Server:
         finally:
             os._exit(0)
 
-    def _outcome(self, requests: Sequence[Request], answer: Callable[[object], None]) -> tuple[Attempt, Ending]:
+    def _simulate_spawn(self, requests: Sequence[Request], answer: Callable[[object], None]) -> tuple[Attempt, Ending]:
         num_ranks = sum(len(request.children) for request in requests)
         try:
             outcome = self._simulate(requests, answer)

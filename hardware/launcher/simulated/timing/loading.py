@@ -132,16 +132,16 @@ class Loading:
             worker_clock = WorkerClock()
             self._engine.current.dies_s = inf
 
-        def virtual_s() -> float:
+        def read_virtual_s() -> float:
             return self._engine.now_s() + worker_clock.slept_s if worker_clock else 0.0
 
         def fetch_and_time(indices: Any) -> Any:
             nonlocal batch_number
             batch_number += 1
-            began_s = virtual_s()
+            began_s = read_virtual_s()
             with _Stopwatch() if batch_number in _SAMPLED else nullcontext() as stopwatch:
                 batch = fetch(indices)
-            timed_batch = Timed(batch, virtual_s() - began_s, stopwatch and stopwatch.seconds())
+            timed_batch = Timed(batch, read_virtual_s() - began_s, stopwatch and stopwatch.seconds())
             return timed_batch if is_worker else self._count_batch(timed_batch, 1)
 
         fetcher.fetch = fetch_and_time

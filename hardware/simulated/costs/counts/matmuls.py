@@ -89,7 +89,7 @@ def list_trilinear_sizes(inputs: tuple) -> list[int]:
 def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> Attention:
     """Return the sizes of fused attention. Packed sequences are taken to be equally long."""
     name = operator.overloadpacket.__name__
-    arguments = dict(zip(_names(operator), inputs, strict=False), **options)
+    arguments = dict(zip(_list_argument_names(operator), inputs, strict=False), **options)
     query = arguments["query"]
     key = arguments["key"]
     value = arguments["value"]
@@ -107,5 +107,5 @@ def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> At
 
 
 @cache
-def _names(operator: Any) -> list[str]:
+def _list_argument_names(operator: Any) -> list[str]:
     return [argument.name for argument in operator._schema.arguments]

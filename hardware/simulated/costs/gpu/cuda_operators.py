@@ -43,7 +43,7 @@ class _Replacements:
         self._library: Any = None
 
     @contextmanager
-    def charged_to(self, meter: Charging) -> Iterator[None]:
+    def charge_to(self, meter: Charging) -> Iterator[None]:
         """Replace the operators of the calling thread in a block."""
         require("a simulated GPU")
         before = getattr(self.thread, "meter", None)
@@ -52,7 +52,11 @@ class _Replacements:
             self._users += 1
             if self._library is None:
                 self._library = torch.library.Library("aten", "IMPL")
-                replaced: dict[Any, Callable] = {_NORM: _run_rms_norm, _DROPOUT: _run_dropout, _ATTENTION: _attention}
+                replaced: dict[Any, Callable] = {
+                    _NORM: _run_rms_norm,
+                    _DROPOUT: _run_dropout,
+                    _ATTENTION: _run_attention,
+                }
                 for operator, on_gpu in replaced.items():
                     self._library.impl(operator, partial(self._call, operator, on_gpu), "AutogradCPU")
         try:
@@ -105,7 +109,7 @@ def _run_dropout(meter: Charging, on_cpu: Callable, x: Tensor, p: float, train: 
     return meter.charged_as(on_cpu, (x,), (_aten.native_dropout.default, (x,), outputs), backward)
 
 
-def _attention(
+def _run_attention(
     meter: Charging,
     on_cpu: Callable,
     query: Tensor,

@@ -49,7 +49,7 @@ class Symmetry:
         self.size = prod(self._moves)
         places = np.stack(np.unravel_index(np.arange(self.num_ranks), self._shape), 1)  # (ranks, axes)
         moved, first = np.divmod(places, self._steps)
-        self.elements = self._number(moved)
+        self.elements = self._number_translations(moved)
         self.classes = self._find_ranks(first)
         self._places = places
 
@@ -130,12 +130,12 @@ class Symmetry:
     def _add_translations(self, first: np.ndarray, second: np.ndarray) -> np.ndarray:
         moves = np.array(self._moves)
         digits = [np.stack(np.unravel_index(elements, self._moves), -1) for elements in (first, second)]
-        return self._number((digits[0] + digits[1]) % moves)
+        return self._number_translations((digits[0] + digits[1]) % moves)
 
     def _find_offsets(self, elements: np.ndarray) -> np.ndarray:
         return np.stack(np.unravel_index(elements, self._moves), -1) * self._steps
 
-    def _number(self, moved: np.ndarray) -> np.ndarray:
+    def _number_translations(self, moved: np.ndarray) -> np.ndarray:
         return np.ravel_multi_index(tuple(np.moveaxis(moved, -1, 0)), self._moves)
 
     def _find_ranks(self, places: np.ndarray) -> np.ndarray:

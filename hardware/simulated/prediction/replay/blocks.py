@@ -73,7 +73,7 @@ class Blocks:
         if root not in self.modules:
             self.modules.update(root.modules())
             uses = Counter(id(parameter) for _, parameter in root.named_parameters(remove_duplicate=False))
-            for block in _blocks(root):
+            for block in _find_blocks(root):
                 if all(uses[id(parameter)] == 1 for parameter in block.parameters()):
                     block.forward = Block(self, block)
 
@@ -106,14 +106,14 @@ def _is_plain(parameter: Any) -> bool:
     return parameter.is_leaf and (not hooks or list(hooks.values()) == [end_before])
 
 
-def _blocks(module: nn.Module) -> Iterator[nn.Module]:
+def _find_blocks(module: nn.Module) -> Iterator[nn.Module]:
     for child in module.children():
         is_listed = isinstance(module, nn.Sequential | nn.ModuleList) and not isinstance(child, nn.ModuleList)
         has_shards = any(is_sharded(inner) for inner in child.modules() if inner is not child)
         if is_listed and not has_shards and next(child.parameters(), None) is not None:
             yield child
         else:
-            yield from _blocks(child)
+            yield from _find_blocks(child)
 
 
 class Block:

@@ -58,9 +58,11 @@ class Burst:
         self._sizes: dict[Collective, tuple[int, str]] = {}
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
             stretch = list(group)
-            self._steps += [self._run(stretch)] if is_charge else self._add_exchanges(stretch, launch_s, alone)
+            self._steps += (
+                [self._add_operators(stretch)] if is_charge else self._add_exchanges(stretch, launch_s, alone)
+            )
 
-    def _run(self, charges: list[Any]) -> _Run:
+    def _add_operators(self, charges: list[Any]) -> _Run:
         ready_s = 0.0
         total_s = 0.0
         operators = []
@@ -118,8 +120,8 @@ class Burst:
             now_s = max(stream.end_s, host_s + issued_s)
             if alone is None:  # the wait for a collective, and not its call
                 stream.behind_s = max(stream.behind_s, end_s := ends_s[collective])
-                stream._make_up()
-                stream._waited(max(stream.end_s, now_s), end_s)
+                stream._add_lost_time()
+                stream._record_wait(max(stream.end_s, now_s), end_s)
                 continue
             begin_s = max(now_s, lane_s)
             ends_s[collective] = lane_s = begin_s + alone.taken_s

@@ -82,10 +82,10 @@ class DryRun:
                 recorded, end = self._record_forward(forward, likes, anchor)
                 if end is not None:
                     self._found = recorded
-                    self._backward(end, [anchor] if first_input.requires_grad else [], parameters)
+                    self._record_backward(end, [anchor] if first_input.requires_grad else [], parameters)
             finally:
                 end_before()
-                self._cut(None)
+                self._cut_tape(None)
                 self._found = None
             if self._recording.made:
                 raise NotRepeatable("it keeps tensors")
@@ -95,11 +95,13 @@ class DryRun:
         self, forward: Callable[..., Any], likes: Sequence[Like], anchor: torch.Tensor
     ) -> tuple[BlockPass, Any]:
         """Record the forward pass. Also return the scalar at which the backward pass begins; None if there is none."""
-        inputs = _Ends.apply(anchor, partial(self._watch, 0, likes[0]), self._note_input_gradient)
+        inputs = _Ends.apply(anchor, partial(self._make_watched_tensor, 0, likes[0]), self._note_input_gradient)
         version = inputs._version
         recording = self._recording
         before_bytes = watchers.collected_bytes()
-        output = forward(inputs, *[self._watch(number, layout) for number, layout in enumerate(likes) if number])
+        output = forward(
+            inputs, *[self._make_watched_tensor(number, layout) for number, layout in enumerate(likes) if number]
+        )
         end_before(output)
         if not is_fake(output) or output._is_view() or inputs._version != version:
             raise NotRepeatable("it returns no new tensor, or changes its input")
@@ -112,20 +114,22 @@ class DryRun:
         recorded = BlockPass(recording.tape, Like.of(output))
         recording.tape = Tape()
         recorded.collected_bytes = max(0, watchers.collected_bytes() - before_bytes - recorded.output.storage_bytes)
-        self._watched["output"] = weakref.ref(output.untyped_storage(), lambda _: self._cut("output"))
+        self._watched["output"] = weakref.ref(output.untyped_storage(), lambda _: self._cut_tape("output"))
         end = None
         if output.requires_grad:
             dense = torch.empty(output.shape, dtype=output.dtype, device="meta")
             recorded.gradient = recorded.output._replace(stride=dense.stride(), offset=0, storage_bytes=dense.nbytes)
             scalar = Like.of(anchor).new
-            make_gradient = partial(self._watch, "gradient", recorded.gradient)
+            make_gradient = partial(self._make_watched_tensor, "gradient", recorded.gradient)
             end = _Ends.apply(output, scalar, partial(_make_ignoring_gradient, make_gradient))
         del inputs, output
         recorded.saves = {name for name, storage in self._watched.items() if storage() is not None}
         recording.tape = Tape()
         return recorded, end
 
-    def _backward(self, end: torch.Tensor, anchors: list[torch.Tensor], parameters: Sequence[torch.Tensor]) -> None:
+    def _record_backward(
+        self, end: torch.Tensor, anchors: list[torch.Tensor], parameters: Sequence[torch.Tensor]
+    ) -> None:
         hooks = []
         for number, parameter in enumerate(parameters):
             hooks.append(parameter.register_hook(partial(self._note_parameter_gradient, number)))
@@ -136,19 +140,19 @@ class DryRun:
             for hook in hooks:
                 hook.remove()
 
-    def _watch(self, name: Release, layout: Like) -> torch.Tensor:
+    def _make_watched_tensor(self, name: Release, layout: Like) -> torch.Tensor:
         """Return a new tensor that the tape does not count. The tape is cut when the tensor is freed."""
         tensor = layout.new()
         self._player.device.memory.seen(tensor)  # so that an operator that returns it does not allocate it
         self._recording.hand_over(storage_key(tensor))
         self._recording.tape.peak_bytes = 0
-        self._watched[name] = weakref.ref(tensor.untyped_storage(), lambda _: self._cut(name))
+        self._watched[name] = weakref.ref(tensor.untyped_storage(), lambda _: self._cut_tape(name))
         return tensor
 
     def _note_parameter_gradient(self, number: int, gradient: torch.Tensor | None) -> None:
         if gradient is not None:
             self._hand_over(gradient)
-            self._cut((number, Like.of(gradient), matmul_s(gradient)))
+            self._cut_tape((number, Like.of(gradient), matmul_s(gradient)))
 
     def _note_input_gradient(self, gradient: torch.Tensor | None) -> None:
         if gradient is not None and self._found is not None:
@@ -160,7 +164,7 @@ class DryRun:
         if not self._recording.hand_over(storage_key(tensor)):
             raise NotRepeatable("the block returns a tensor that it did not allocate, or one tensor twice")
 
-    def _cut(self, handover: Handover | None) -> None:
+    def _cut_tape(self, handover: Handover | None) -> None:
         """During the backward pass, end the present tape with a handover and begin the next one."""
         if self._found is not None:
             self._found.backward.append((self._recording.tape, handover))

@@ -106,12 +106,12 @@ class Player:
             recording.tape.entries += [type(entry)(entry[0] or current, *entry[1:]) for entry in tape.entries]
         device.writing = None
         try:
-            self._issue_entries(self._compiled(tape, is_pass and self._reserves), current)
+            self._issue_entries(self._compile_tape(tape, is_pass and self._reserves), current)
         finally:
             device.issue_to(current)
             device.writing = recording
 
-    def _compiled(self, tape: Tape, reserves: bool) -> list[Any]:
+    def _compile_tape(self, tape: Tape, reserves: bool) -> list[Any]:
         if not self.device.pace.is_even:
             return tape.entries
         if (key := (reserves, reserves and self._fabric.links.is_long_run)) not in tape.compiled:
@@ -132,13 +132,13 @@ class Player:
             elif isinstance(entry, Start):
                 collective = entry.collective
                 arguments = collective.call, values.nothing, collective.kind, collective.payload_bytes, collective.root
-                begun[collective] = self._group(collective)._meet(*arguments, dense=False)
+                begun[collective] = self._get_group(collective)._meet(*arguments, dense=False)
                 if self._reserves:
                     self._fabric.links.issued += 1
             elif isinstance(entry, Post):
-                begun[entry.message] = self._group(entry.message)._messages.post_on(*entry.message.arguments)
+                begun[entry.message] = self._get_group(entry.message)._messages.post_on(*entry.message.arguments)
             elif isinstance(entry, Pass):
-                self._issue_entries(self._compiled(entry.tape, self._reserves), stream)
+                self._issue_entries(self._compile_tape(entry.tape, self._reserves), stream)
             elif isinstance(entry, Wait):
                 begun[entry.collective].wait()
             elif isinstance(entry, Record):
@@ -161,7 +161,7 @@ class Player:
 
         stream.put(run)
 
-    def _group(self, collective: Collective | Message) -> Any:
+    def _get_group(self, collective: Collective | Message) -> Any:
         return list(self._world.pg_map)[collective.group]
 
     def _time_alone(self, collective: Collective) -> Alone | None:
@@ -169,7 +169,7 @@ class Player:
         key = collective.group, collective.kind, collective.payload_bytes, collective.root, collective.call.targets
         if key not in self._alone_by_call:
             fabric = self._fabric
-            devices = self._group(collective)._channel._devices
+            devices = self._get_group(collective)._channel._devices
             plan = fabric._plans.get(fabric.protocol, *key[1:], devices)
             self._alone_by_call[key] = fabric.links.alone(plan, devices) if len(devices) > 1 else None
         alone = self._alone_by_call[key]

@@ -138,7 +138,7 @@ class Check:
         rows = [row for row in record.rows() if row["progress/sample"] > 0]
         first = rows[0] if len(rows) > 1 else {"progress/sample": 0, "time/run_s": 0.0}
         samples, seconds = (rows[-1][key] - first[key] for key in ("progress/sample", "time/run_s"))
-        self._note("real", samples / seconds, record)
+        self._record_rate("real", samples / seconds, record)
 
     def _predict(self, common: Sequence[str]) -> None:
         switches = [setting for setting in self._choice.hardware if setting.startswith("hardware.tf32=")]
@@ -147,9 +147,9 @@ class Check:
         summary = record.summary()
         if "predicted/step_s" not in summary:
             raise _Failed(f"there is no prediction: {summary.get('predicted/unknown')}", None)
-        self._note("predicted", summary["predicted/step_samples"] / summary["predicted/step_s"], record)
+        self._record_rate("predicted", summary["predicted/step_samples"] / summary["predicted/step_s"], record)
 
-    def _note(self, clock: str, samples_per_s: float, record: Record) -> None:
+    def _record_rate(self, clock: str, samples_per_s: float, record: Record) -> None:
         self.result.rates[clock] = samples_per_s
         self.result.shares[clock] = {key: value for key, value in record.summary().items() if key.startswith("perf/")}
 

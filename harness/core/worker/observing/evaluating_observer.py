@@ -56,7 +56,7 @@ class EvaluatingObserver(Observer):
         self.finish()
 
     @override
-    def _take_due(self, before: int) -> None:
+    def _take_due_snapshots(self, before: int) -> None:
         reached = self._milestones.count_until(self.samples)
         milestone = reached - 1 if self._milestones.count_until(before) < reached else None
         probe = None

@@ -96,7 +96,7 @@ class Observer:
         self.point.keep()
         if self._chunks is not None:
             self._chunks.count(self._place.rank, samples, self._place.clock.now)
-        self._take_due(before)
+        self._take_due_snapshots(before)
         if self._finite_check.count_step(before, self.samples, updates):
             self._check_finite()
 
@@ -210,7 +210,7 @@ class Observer:
         self._part = part
         return samples_before
 
-    def _take_due(self, before: int) -> None:
+    def _take_due_snapshots(self, before: int) -> None:
         """Take the snapshots that have become due since the sample count was `before`."""
         milestones: Sequence[int] = ()
         if self.samples >= self._milestones.next_samples:

@@ -11,8 +11,8 @@ class WaitingObserver(Observer):
     """Takes snapshots as usual, and then waits with all other workers until the runner has evaluated them."""
 
     @override
-    def _take_due(self, before: int) -> None:
-        super()._take_due(before)
+    def _take_due_snapshots(self, before: int) -> None:
+        super()._take_due_snapshots(before)
         if self._milestones.count_until(before) == self._milestones.count_until(self.samples):
             return
         place = self._place

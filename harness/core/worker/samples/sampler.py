@@ -156,7 +156,7 @@ class Sampler:
             raise UserError(f"algorithm/inner would be ignored, since the algorithm builds no replica: {fix}")
         order = self._indices.order(problem.num_samples)
         if self._stream is None:
-            for position, size in self._positions(problem.num_samples, batch_size):
+            for position, size in self._iterate_positions(problem.num_samples, batch_size):
                 yield self._make_batch(order, problem.num_samples, batch_size, position, size)
             return
         for _ in self._state._intervals_of_batches():
@@ -194,7 +194,7 @@ class Sampler:
         if self._stream is not None:
             self._stream.close()
 
-    def _positions(self, num_samples: int, batch_size: int) -> Iterator[tuple[int, int]]:
+    def _iterate_positions(self, num_samples: int, batch_size: int) -> Iterator[tuple[int, int]]:
         """Yield the position and the size of each batch, or of each piece of a chunk, through all intervals."""
         has_pieces = isinstance(batch_size, ChunkSize)
         for _ in self._state._intervals_of_batches():

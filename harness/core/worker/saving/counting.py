@@ -35,14 +35,14 @@ class Counting:
 
     def resume(self) -> None:
         """Exclude the bytes that a resumed rank sent during setup, since the first execution has counted them."""
-        self._leave_out(self._sent() - self._repeated)
+        self._leave_out(self._read_sent_bytes() - self._repeated)
 
     @contextmanager
     def repeating(self) -> Iterator[None]:
         """Exclude the bytes that the rank sends in this block from the run's counts."""
-        before = self._sent()
+        before = self._read_sent_bytes()
         yield
-        self._leave_out(self._sent() - before)
+        self._leave_out(self._read_sent_bytes() - before)
 
     def write(self, folder: Path) -> None:
         """Add this rank's counts to a checkpoint, unless the run resumed from a checkpoint without counts."""
@@ -50,7 +50,7 @@ class Counting:
         earlier = self._attempt.counted or Counts()
         if self._attempt.start is not None and self._attempt.counted is None:
             return
-        sent = self._sent()
+        sent = self._read_sent_bytes()
         sent[SENT] += self._served_bytes()
         sent.subtract(self._repeated)
         claims = place.interleaving.num_claims
@@ -59,7 +59,7 @@ class Counting:
         counts += Counts(curves=self._list_curves())
         (counts if place.rank else earlier + counts).write(folder, place.rank)
 
-    def _sent(self) -> Counter[str]:
+    def _read_sent_bytes(self) -> Counter[str]:
         totals = self._place.totals()
         return Counter({key: totals.get(key, 0) for key in (SENT, THROUGH_HOST)})
 

@@ -33,7 +33,7 @@ def evaluate_set(problem: "Supervised", model: nn.Module, name: str, metrics: Ma
 
     def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:
         batch = outside_of_loss(batches.read, part.tolist())
-        return problem._of_batch(model, *tree_map(lambda row: unwrap_row(row.to(device)), batch))
+        return problem._compute_batch(model, *tree_map(lambda row: unwrap_row(row.to(device)), batch))
 
     parts = list(samples.split(max(_choose_batch_size(problem), 1 + problem.traits.fails_on_one)))
     if len(parts[-1]) < problem.traits.min_batch_size:

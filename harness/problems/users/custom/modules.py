@@ -40,12 +40,12 @@ def build_on_cpu(
         caster, loss: if both are given, buffers keep their dtype as long as a batch's loss can still be computed.
         problem: decides whether the model is large, and on which other device the loss can be tried.
     """
-    model = _made(node, problem)
+    model = _instantiate_model(node, problem)
     caster = caster or Caster(dtype)
     if loss and caster.is_undecided(model):
         is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
         with _disable_current_modes(), forked_generators():
-            has_run = not is_large and caster.decide(_made(node, problem).cpu(), loss)
+            has_run = not is_large and caster.decide(_instantiate_model(node, problem).cpu(), loss)
             # A model that is large, or that has failed on the CPU, is tried on the run's device.
             if problem is not None and (is_large or (not has_run and problem._run_device != "cpu")):
                 _decide_on_run_device(problem, node, caster, loss)
@@ -68,7 +68,7 @@ def build_on_meta(
     """Return a model on the meta device. It is built on the CPU first only if its constructor needs values."""
     model = None
     with suppress(UserError), torch.device("meta"), warnings.catch_warnings(action="ignore"):
-        model = (caster or Caster(dtype)).cast_(_made(node, problem))
+        model = (caster or Caster(dtype)).cast_(_instantiate_model(node, problem))
     if model is None or _is_lazy(model):
         model = build_on_cpu(node, dtype, forward, caster, loss, problem)
     if all(tensor.is_meta for tensor in (*model.parameters(), *model.buffers())):
@@ -98,15 +98,15 @@ def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callab
 def _decide_on_run_device(problem: Problem, node: dict[str, Any], caster: Caster, loss: Pass) -> None:
     device = torch.device(problem._run_device)
     try:
-        built = deferred(lambda: _made(node, problem).cpu(), hollow_from(problem))
+        built = deferred(lambda: _instantiate_model(node, problem).cpu(), hollow_from(problem))
     except (UserError, NotRecorded):
-        built = OnMeta(_made(node, problem).cpu(), None)
+        built = OnMeta(_instantiate_model(node, problem).cpu(), None)
     with dry_run_on(problem, device), sharing_activations():
         built.move_others_(device)
         caster.decide(built.model, loss, lambda _: with_one_layer(built, device))
 
 
-def _made(node: dict[str, Any], problem: Problem | None) -> nn.Module:
+def _instantiate_model(node: dict[str, Any], problem: Problem | None) -> nn.Module:
     make_model = partial(make, node, "problem.model")
     model = make_model() if problem is None else problem._model_copies.build(make_model, "problem.model")
     require(isinstance(model, nn.Module), "problem.model", "must make a torch.nn.Module", type(model).__name__)

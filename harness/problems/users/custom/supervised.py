@@ -171,8 +171,8 @@ class Supervised(Layered):
     def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         rows = outside_of_loss(self.rows_of, samples)
         if self._batches().columns:  # nothing is nested, and pytrees would add a tenth to a small step
-            return self._of_batch(model, tuple(rows[:-1]), {}, rows[-1])[0]
-        return self._of_batch(model, *self._nest_rows(rows))[0]
+            return self._compute_batch(model, tuple(rows[:-1]), {}, rows[-1])[0]
+        return self._compute_batch(model, *self._nest_rows(rows))[0]
 
     @override
     def objective(self, outputs: Any, targets: Any) -> torch.Tensor:
@@ -330,7 +330,9 @@ class Supervised(Layered):
         return tree_unflatten(list(map(unwrap_row, rows)), self._structure)
 
     @keep_needed_autograd
-    def _of_batch(self, model: nn.Module, args: tuple, kwargs: dict, targets: Any) -> tuple[torch.Tensor, Any, Any]:
+    def _compute_batch(
+        self, model: nn.Module, args: tuple, kwargs: dict, targets: Any
+    ) -> tuple[torch.Tensor, Any, Any]:
         """Return the loss, the outputs and the targets of a batch."""
         if self.loss_ == OWN:
             loss, outputs = own_loss(model, args, kwargs)

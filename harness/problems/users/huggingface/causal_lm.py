@@ -212,7 +212,7 @@ class CausalLM(NextToken):
         """Return the input ids, and the token that follows each of them; int64, shape (batch, context) each."""
         if self.fake:
             return empty_rows(self.layout(samples), samples.device)
-        return self._rows(self._corpus.train, samples)
+        return self._read_windows(self._corpus.train, samples)
 
     @override
     def layout(self, samples: torch.Tensor) -> Layout:
@@ -271,9 +271,9 @@ class CausalLM(NextToken):
 
     def _measure(self, model: nn.Module, windows: Windows, most: int, on_batch: Seen | None) -> tuple[float, float]:
         batches = evenly(windows.num_samples, most).split(self.minibatch_size)
-        return measure(model, (self._rows(windows, batch) for batch in batches), on_batch)
+        return measure(model, (self._read_windows(windows, batch) for batch in batches), on_batch)
 
-    def _rows(self, windows: Windows, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
+    def _read_windows(self, windows: Windows, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
         ids = np.empty((len(samples), self.context + 1), np.int64)
         for row, sample in zip(ids, samples.tolist(), strict=True):
             start = windows.start + sample * self.context

@@ -146,7 +146,7 @@ class Reader:
             require(problem.text_column in texts, "problem.text_column", rule, problem.text_column)
         files = [stamp(Path(cache_file["filename"])) for cache_file in rows.cache_files]
         source = [rows._fingerprint, *files, split, problem.text_column]
-        parts = (partial(self._joined, texts) for texts in self._read_texts(rows))
+        parts = (partial(self._tokenize_and_join, texts) for texts in self._read_texts(rows))
         return Tokens([self._load_cached_shard(source, parts, most)])
 
     def _open_file(self, path: Path, most: int | None) -> Shard:
@@ -181,7 +181,7 @@ class Reader:
         separator = self._encode_one("\n") if end is None else [end]
         return [self._beginning + ids + separator for ids in self._encode(texts)]
 
-    def _joined(self, texts: list[str]) -> list[int]:
+    def _tokenize_and_join(self, texts: list[str]) -> list[int]:
         return list(chain.from_iterable(self._tokenize_documents(texts)))
 
     def _load_cached_shard(self, source: list[str], parts: Iterable[Part], most: int | None) -> Shard:

@@ -28,7 +28,7 @@ def fuse_attention_(model: Any, context: int) -> None:
     # A model that takes no kernel of transformers computes with its mask, as DeepSeek-V4 does.
     takes_kernels = model._supports_flash_attn or model._supports_sdpa or model._supports_flex_attn
     if takes_kernels and needs_kernel:
-        library("transformers").AttentionInterface.register(FUSED, _attention)
+        library("transformers").AttentionInterface.register(FUSED, _compute_attention)
         config._attn_implementation_internal = FUSED
 
 
@@ -43,7 +43,7 @@ def _pad_heads(heads: torch.Tensor, size: int) -> torch.Tensor:
     return heads if heads.shape[-1] == size else pad(heads, (0, size - heads.shape[-1]))
 
 
-def _attention(
+def _compute_attention(
     module: Any,
     query: torch.Tensor,
     key: torch.Tensor,

@@ -83,8 +83,9 @@ class ModelSource:
         """Return the stamp of the files in the model's folder, or its commit on the Hub."""
         _ = self.config  # loading the config puts it into the cache, in a folder named after the commit
         if self.adapted is None:
-            return _version(self._name, self._problem.revision, "config.json")
-        return f"{_version(self._name, self._problem.revision, CONFIG)} {_version(self.adapted, None, 'config.json')}"
+            return _stamp_model(self._name, self._problem.revision, "config.json")
+        adapter_stamp = _stamp_model(self._name, self._problem.revision, CONFIG)
+        return f"{adapter_stamp} {_stamp_model(self.adapted, None, 'config.json')}"
 
     def build(self, on_meta: bool) -> nn.Module:
         """Return a new model on the CPU or the meta device. Random weights come from torch's global generator."""
@@ -249,7 +250,7 @@ def _hide_peft_warnings() -> Iterator[None]:
         yield
 
 
-def _version(name: str, revision: str | None, file: str) -> str:
+def _stamp_model(name: str, revision: str | None, file: str) -> str:
     if (path := Path(name)).exists():
         return joined(map(stamp, sorted(path.iterdir()) if path.is_dir() else [path]))
     return Path(library("huggingface_hub").try_to_load_from_cache(name, file, revision=revision)).parent.name

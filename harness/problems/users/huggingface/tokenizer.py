@@ -24,14 +24,14 @@ def load_tokenizer(problem: "CausalLM") -> Any:
     name = problem.tokenizer or problem.model
     revision = None if problem.tokenizer else problem.revision
     try:
-        return _loaded(problem, field, name, revision)
+        return _load_named_tokenizer(problem, field, name, revision)
     except UserError:
         if problem.tokenizer or (base := problem._source.adapted) is None:
             raise
-        return _loaded(problem, field, base, None)
+        return _load_named_tokenizer(problem, field, base, None)
 
 
-def _loaded(problem: "CausalLM", field: str, name: str, revision: str | None) -> Any:
+def _load_named_tokenizer(problem: "CausalLM", field: str, name: str, revision: str | None) -> Any:
     name = os.path.expanduser(name)
     auto = library("transformers").AutoTokenizer
     fix = "set problem.tokenizer to a model that has a tokenizer, such as openai-community/gpt2, or to bytes"

@@ -143,7 +143,7 @@ def test_workers_share_devices_round_robin_with_a_note(machine):
     assert notice.startswith("hardware.num_workers=5: 5 workers share 2 CUDA devices")
     assert hardware._crew.devices == [0, 1, 0, 1, 0]
     assert [hardware._crew.device(rank).index for rank in range(3)] == [0, 1, 0]
-    assert [device["workers"] for device in hardware._facts()["devices"]] == [[0, 2, 4], [1, 3]]
+    assert [device["workers"] for device in hardware._collect_facts()["devices"]] == [[0, 2, 4], [1, 3]]
 
 
 def test_there_are_as_many_workers_as_devices(machine):

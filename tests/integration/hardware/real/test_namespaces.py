@@ -16,7 +16,7 @@ from patience import PATIENCE_S, started, wait_for
 from worlds import clean_environment, parameters
 
 from hardware.real import delay_line
-from hardware.real.namespaces import Links, _inside, address, connected
+from hardware.real.namespaces import Links, _call_inside, address, connected
 from harness.compare.grouping.cells import cells
 from harness.compare.grouping.twins import twins
 from harness.compare.reading.runs import read_runs
@@ -58,14 +58,14 @@ def test_a_host_has_a_loopback_of_its_own():
         connected(1, FAST) as (host,),
         pytest.raises(ConnectionRefusedError),
     ):
-        _inside(host, lambda: socket.create_connection(ours.getsockname(), PATIENCE_S).close())
+        _call_inside(host, lambda: socket.create_connection(ours.getsockname(), PATIENCE_S).close())
 
 
 def test_concurrent_runs_do_not_interfere():
     with connected(2, FAST) as some, connected(2, FAST) as others:
         for hosts in (some, others):  # each pair has the same addresses
-            with _inside(hosts[1], lambda: socket.create_server((address(1), 5000))) as server:
-                _inside(hosts[0], lambda: socket.create_connection((address(1), 5000), PATIENCE_S).close())
+            with _call_inside(hosts[1], lambda: socket.create_server((address(1), 5000))) as server:
+                _call_inside(hosts[0], lambda: socket.create_connection((address(1), 5000), PATIENCE_S).close())
                 server.accept()[0].close()
 
 

@@ -16,7 +16,7 @@ from patience import PATIENCE_S
 import twinclock
 from algorithms.local_sgd import LocalSGD
 from harness.api import forking
-from harness.api.running import with_algorithm
+from harness.api.running import add_algorithm
 from harness.settings.build import build
 from harness.settings.composing import composed
 
@@ -50,7 +50,7 @@ def compose_algorithm(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", [*sys.path])
 
     def compose(algorithm, *settings, config_dir=None):
-        *overrides, flag = with_algorithm(["problem=digits_mlp", *settings], algorithm, config_dir, str(tmp_path))
+        *overrides, flag = add_algorithm(["problem=digits_mlp", *settings], algorithm, config_dir, str(tmp_path))
         return composed(overrides, tmp_path / flag.partition("=")[2]).algorithm
 
     return compose

@@ -35,7 +35,7 @@ def use_nodes(build_machine, monkeypatch):
 )
 def test_the_twin_has_the_current_layout_whatever_was_stored(use_nodes, tmp_path, monkeypatch, nodes, quota, sockets):
     stored = shutil.copyfile(stored_calibration.path(), tmp_path / "stored.yaml")
-    monkeypatch.setattr(stored_calibration, "_name", lambda allowed: stored)
+    monkeypatch.setattr(stored_calibration, "_name_file", lambda allowed: stored)
     monkeypatch.setattr(stored_calibration, "VARIABLE", "TWINCLOCK_TEST_CALIBRATION")
     use_nodes(nodes, quota)
     twin = unchecked(*HOGWILD, "hardware=sim_here")
@@ -51,7 +51,7 @@ def test_jobs_share_a_calibration_only_if_their_sockets_are_equally_far_apart(us
     names = []
     for nodes in ([0, 0, 0, 0], [0, 0, 1, 1], [0, 0, 2, 2], [2, 2, 2, 2]):
         use_nodes(nodes)
-        names.append(stored_calibration._name.__wrapped__(frozenset(range(4))))
+        names.append(stored_calibration._name_file.__wrapped__(frozenset(range(4))))
     assert len(set(names)) == 3 and names[0] == names[-1]
 
 

@@ -21,7 +21,7 @@ from harness.runner.advice.twin_command import summarize_twin
 from harness.runner.build import build_setup
 from harness.settings.invocation import make_current
 from harness.settings.outside_hydra import composed_command
-from harness.terminal.summary import _twin
+from harness.terminal.summary import _describe_twin
 
 LINK = {"network.latency_s": 8e-5, "network.bandwidth_bytes_per_s": 2.5e6, "protocol.call_s": 3e-5}
 LINK |= {"protocol.skew": 0.08, "protocol.after_computing_s": 1e-4, "protocol.core_share": 0.2}
@@ -110,8 +110,8 @@ def test_operators_are_timed_on_no_more_workers_than_there_are_cores(monkeypatch
         workers.append(num_workers)
         raise InterruptedError
 
-    monkeypatch.setattr(rounds, "_operator_times", stop_after_operators)
-    monkeypatch.setattr(rounds.Rounds, "_measured", lambda rounds, what, measure: measure())
+    monkeypatch.setattr(rounds, "_time_operators", stop_after_operators)
+    monkeypatch.setattr(rounds.Rounds, "_run_measurement", lambda rounds, what, measure: measure())
     with pytest.raises(InterruptedError):
         rounds.Rounds(twins.real(1).topology, 1, chosen=cluster.HOST_PARTS).measure()
     assert workers == [1]
@@ -132,7 +132,7 @@ def describe_twin(monkeypatch, *arguments: str) -> str:
         monkeypatch.setenv(name, value)
     config = composed_command([*arguments, "hardware=torchrun", *SHORT])
     make_current(config)
-    return _twin(summarize_twin(build_setup(config)))
+    return _describe_twin(summarize_twin(build_setup(config)))
 
 
 def test_a_run_on_two_hosts_gets_the_command_that_calibrates_them(monkeypatch):

@@ -50,7 +50,7 @@ def test_a_measurement_that_hangs_in_native_code_is_killed_repeated_and_named(ti
         """Let no time count until the measurement has begun."""
         return 1.0 if len(file.read_text().split()) > 2 * len(said) else 1e9
 
-    monkeypatch.setattr(deadlines, "_crowding", crowding)
+    monkeypatch.setattr(deadlines, "_read_load_per_cpu", crowding)
     with pytest.raises(Overdue, match=r"^measuring locks .*second time.*PATIENCE=4$"):
         made.call("measuring locks", partial(stuck.in_native_code, file), first_s=0.05)
     assert len(said) == 1 and said[0].startswith("note: measuring locks had not ended after")

@@ -66,7 +66,7 @@ def imaginary_lines(monkeypatch, *passes):
     own_s, miss_s, clash_s, atomic_clash_s = np.transpose(passes)
 
     def seconds(lines, shared, atomic):
-        misses, clashes = memory._misses_and_clashes(lines)
+        misses, clashes = memory._count_misses_and_clashes(lines)
         return own_s + shared * (misses * miss_s + clashes * (atomic_clash_s if atomic else clash_s))
 
     monkeypatch.setattr(memory, "interleaved", lambda cpus, cases: np.array([seconds(*case) for case in cases]))
@@ -78,14 +78,14 @@ def test_cache_line_costs_come_from_the_median_pass(monkeypatch):
     imaginary_lines(monkeypatch, near, far, near)
     assert memory.contention((0, 1)) == pytest.approx(near[1:], rel=1e-9, abs=0)
     assert memory.stall((0, 1), memory.HOT, atomic=False) == pytest.approx(
-        np.dot(memory._misses_and_clashes(memory.HOT), near[1:3]), rel=1e-9, abs=0
+        np.dot(memory._count_misses_and_clashes(memory.HOT), near[1:3]), rel=1e-9, abs=0
     )
 
 
 def test_virtual_cpus_that_are_threads_of_one_core_are_calibrated(monkeypatch):
     imaginary_lines(monkeypatch, (1.4e-9, -1e-10, 5e-9, 7e-9))
     monkeypatch.setattr(memory, "transfer", lambda cpus: (6e-9, 1e-9))
-    monkeypatch.setattr(memory, "_within_core", lambda cpu, overlap: [])
+    monkeypatch.setattr(memory, "_measure_within_core", lambda cpu, overlap: [])
     two = Topology(tuple(Core((cpu,), node=0, socket=0) for cpu in range(2)))
     found = {constant.name: constant.value for constant in memory.between_cores(two)}
     assert found["outstanding_misses"] == memory.MOST_MISSES
@@ -142,7 +142,7 @@ def test_repeated_constants_are_medians_with_their_spread():
 
     (constant,) = repeated(measure, 4)
     assert (constant.value, constant.how) == (1.5, "as 1.5") and constant.spread == pytest.approx(0.5 / 1.5)
-    assert files._line(constant, "s") == "lock_s: 1.500e+00  # s; as 1.5; half of the repetitions within 33 %"
+    assert files._format_line(constant, "s") == "lock_s: 1.500e+00  # s; as 1.5; half of the repetitions within 33 %"
 
 
 def test_it_is_an_error_if_no_repetition_is_valid():
@@ -168,7 +168,10 @@ def test_constants_of_a_poor_fit_are_named():
     good, bad = (Constant(name, 1.0, "", 0.05, misfit) for name, misfit in (("latency_s", 0.05), ("setup_s", 0.4)))
     assert warning([good]) == ""
     assert "predictions of setup_s are off by more than 15 %" in warning([good, bad])
-    assert files._line(bad, "s") == "setup_s: 1.000e+00  # s; ; half of the repetitions within 5 %; usually off by 40 %"
+    assert (
+        files._format_line(bad, "s")
+        == "setup_s: 1.000e+00  # s; ; half of the repetitions within 5 %; usually off by 40 %"
+    )
 
 
 def quick_turns(wake_ns=9_000.0, sleep_ns=14_000.0, rounds=5):

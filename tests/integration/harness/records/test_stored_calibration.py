@@ -43,7 +43,7 @@ ALL_REDUCE = [*DIGITS, "algorithm=all_reduce"]
 def cache(tmp_path, monkeypatch):
     """Return the file of the stored calibration, which does not exist yet, and name no other one."""
     file = tmp_path / "cache" / "stored.yaml"
-    monkeypatch.setattr(stored_calibration, "_name", lambda cpus: file)
+    monkeypatch.setattr(stored_calibration, "_name_file", lambda cpus: file)
     monkeypatch.setattr(stored_calibration, "VARIABLE", "TWINCLOCK_TEST_CALIBRATION")
     monkeypatch.setenv(calibrating.UPDATED, "")
     return file

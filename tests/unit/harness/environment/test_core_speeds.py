@@ -143,7 +143,7 @@ def test_a_calibration_that_has_measured_slow_cores_is_not_used(monkeypatch):
     names = set()
     for slow in ((), (0, 1)):
         monkeypatch.setattr(stored_calibration, "find_slow_cpus", lambda allowed, slow=slow: slow)
-        names.add(stored_calibration._name.__wrapped__(frozenset(range(4))))
+        names.add(stored_calibration._name_file.__wrapped__(frozenset(range(4))))
     assert len(names) == 2
 
 

@@ -136,7 +136,7 @@ def test_runs_of_different_lengths_share_the_order_of_a_long_epoch(monkeypatch):
 def test_concurrent_threads_draw_a_block_once(monkeypatch):
     drawn, share = [], Partitioned("index").share(1000, 1000, 0, (0, 0))
     monkeypatch.setattr(
-        "harness.sampling.policies._Sequence._drawn", lambda sequence: drawn.append(sequence) or torch.zeros(1)
+        "harness.sampling.policies._Sequence._draw_visits", lambda sequence: drawn.append(sequence) or torch.zeros(1)
     )
     threads = [threading.Thread(target=Partitioned("index").sequence, args=(share, 1000, 987654)) for _ in range(4)]
     for thread in threads:

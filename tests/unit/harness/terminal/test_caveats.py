@@ -60,7 +60,7 @@ def test_every_kind_reaches_every_output(extent, other_kind, tmp_path, monkeypat
     outputs["compare"] = capsys.readouterr().out
     outputs["HTML"] = unescape((tmp_path / "sweep/report.html").read_text())
     tracking = {"project": "project", "entity": None, "mode": "offline", "directory": str(tmp_path)}
-    revision = Revision.of_record(WandB.recorded_in({"tracking": tracking}), record)
+    revision = Revision.from_record(WandB.read_recorded({"tracking": tracking}), record)
     with revision.settings.open(revision.info) as tracker:
         report_record(tracker, record)
     on_wandb = read_offline(tmp_path).summary["run/caveats"]

@@ -47,11 +47,11 @@ def register(native: ctypes.CDLL) -> None:
     with warnings.catch_warnings(action="ignore"):  # about kernels that are replaced
         for library, kernels in ((aten, _KERNELS), (twinclock, flex.KERNELS | flash.KERNELS)):
             for name, kernel in kernels.items():
-                library.impl(name, _fused(kernel, native), "CUDA")
+                library.impl(name, _fuse(kernel, native), "CUDA")
     _kept.extend((aten, twinclock))
 
 
-def _fused(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any]:
+def _fuse(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any]:
     """Return a kernel of which only the results count as the GPU's memory."""
 
     def call(*arguments: Any, **options: Any) -> Any:

@@ -19,7 +19,7 @@ _Rest = tuple[Tensor | None, Tensor | None, int, int, float, bool]
 _Seeded = tuple[*_Rest, Tensor, Tensor]  # and the state of the generator
 
 
-def _drawn(query: Tensor, dropout: float) -> Tensor:
+def _draw_seed(query: Tensor, dropout: float) -> Tensor:
     """Return the seed of a dropout mask. It comes from the GPU's generator, and is saved for the backward pass."""
     return torch.randint(2**62, (), device=query.device) if dropout else query.new_zeros((), dtype=torch.int64)
 
@@ -28,7 +28,7 @@ def _flash_forward(
     query: Tensor, key: Tensor, value: Tensor, dropout: float = 0.0, is_causal: bool = False, debug: bool = False, *,
     scale: float | None = None,
 ) -> _Results:  # fmt: skip
-    seed = _drawn(query, dropout)
+    seed = _draw_seed(query, dropout)
     call = Attention(query, key, value, None, dropout, False, scale, int(seed)).within(-1, 0 if is_causal else -1)
     return *call.forward(), None, None, query.size(2), key.size(2), seed.repeat(2), seed, query.new_empty(0)
 
@@ -46,7 +46,7 @@ def _efficient_forward(
     query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, keeps_sums: bool, dropout: float = 0.0,
     is_causal: bool = False, *, scale: float | None = None,
 ) -> tuple[Tensor, ...]:  # fmt: skip
-    seed = _drawn(query, dropout)
+    seed = _draw_seed(query, dropout)
     output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
     sums = torch.nn.functional.pad(sums, (0, -query.size(2) % _ALIGNED)) if keeps_sums else sums[..., :0]
     return output.transpose(1, 2).contiguous().transpose(1, 2), sums, seed, seed
@@ -65,7 +65,7 @@ def _cudnn_forward(
     query: Tensor, key: Tensor, value: Tensor, bias: Tensor | None, _: bool, dropout: float = 0.0,
     is_causal: bool = False, debug: bool = False, *, scale: float | None = None,
 ) -> _Results:  # fmt: skip
-    seed = _drawn(query, dropout)
+    seed = _draw_seed(query, dropout)
     output, sums = Attention(query, key, value, bias, dropout, is_causal, scale, int(seed)).forward()
     return output, sums[..., None], None, None, query.size(2), key.size(2), seed, seed, None
 
@@ -108,7 +108,7 @@ def _packed_forward(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None, _: int, __: int,
     dropout: float, is_causal: bool, debug: bool, **options: Any,
 ) -> tuple[Tensor, ...]:  # fmt: skip
-    seed = _drawn(query, dropout)
+    seed = _draw_seed(query, dropout)
     output = torch.zeros_like(query)
     sums = query.new_zeros(query.size(1), len(query), dtype=torch.float32)
     sequences = _split_sequences((query, key, value), (starts, key_starts), dropout, is_causal, int(seed), options)

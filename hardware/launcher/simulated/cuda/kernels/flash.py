@@ -56,7 +56,7 @@ def _put_heads_first(sequence: Tensor) -> Tensor:
     return sequence.transpose(0, 1)[None].float()
 
 
-def _call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: int, seed: int) -> Attention:
+def _make_call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: int, seed: int) -> Attention:
     """Return the call for one sequence, whose tensors have the shape (length, heads, features)."""
     tensors = _put_heads_first(query), _put_heads_first(key), _put_heads_first(value)
     call = Attention(*tensors, None, options.dropout, False, options.scale, seed + number, options.softcap)
@@ -92,7 +92,7 @@ def _split_sequences(
         rows = (*sample, slice(begin, end))
         columns = (*sample, slice(first, last))
         if begin < end:
-            yield rows, columns, _call(query[rows], key[columns], value[columns], options, number, seed)
+            yield rows, columns, _make_call(query[rows], key[columns], value[columns], options, number, seed)
 
 
 def _allocate_results(query: Tensor, value: Tensor, version: int = 2) -> tuple[Tensor, Tensor]:
@@ -165,7 +165,9 @@ def _attend_to_cache(
         if (begin := _count_blind_queries(query.size(1), length, options.after)) < query.size(1):
             rows = (sample, slice(begin, None))
             columns = (page, positions % page_size)
-            _write_results(_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums)
+            _write_results(
+                _make_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums
+            )
     return output, sums
 
 

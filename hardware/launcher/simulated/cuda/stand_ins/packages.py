@@ -23,22 +23,22 @@ _TOP_LEVEL = {"flash_attn": "flash_attn", "flash_attn_3": "flash_attn_3\nflash_a
 _ON_THE_HUB = re.compile(r"[^/]+/(?:vllm-)?flash-att(?:n|ention)-?([23]?)")
 
 
-def _names(module: ModuleType, *names: str) -> dict[str, Any]:
+def _get_attributes(module: ModuleType, *names: str) -> dict[str, Any]:
     return {name: getattr(module, name) for name in names or module.__all__}
 
 
 _MODULES: dict[str, dict[str, Any]] = {
-    "flash_attn": _names(flash_2) | {"__version__": _VERSIONS["flash_attn"]},
-    "flash_attn.flash_attn_interface": _names(flash_2),
-    "flash_attn.bert_padding": _names(padding),
+    "flash_attn": _get_attributes(flash_2) | {"__version__": _VERSIONS["flash_attn"]},
+    "flash_attn.flash_attn_interface": _get_attributes(flash_2),
+    "flash_attn.bert_padding": _get_attributes(padding),
     "flash_attn.layers": {},
     "flash_attn.layers.rotary": dict.fromkeys(("apply_rotary_emb", "apply_rotary_emb_func"), layers.apply_rotary_emb),
     "flash_attn.ops": {},
     "flash_attn.ops.triton": {},
-    "flash_attn.ops.triton.layer_norm": _names(layers, "layer_norm_fn", "rms_norm_fn", "RMSNorm"),
-    "flash_attn_interface": _names(flash_3),
+    "flash_attn.ops.triton.layer_norm": _get_attributes(layers, "layer_norm_fn", "rms_norm_fn", "RMSNorm"),
+    "flash_attn_interface": _get_attributes(flash_3),
     "flash_attn_3": {"__version__": _VERSIONS["flash_attn_3"]},
-    "flash_attn_3.flash_attn_interface": _names(flash_3),
+    "flash_attn_3.flash_attn_interface": _get_attributes(flash_3),
 }
 
 
@@ -114,5 +114,5 @@ def _get_kernel(repo_id: str, *arguments: Any, **options: Any) -> ModuleType:
         )
     note(f"the Hub's kernel {repo_id} was not downloaded: the script got a stand-in")
     kernel = ModuleType(repo_id)
-    vars(kernel).update(_names(flash_3 if match[1] == "3" else flash_2), flash_attn_interface=kernel)
+    vars(kernel).update(_get_attributes(flash_3 if match[1] == "3" else flash_2), flash_attn_interface=kernel)
     return kernel

@@ -65,7 +65,7 @@ def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[st
     note(f"Triton's kernel {kernel.fn.__name__} was interpreted, and timed by its bytes and flops at full rates")
     if prod(sizes):
         with _disable_current_modes(), torch.device("cpu"), np.errstate(all="ignore"):
-            run_s = _run(costs.roofline, kernel.fn, bound, sizes, Traffic(tensors))
+            run_s = _run_programs(costs.roofline, kernel.fn, bound, sizes, Traffic(tensors))
         costs.launch(run_s, tensors)
 
 
@@ -88,7 +88,9 @@ def _check_tensors(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
             raise ValueError("Pointer argument cannot be accessed from Triton (cpu tensor?)")
 
 
-def _run(roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes: tuple, traffic: Traffic) -> float:
+def _run_programs(
+    roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes: tuple, traffic: Traffic
+) -> float:
     """Run the programs that are needed, and return the seconds of all."""
     key = None if traffic.has_values else (function, sizes, _make_key(tuple(bound.arguments.values()), traffic))
     if key is not None and key in _sampled:

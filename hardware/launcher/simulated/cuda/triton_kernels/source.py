@@ -66,26 +66,30 @@ def rewritten(function: FunctionType) -> Callable[..., Any]:
     return defined[definition.name]
 
 
-def _call(name: str, *arguments: ast.expr) -> ast.Call:
+def _make_helper_call(name: str, *arguments: ast.expr) -> ast.Call:
     return ast.Call(ast.Name(f"_twinclock_{name}", ast.Load()), list(arguments), [])
 
 
 class _Rewriter(ast.NodeTransformer):
     def visit_Assign(self, node: ast.Assign) -> ast.AST:
-        node.value = _call("assigned", self.visit(node.value))
+        node.value = _make_helper_call("assigned", self.visit(node.value))
         return node
 
     def visit_BoolOp(self, node: ast.BoolOp) -> ast.AST:
         no_arguments = ast.arguments([], [], None, [], [], None, [])
         lazy_operands = [ast.Lambda(no_arguments, self.visit(operand)) for operand in node.values]
-        return _call("logical", ast.Constant(isinstance(node.op, ast.Or)), *lazy_operands)
+        return _make_helper_call("logical", ast.Constant(isinstance(node.op, ast.Or)), *lazy_operands)
 
     def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
-        return _call("not", self.visit(node.operand)) if isinstance(node.op, ast.Not) else self.generic_visit(node)
+        return (
+            _make_helper_call("not", self.visit(node.operand))
+            if isinstance(node.op, ast.Not)
+            else self.generic_visit(node)
+        )
 
     def visit_For(self, node: ast.For) -> ast.AST:
         if isinstance(node.iter, ast.Call) and ast.unparse(node.iter.func).rpartition(".")[2] == "range":
-            node.iter.func = _call("range").func
+            node.iter.func = _make_helper_call("range").func
         return self.generic_visit(node)
 
 

@@ -28,7 +28,7 @@ def test_workers_take_the_idle_core_of_each_socket(container, monkeypatch):
     monkeypatch.setattr("hardware.real.machine.read_topology", lambda: HOST)
     monkeypatch.setattr("hardware.real.machine.may_pin", lambda: True)
     hardware = unchecked("hardware=cpu", "hardware.num_workers=2").hardware
-    assert hardware._facts()["pinning"] == [[2], [5]]
+    assert hardware._collect_facts()["pinning"] == [[2], [5]]
 
 
 def test_containers_that_start_together_begin_at_different_neighboring_cores(container):
@@ -54,4 +54,4 @@ def test_a_single_worker_takes_an_idle_core_without_a_quota(container, monkeypat
     monkeypatch.setattr("hardware.real.machine.read_topology", lambda: HOST)
     monkeypatch.setattr("hardware.real.machine.may_pin", lambda: True)
     hardware = unchecked("hardware=cpu", "hardware.num_workers=1", f"hardware.memory_policy={policy}").hardware
-    assert hardware._facts()["pinning"] == [[cpu]]
+    assert hardware._collect_facts()["pinning"] == [[cpu]]

@@ -150,7 +150,7 @@ def test_the_open_file_limit_rises_with_the_number_of_workers(monkeypatch):
 
 
 def test_gloo_takes_the_first_of_several_network_interfaces():
-    assert card._address_of("lo,eth9") == "127.0.0.1"
+    assert card._read_interface_address("lo,eth9") == "127.0.0.1"
 
 
 @pytest.mark.linux("NUMA nodes")
@@ -160,7 +160,7 @@ def test_gloo_takes_the_first_of_several_network_interfaces():
 def test_a_placement_that_the_system_denies_is_noted_or_refused(machine, setting, monkeypatch):
     machine(4, nodes=2)
     monkeypatch.setattr("hardware.real.machine.may_pin", lambda: True)
-    monkeypatch.setattr(placement, "_call", lambda *_: "unproved: Operation not permitted")
+    monkeypatch.setattr(placement, "_call_kernel", lambda *_: "unproved: Operation not permitted")
     usual = ["algorithm=hogwild", *TINY, "hardware=cpu", "hardware.num_workers=2"]
     assert not [note for note in checked(*usual, "hardware.strict=true")[1] if "mbind" in note]
     (note,) = (note for note in checked(*usual, setting)[1] if "mbind" in note)
@@ -173,5 +173,5 @@ def test_a_placement_that_the_system_denies_is_noted_or_refused(machine, setting
 def test_a_placement_that_works_or_makes_no_difference_is_not_noted(machine, nodes, answer, monkeypatch):
     machine(4, nodes=nodes)
     monkeypatch.setattr(placement, "_name_architecture", lambda: "x86_64")
-    monkeypatch.setattr(placement, "_call", lambda *_: answer)
+    monkeypatch.setattr(placement, "_call_kernel", lambda *_: answer)
     assert setup(*TINY, "hardware=cpu").hardware.check_placement("hardware.memory_policy=interleave") == []

@@ -186,7 +186,7 @@ def test_another_host_converts_times_during_the_run_as_it_will_at_the_end(monkey
     now_s = time.perf_counter()
     other.readings = [(now_s - 1000, 100.0, 0.0)]  # the offset has since drifted to 0
     past_s = np.array([now_s - 500])
-    with leader.answering():
+    with leader.answer_in_background():
         midway_s = other.convert_midway(past_s)
     assert other.convert_midway(past_s) == midway_s  # it does not ask again so soon
     other.readings.append((now_s + 1000, 300.0, 0.0))

@@ -16,7 +16,7 @@ from small_study import CHOICES, write_study
 from worlds import clean_environment, free_port
 
 from algorithms.ddp import DDP
-from hardware.real.workers.fork_server import SERVER, _ensure_running, _preloaded
+from hardware.real.workers.fork_server import SERVER, _choose_preloads, _ensure_running
 from harness.environment.limits import count_usable_cores
 
 LISTED = """
@@ -60,7 +60,12 @@ def test_the_fork_server_preloads_only_twinclock_and_known_libraries_of_a_users_
     monkeypatch.setitem(sys.modules, "mine", mine)
     monkeypatch.setitem(sys.modules, "my_helper", helper)
     monkeypatch.setitem(sys.modules, "__main__", mine)
-    assert _preloaded(["mine", "algorithms.sgd"]) == ["algorithms.ddp", "sklearn.metrics", "torch.nn", "algorithms.sgd"]
+    assert _choose_preloads(["mine", "algorithms.sgd"]) == [
+        "algorithms.ddp",
+        "sklearn.metrics",
+        "torch.nn",
+        "algorithms.sgd",
+    ]
 
 
 def noted(folder):

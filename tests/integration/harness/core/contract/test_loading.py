@@ -19,7 +19,7 @@ from harness.core.checkpoints.attempt import Attempt
 from harness.core.worker.samples.index_sampler import IndexSampler
 from harness.environment.processes import has_ended
 from harness.errors import UserError
-from harness.records.metrics import _fractions
+from harness.records.metrics import _summarize_fractions
 from harness.runner.advice.loading import advise_on_loading
 from harness.runner.program.making import make_program
 from harness.terminal.summary import time_fractions
@@ -206,7 +206,7 @@ def test_waiting_for_data_is_reported_separately(tmp_path):
     events = json.loads(gzip.decompress((tmp_path / "timeline.gz").read_bytes()))["traceEvents"]
     waits = [each["dur"] * 1e-6 for each in events if each["name"] == "wait for data"]
     assert len(waits) == 9 and sum(waits) == pytest.approx(execution.workers[0].data_s, abs=1e-7)  # whole nanoseconds
-    shares = _fractions(execution.workers, execution.run_s)
+    shares = _summarize_fractions(execution.workers, execution.run_s)
     assert sum(shares.values()) == pytest.approx(1) and shares["perf/idle_frac"] == pytest.approx(0)
     assert shares["perf/data_frac"] > 0 and "waiting for data" in time_fractions({"perf/data_frac": 0.5})
     assert "loader.num_workers=2" in advise_on_loading(setup(*SMALL, *words), {"perf/data_frac": 0.5})["data/advice"]

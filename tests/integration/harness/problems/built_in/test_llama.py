@@ -9,7 +9,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 from torch.utils.flop_counter import FlopCounterMode
 
 from harness.errors import UserError
-from harness.problems.tokens.transformer_layers import Block, _rotated
+from harness.problems.tokens.transformer_layers import Block, _rotate_halves
 from tests.integration.harness.problems.test_problems import CPU, problem, small
 
 PUBLISHED = {"transformer_8b": "8.03", "transformer_70b": "70.6", "transformer_405b": "405.9"}  # 1e9 parameters
@@ -78,7 +78,7 @@ def test_attention_scores_depend_only_on_relative_positions():
     p = small("transformer_8b")
     attention = p.build_model(CPU, seed=0)[1].attention
     q, k = torch.randn(2, 1, 1, 1, p.sizes.head_size, dtype=torch.float64, generator=torch.Generator().manual_seed(0))
-    everywhere = [_rotated(x.expand(1, 1, p.context, -1), *attention.rotation)[0, 0] for x in (q, k)]
+    everywhere = [_rotate_halves(x.expand(1, 1, p.context, -1), *attention.rotation)[0, 0] for x in (q, k)]
     scores = everywhere[0] @ everywhere[1].T
     for offset in range(p.context):
         diagonal = scores.diagonal(offset)

@@ -415,9 +415,9 @@ def test_a_changed_run_is_to_be_uploaded_again_and_an_unchanged_one_is_not(tmp_p
     attempt(settings, record, ROWS, SUMMARY, "finished")
     (folder,) = folders(settings, "ab12")
     (folder / "run-ab12.wandb.synced").touch()
-    assert not [*revise([Revision.of_record(settings, record)])] and not unsent(settings, "ab12")
+    assert not [*revise([Revision.from_record(settings, record)])] and not unsent(settings, "ab12")
     record.finish({"train/loss": 0.5}, "finished")
-    assert not [*revise([Revision.of_record(settings, record)])]
+    assert not [*revise([Revision.from_record(settings, record)])]
     assert unsent(settings, "ab12") == folders(settings, "ab12") == [folder]
 
 

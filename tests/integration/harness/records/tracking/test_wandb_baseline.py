@@ -117,7 +117,7 @@ def test_each_project_gets_a_shared_baseline_once(tmp_path, settings, run, basel
 
 
 def test_a_named_baseline_that_is_on_wandb_stays_as_it_is(tmp_path, settings, run, baseline):
-    assert not [*revise([Revision.of_record(settings, baseline)])]
+    assert not [*revise([Revision.from_record(settings, baseline)])]
     track(settings, run, baseline)
     assert read_offline(tmp_path, get_id(baseline)).run.job_type == "simulated"
 
@@ -126,7 +126,7 @@ def test_a_revision_has_the_curves_against_the_baseline_of_its_summary(tmp_path,
     best = Record(write_baseline(tmp_path, "sgd", curve(2, epoch_s=5, rows=20)))
     rebased = {"speedup/baseline_id": get_id(best), "speedup/best_timing_factor": 0.2}
     run.finish(run.summary() | rebased | {"speedup/own_baseline_id": "gone", "speedup/timing_factor": 7}, "finished")
-    assert not [*revise([Revision.of_record(settings, run)])]
+    assert not [*revise([Revision.from_record(settings, run)])]
     check_curves(read_offline(tmp_path, get_id(run)).rows)
     assert read_offline(tmp_path, get_id(best)).rows[-1]["time/run_s"] == pytest.approx(10)
 
@@ -171,7 +171,7 @@ def test_a_run_without_a_full_baseline_has_no_curves(tmp_path, settings, run, ba
         run.finish(run.summary() | {"speedup/baseline_id": get_id(run)}, "finished")
     else:
         shutil.rmtree(baseline.directory)
-    assert not [*revise([Revision.of_record(settings, run)])]
+    assert not [*revise([Revision.from_record(settings, run)])]
     assert not [row for row in read_offline(tmp_path).rows if SPEEDUP in row]
 
 
@@ -190,7 +190,7 @@ def test_a_baseline_that_cannot_be_read_gives_a_warning_and_the_curves_stay(tmp_
 
 def test_leet_opens_on_a_run_that_is_older_than_a_comparison(tmp_path, settings, run):
     wandb_runs.upload_comparison(settings, "twins", {}, {}, {})
-    assert not [*revise([replace(Revision.of_record(settings, run), started=datetime(2020, 1, 1))])]
+    assert not [*revise([replace(Revision.from_record(settings, run), started=datetime(2020, 1, 1))])]
     wandb_runs.upload_comparison(settings, "other twins", {}, {}, {})
     newest = max(tmp_path.glob("wandb/offline-run-*"), key=read_start)
     assert newest.name.endswith(get_id(run)) and (tmp_path / "wandb/latest-run").resolve() == newest
@@ -205,7 +205,7 @@ def test_the_server_gets_each_point_and_the_baseline_once(server, settings, run,
     run.rewrite(ROWS)
     hint = track(online, run, baseline, is_live, resumes_after=6)
     before = folders(online, get_id(run))
-    assert not [*revise([Revision.of_record(online, run)])]
+    assert not [*revise([Revision.from_record(online, run)])]
     assert folders(online, get_id(run)) == before, "leet would open on the revision, which has no curves"
     check_curves(streamed(server.calls, get_id(run), "wandb-history.jsonl"))
     assert summary_on(server, get_id(run)) == run.summary() | {"pair_id": run.manifest()["pair_id"]}
@@ -257,5 +257,5 @@ def test_a_command_sends_the_curves_and_keeps_them_out_of_its_files(tmp_path, un
     assert [row[SPEEDUP] for row in rows if SPEEDUP in row]
     assert read_offline(tmp_path / "runs", run.summary()["speedup/baseline_id"]).run.job_type == "baseline"
     assert PREFIX not in json.dumps([run.rows(), run.summary()])
-    revised = Revision.of_record(WandB("twinclock", None, "offline", "runs"), run).rows
+    revised = Revision.from_record(WandB("twinclock", None, "offline", "runs"), run).rows
     assert [row.get(SPEEDUP) for row in revised] == [row.get(SPEEDUP) for row in rows]

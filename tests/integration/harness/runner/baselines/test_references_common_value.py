@@ -53,7 +53,7 @@ def test_a_run_that_never_improves_has_no_common_value():
 def test_the_slow_start_of_a_short_run_counts_once():
     summary = {"time/run_s": 4.0, "progress/sample": 200, "perf/samples_per_s": 50.0}
     short = Reference([{}, {}, {"perf/samples_per_s": 100.0}], summary)
-    assert short.extrapolated_to(1000).summary["perf/samples_per_s"] == 1000 / 12
+    assert short.extrapolate_throughput(1000).summary["perf/samples_per_s"] == 1000 / 12
 
 
 @pytest.mark.slow(except_for=["null"])

@@ -112,7 +112,7 @@ def test_no_dry_run_in_train_mode_follows_the_start_of_training(tmp_path: Path, 
 WITH_STORED_CALIBRATION = f"""
 import pathlib, runpy
 from harness.records import stored_calibration  # a twin with a named calibration would time nothing
-stored_calibration._name = lambda cpus: pathlib.Path("stored.yaml").absolute()
+stored_calibration._name_file = lambda cpus: pathlib.Path("stored.yaml").absolute()
 stored_calibration.VARIABLE = "TWINCLOCK_TEST_CALIBRATION"
 runpy.run_path({str(ROOT / "run.py")!r}, run_name="__main__")
 """

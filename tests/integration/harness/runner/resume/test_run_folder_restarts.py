@@ -102,7 +102,7 @@ def typed(project, monkeypatch, capsys):
             patched.setattr(dependencies.reads, "_first", {})
             try:
                 with as_sigterm():
-                    status = hydra_main._status(hydra.main(str(CONF), "config", version_base="1.3")(start))
+                    status = hydra_main._run_hydra(hydra.main(str(CONF), "config", version_base="1.3")(start))
             finally:
                 sys.modules.pop("restarted", None)
                 os.environ.pop("HYDRA_FULL_ERROR", None)
@@ -267,7 +267,7 @@ def test_a_task_of_srun_joins_the_world_if_a_preset_or_a_resumed_run_says_so(pro
     (project / "run").mkdir()
     (project / "run/manifest.json").write_text(json.dumps({"arguments": [*RUN, "experiment=big"]}))
     monkeypatch.setenv("SLURM_PROCID", "1")
-    joins = [hydra_main._joined(each) is not None for each in (RUN, [*RUN, "experiment=big"], ["resume=run"])]
+    joins = [hydra_main._find_own_world(each) is not None for each in (RUN, [*RUN, "experiment=big"], ["resume=run"])]
     assert joins == [False, True, True]
 
 

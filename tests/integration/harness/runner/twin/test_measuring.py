@@ -34,7 +34,7 @@ QUIET = Progress(Console(quiet=True))
 def stored(tmp_path, monkeypatch):
     """Make the tests' calibration the stored one, since a twin with a named one times nothing."""
     file = shutil.copy(CALIBRATION, tmp_path / "stored.yaml")
-    monkeypatch.setattr(stored_calibration, "_name", lambda cpus: file)
+    monkeypatch.setattr(stored_calibration, "_name_file", lambda cpus: file)
     monkeypatch.setattr(stored_calibration, "VARIABLE", "TWINCLOCK_TEST_CALIBRATION")
 
 

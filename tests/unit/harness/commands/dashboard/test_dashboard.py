@@ -66,7 +66,7 @@ def test_a_stored_number_means_the_text_with_which_the_run_was_tracked(setting, 
     monkeypatch.delenv("WANDB_DIR", raising=False)
     config = tracked("runs", **{setting: ["paper", value] if setting == "tags" else value})
     settings = instantiate(WandB, config["tracking"], "tracking")
-    assert WandB.recorded_in(config) == settings
+    assert WandB.read_recorded(config) == settings
     assert WandB.of_run(config) == WandB.of_run({"tracking": vars(settings)})
 
 

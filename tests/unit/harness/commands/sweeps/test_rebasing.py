@@ -24,7 +24,7 @@ from harness.records.tracking import WandB
 from harness.records.tracking.wandb_revisions import Revision
 
 for job in map(Record, Path("runs/sweeps/one").glob("0.*")):
-    run = Revision.of_record(WandB.recorded_in(job.manifest()["config"]), job)
+    run = Revision.from_record(WandB.read_recorded(job.manifest()["config"]), job)
     with run.settings.open(run.info) as tracker:
         tracker.log(run.rows)
         tracker.finish(run.summary, exit_code=0)

@@ -40,11 +40,12 @@ def test_samples_are_consecutive_windows_of_the_text(poem):
 def test_held_out_text_is_never_trained_on(poem):
     p = of(poem, evaluated_samples=1000)
     seen = []
-    p.__dict__["_rows"] = lambda windows, begin: seen.append((windows, begin)) or type(p)._rows(p, windows, begin)
+    gather = p._gather_windows
+    p.__dict__["_gather_windows"] = lambda windows, begin: seen.append((windows, begin)) or gather(windows, begin)
     p.evaluate(p.build_model(CPU, seed=0))
     (_, train_begin), (windows, test_begin) = seen
     assert train_begin == 0 and test_begin == len(POEM) - round(0.1 * len(POEM))
-    held_out = "".join(text_of(p, type(p)._rows(p, windows, test_begin)[0]))
+    held_out = "".join(text_of(p, type(p)._gather_windows(p, windows, test_begin)[0]))
     assert held_out == POEM[test_begin:][: len(held_out)] and len(held_out) > len(POEM) // 20
 
 
