@@ -1,47 +1,57 @@
-"""Lists the sequential runs that compete for the best baseline of a machine."""
+"""Lists the sequential runs that compete for the best baseline of a machine. `baselines.py` picks the winner.
+
+The candidates are the compared runs and their baselines. A run can have two baselines. The original one
+(`Run.own_baseline`) is the one that it had when it ended. The present one (`Run.baseline`) is the one that its recorded
+speedups are against. They differ if the run's sweep has found a better baseline afterwards.
+"""
 
 from collections.abc import Mapping, Sequence
 
 from harness.compare.grouping.machines import identify_machine
-from harness.compare.ranking.timings import (
-    get_command,
-)
+from harness.compare.ranking.timings import get_command
 from harness.compare.reading.run import Run
 from harness.records.time_scale import BEST_FACTOR, COMMAND_ID
 from harness.terminal.caveats import has_invalid_time
 
-# Keywords of the setting `baseline`; any other value is the id of a run.
+# The keywords of the setting `baseline`, such as `baseline=auto`. Any other value is the id of a run.
 FOUND = ("auto", "fresh", "full", "tuned", "none")
 
 
 def list_sequential_runs(runs: Sequence[Run], recorded: Mapping[str, Run]) -> list[Run]:
-    """Return the sequential ones of some runs, their original baselines and their present ones, each timing once."""
+    """Return the sequential runs among `runs` and their baselines, without those whose time is invalid.
+
+    Only those of `runs` count whose ids are in `recorded`, which holds the runs that are usable as baselines. A stored
+    baseline is listed once for each command that has timed it, since each command has measured its own time.
+    """
     candidates: list[Run | None] = [run for run in runs if run.id in recorded]
     for run in runs:
-        candidates += _list_candidates(run)
-    timings: dict[tuple, Run] = {}
+        candidates += _list_competing_baselines(run)
+    by_id_and_command: dict[tuple, Run] = {}
     for run in filter(None, candidates):
         if _is_sequential(run) and not has_invalid_time(run.summary):
-            timings.setdefault((run.id, get_command(run)), run)
-    return list(timings.values())
+            by_id_and_command.setdefault((run.id, get_command(run)), run)
+    return list(by_id_and_command.values())
 
 
-def _list_candidates(run: Run) -> list[Run | None]:
-    """Return those of a run's two baselines that compete for the best one of its machine."""
-    original = [] if is_named(run) else [run.own_baseline]
+def _list_competing_baselines(run: Run) -> list[Run | None]:
+    """Return a run's original baseline, its present one, both or neither. A missing original one is listed as None."""
+    original = [] if is_named(run) else [run.own_baseline]  # a named baseline has to pass the check of its machine
     # The user may have named a baseline of another machine, and a sweep of an earlier release may have chosen one.
     if run.baseline is None or run.baseline in original or not _has_same_machine(run.baseline, run):
         return original
-    if BEST_FACTOR in run.summary and COMMAND_ID not in run.summary and not run.is_retargeted:
-        return [run.baseline]  # a sweep of 0.13 keeps its choice, and so its speedups
+    is_replaced_by_old_sweep = BEST_FACTOR in run.summary and COMMAND_ID not in run.summary
+    if is_replaced_by_old_sweep and not run.is_retargeted:
+        return [run.baseline]  # a sweep of release 0.13 keeps the baseline that it chose, and so its recorded speedups
     return [*original, run.baseline]
 
 
 def _has_same_machine(baseline: Run, run: Run) -> bool:
-    """Return whether a baseline ran on a run's machine. If its folder is gone, that is assumed."""
-    # The run's own baseline counts too, since only a baseline's manifest states all defaults.
+    """Return whether a baseline ran on the same kind of machine as a run."""
+    if not baseline.config:  # the baseline's folder is gone, so the same machine is assumed
+        return True
+    # A match with the run's original baseline is enough, since only a baseline's manifest states all defaults.
     runs_on_machine = [run] if is_named(run) else [run, run.own_baseline]
-    return not baseline.config or identify_machine(baseline) in map(identify_machine, filter(None, runs_on_machine))
+    return identify_machine(baseline) in map(identify_machine, filter(None, runs_on_machine))
 
 
 def _is_sequential(run: Run) -> bool:
@@ -51,5 +61,5 @@ def _is_sequential(run: Run) -> bool:
 
 
 def is_named(run: Run) -> bool:
-    """Return whether the user has named a run's baseline by its id."""
+    """Return whether the user has named a run's baseline, with `baseline=<run id>`."""
     return run.config.get("baseline", "auto") not in FOUND
