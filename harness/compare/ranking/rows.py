@@ -186,13 +186,13 @@ def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets:
     runs_by_table: dict[tuple[str, str], list[Run]] = {}
     for run in runs:
         key = _choose_ranked_time(run)
-        problem = run.problem if key else "communication"
+        problem = run.problem if key else "communication"  # runs of communication primitives share one table
         runs_by_table.setdefault((problem, key), []).append(with_uncertainty(run))
     ranked = []
     all_rows: list[Row] = []
     for (problem, key), recorded in runs_by_table.items():
         table_runs = choose_target(recorded) if key == EPOCH and chooses_targets else recorded
-        ranked.append(_rank_problem(problem, _choose_ranked_time(table_runs[0]), table_runs))
+        ranked.append(_rank_problem(problem, _choose_ranked_time(table_runs[0]), table_runs))  # EPOCH may now be TARGET
         if key:
             all_rows += ranked[-1].rows
     design = Design([line.cell for line in _list_lines(all_rows)])
@@ -291,9 +291,10 @@ def _make_rows_of_primitives(pairs: Sequence[Twins]) -> Iterator[Row]:
         for cell in pair.cells:
             keys.update(*(run.summary for run in cell.runs))
     matches = filter(None, map(PRIMITIVE.fullmatch, keys))
-    for match in sorted(matches, key=lambda match: (match[1], int(match[2]))):
+    for match in sorted(matches, key=lambda match: (match[1], int(match[2]))):  # by primitive, then by size
+        primitive, size_bytes = match.groups()
         for pair in pairs:
-            yield _make_row(pair, f"{match[1]} {match[2]} bytes", match[0])
+            yield _make_row(pair, f"{primitive} {size_bytes} bytes", key=match[0])
 
 
 def _rank_rows(rows: Sequence[Row]) -> list[Row]:
@@ -313,7 +314,7 @@ def _rank_rows(rows: Sequence[Row]) -> list[Row]:
 
 def _order_line(line: Line) -> tuple:
     """Return a line's sort key: first how many seeds held the target, then the time or the target's metric."""
-    penalty = line.failed_share + line.cell.has_blown_up + 3 * line.is_invalid  # such cells come after all others
+    penalty = line.failed_share + line.cell.has_blown_up + 3 * line.is_invalid  # 3 outweighs the other two terms
     if line.time is not None and penalty < 1:
         return penalty, line.time.value / line.work
     if line.missed_loss is None:
