@@ -46,7 +46,7 @@ class _Axes:
 
     Args:
         key, over: the columns of the table of evaluations for the y axis and the x axis.
-        size: the size of the x axis's unit.
+        size: the x axis's unit, by which values are divided, such as 0.001 for milliseconds.
         target: the target, if it is a value of `key`.
     """
 
@@ -189,7 +189,7 @@ def split_into_panels(table: Table, selection: Selection) -> dict[str, list[Look
 def group_looks(
     table: Table, panel: Sequence[Look], methods: Sequence[str], is_facet: bool
 ) -> tuple[list[tuple[Look, str]], list[Line]]:
-    """Return each look of a panel with its entry of the legend, and the entries that no curve stands for."""
+    """Return each look of a panel with its legend group, and the `keys`: lines that appear only in the legend."""
     shown = sorted(panel, key=lambda look: (look.cell.kind, look.line.rank))
     if is_facet:
         return _group_by_method(table, shown, methods)
@@ -257,7 +257,7 @@ def _draw_panel(
     if sum(line.group == "baseline" for line in drawn) > 1:
         keys.append(Line((), (), "baseline", INK, width=1.5, group="baseline"))
     guides = []
-    if not all(line.name for line in drawn):
+    if not all(line.name for line in drawn):  # only the pale lines below smoothed curves have no name
         keys.append(Line((), (), "before smoothing", pale(GREY, PALE), width=0.7))
     if target and target.level is not None:
         x_values = list(filter(x.can_show, _list_x_values(drawn)))
@@ -311,7 +311,7 @@ def _make_y_axis(axes: _Axes, drawn: Sequence[Line], shown: Sequence[Look]) -> A
     is_positive = all(min(line.y) > 0 for line in drawn) and all(value > 0 for value in levels)
     axis = Axis("training loss" if axes.key == LOSS else axes.key, log=falls and is_positive)
     blown_up = {look.name for look in shown if look.cell.has_blown_up}
-    fitted = [Line(levels, levels)]
+    fitted = [Line(levels, levels)]  # these lines are not drawn, and only set the limits of the axis
     for line in drawn:
         if line.name in blown_up and axes.key.endswith("loss"):
             fitted.append(Line(line.x, [min(value, BEYOND * line.y[0]) for value in line.y]))

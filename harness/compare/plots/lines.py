@@ -33,7 +33,7 @@ SYMBOLS = {"filled": "circle", "hollow": "circle-open", "ring": "circle-open", "
 NO_POINT = (None,)  # the coordinates of a line without points; the legend would omit an empty one
 CROWDED = 8  # a figure with more curves than these is taller, so that they lie further apart
 SPARSE = 6  # the most marks on a line whose marks only tell it from others
-SHAPES = {"": "linear", "after": "hv", "middle": "hvh"}
+SHAPES = {"": "linear", "after": "hv", "middle": "hvh"}  # Plotly's name for each value of `Line.steps`
 
 
 @dataclass(frozen=True)
@@ -140,7 +140,7 @@ def plan_lines(
     """
     if x.log:
         drawn = [_clip_to_positive_x(line) for line in drawn if max(line.x, default=0) > 0]
-    drawn = [*drawn, *(Line((), (), remark, "#FFFFFF") for remark in remarks)]
+    drawn = [*drawn, *(Line((), (), remark, "#FFFFFF") for remark in remarks)]  # a white line shows only its name
     is_crowded = sum(line.sparse for line in drawn) > CROWDED
     layout: dict[str, Any] = {"template": TEMPLATE, "height": HEIGHT * (1.5 if is_crowded else 1), **titled(title)}
     x_values: list[float] = []
@@ -208,7 +208,7 @@ def _clip_to_positive_x(line: Line) -> Line:
 
 
 def _add_lines_to_canvas(drawn: Sequence[Line], canvas: Canvas) -> None:
-    """Take the pixels that labels should avoid: strokes, marks, the names of guides, and error bars."""
+    """Mark the pixels that labels should avoid as taken: strokes, marks, the names of guides, and error bars."""
     for line in drawn:
         points = list(zip(line.x, line.y, strict=True))
         if line.stroke:

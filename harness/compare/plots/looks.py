@@ -174,7 +174,7 @@ def _name_cells(table: Table) -> dict[int, tuple[str, str, str]]:
 
 
 def _label_machines(cells: Sequence[Cell]) -> dict[int, str]:
-    """Return the hardware of each cell by its id. Hosts that follow the workers are left out, so one line joins all."""
+    """Return each cell's hardware by its id, without `hosts=` if the workers decide it, so that one line joins all."""
     hosts_by_point: dict[tuple, set[int | None]] = {}
     for cell in cells:
         point = cell.machine, cell.num_workers
@@ -188,10 +188,10 @@ def _label_machines(cells: Sequence[Cell]) -> dict[int, str]:
 
 
 def legend_keys(shown: Sequence[Look], by_workers: bool = False) -> list[Line]:
-    """Return a short legend: an entry for each pair, whatever its clock, and one for each clock.
+    """Return a short legend: an entry for each `Look.pair`, whatever its clock, and one for each clock.
 
-    With one clock there is no such entry, since the lines' own names are as short.
-    A cell's line must be in the group `legend_group(look, found, by_workers)`.
+    With one clock the result is empty, since the lines' own names are as short.
+    A cell's line must be in the group `legend_group(look, shown, by_workers)`.
 
     Args:
         by_workers: whether each number of workers has an entry of its own.
@@ -299,7 +299,7 @@ def foremost(found: Sequence[Look], most: int) -> list[Look]:
 
     Algorithms take turns, so that one with many settings does not hide the others.
     """
-    num_earlier: Counter[Hashable] = Counter()
+    num_earlier: Counter[Hashable] = Counter()  # the cells so far of each series, and of each algorithm on each clock
     priorities = []
     for look in found:
         algorithm = look.cell.option, look.cell.kind

@@ -19,7 +19,7 @@ VARIES_PERCENT = 5  # the same for a share of time, as a difference
 
 
 class Reading(NamedTuple):
-    """A cell's mean, the lowest and highest value of its runs, the marks of its caveats, and its interval."""
+    """A cell's mean, the lowest and highest value of its runs, its signs such as "*" or "!", and its interval."""
 
     mean: float
     low: float
@@ -192,7 +192,7 @@ def _list_means(lines: Sequence[Line], read: Callable[[Line], Reading | None]) -
 
 
 def _mark_simulated(lines: Sequence[Line]) -> str:
-    """Return the words that follow a ratio of times if all are virtual, since no dashed line says so then."""
+    """Return " (simulated)" for an axis's title if no cell is real, since no dashed line says so then; else ""."""
     if any(line.cell.kind == "real" for line in lines):
         return ""
     return " (simulated)"
@@ -257,7 +257,7 @@ def _read_geometric_mean(line: Line, measure: Callable, size: float = 1.0) -> Re
 
 
 def _read_held(line: Line, key: str, size: float = 1.0) -> Reading | None:
-    """Return a quantity at the target, if a run has held it. It has a * if not all runs have."""
+    """Return a quantity at the target; None if no run held the target. It has a * if only some runs held it."""
     reading = _read_geometric_mean(line, partial(value, key=key), size)
     if reading is None or line.failed_share == 1 or line.cell.has_blown_up:
         return None

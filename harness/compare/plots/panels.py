@@ -141,8 +141,8 @@ def _measure_plot(layout: dict[str, Any]) -> float:
         return PLOT
     names = layout["yaxis"].get("ticktext", ())
     lines = max((name.count("<br>") + 1 for name in names), default=0)
-    pitch = lines * 1.3 * FONT_SIZE + 8
-    rows = sorted({note["y"] for note in layout.get("annotations", ())})
+    pitch = lines * 1.3 * FONT_SIZE + 8  # the distance in pixels between two names
+    rows = sorted({note["y"] for note in layout.get("annotations", ())})  # the places of the bars' labels
     for above, below in pairwise(rows):
         pitch = max(pitch, 1.2 * FONT_SIZE / (below - above))
     return max(PLOT, len(names) * pitch)

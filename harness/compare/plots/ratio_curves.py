@@ -61,7 +61,7 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
         return None
     target = table.target
     methods = list(dict.fromkeys(table.design.name_method(look.cell) for look in selection.kept))
-    drawn: dict[str, tuple[list[Line], list[Line]]] = {}
+    drawn: dict[str, tuple[list[Line], list[Line]]] = {}  # the lines and the legend's entries of each panel
     all_lines: list[Line] = []
     for heading, panel in panels.items():
         groups, keys = group_looks(table, panel, methods, is_facet=bool(heading))
@@ -76,7 +76,7 @@ def _draw_ratio(table: Table, key: str) -> go.Figure | None:
         values.append(target.level)
     metric = "training loss" if target.metric == LOSS else target.metric
     x = Axis(f"{metric} reached", log=not target.rises and min(values) > 0, reverse=not target.rises)
-    x = facets.share_axis(x, [Line(values, values)])
+    x = facets.share_axis(x, [Line(values, values)])  # it reads only y values, so the x values are passed as both
     at_one = Line(_list_axis_ends(x), [1, 1], "baseline", INK, width=1, group="baseline")
     y = facets.share_axis(Axis(NAMES[key], log=True, suffix="x" if key == SPEEDUP else ""), [*all_lines, at_one])
     guides = [at_one]
@@ -139,7 +139,7 @@ def _align_runs(cell: Cell, target: Target) -> _Ratios | None:
         return None
     progress = [np.array([sign * point[VALUE] for point in points]) for points in curves]
     grid = np.unique(np.concatenate(progress))
-    grid = grid[(grid >= max(run[0] for run in progress)) & (grid <= min(run[-1] for run in progress))]
+    grid = grid[(grid >= max(run[0] for run in progress)) & (grid <= min(run[-1] for run in progress))]  # common range
     if len(grid) < 2:
         return None
     grid = grid[np.linspace(0, len(grid) - 1, min(POINTS, len(grid))).round().astype(int)]

@@ -39,7 +39,7 @@ class Selection:
         return self.keep(lambda look: id(look) in fitting_ids, f"only {most} {noun} fit")
 
     def with_speedup(self, name: str) -> Self:
-        """Keep the cells that have the speedup `name` of `ranking.SPEEDUPS`."""
+        """Keep the cells that have the speedup `name`, which is a key of `SPEEDUPS` in `ranking/lines.py`."""
         self.keep(lambda look: look.line.speedups, "there is no baseline")
         self.keep(lambda look: name == "throughput" or look.line.reach.reached, MISSED)
         return self.keep(lambda look: with_speedup([look], name), "the baseline has no time to the target")

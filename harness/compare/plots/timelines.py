@@ -41,7 +41,7 @@ def first_steps(table: Table) -> go.Figure | None:
         return None
     end_s = min(slices[-1].end_s for _, slices in timelines)
     name, size = unit([end_s])
-    drawn: dict[str, list[tuple[str, float, float]]] = {doing: [] for doing in DOING.values()}
+    drawn: dict[str, list[tuple[str, float, float]]] = {doing: [] for doing in DOING.values()}  # (lane, begin, end)
     shown = []
     for look, slices in timelines:
         shown.append(look)
@@ -100,7 +100,7 @@ def _read_slices(cell: Cell) -> list[Slice]:
         return []  # the run was copied without its timeline, or killed while writing it
     slices = []
     for event in events:
-        if event.get("ph") != "X":
+        if event.get("ph") != "X":  # in Chrome's trace format, the phase "X" is an event with a duration
             continue
         activity = _parse_event(event)
         if activity and activity.rank < WORKERS:
@@ -118,4 +118,4 @@ def _parse_event(event: Mapping[str, Any]) -> Slice | None:
         kind = "compute" if lane.startswith("stream") else "communication"
     if kind not in DOING or not event.get("dur"):
         return None
-    return Slice(event["pid"], DOING[kind], event["ts"] / 1e6, (event["ts"] + event["dur"]) / 1e6)
+    return Slice(event["pid"], DOING[kind], event["ts"] / 1e6, (event["ts"] + event["dur"]) / 1e6)  # from microseconds

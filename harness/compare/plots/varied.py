@@ -40,7 +40,7 @@ FORMULA = "closed form"
 BELOW = 1.5  # a cell without a value is marked this factor beyond the worst value
 
 Choose = Callable[[Sequence[results.Line]], Measure | None]  # a function of `measures`
-Styles = dict[str, dict[str, Any]]  # the colour and the symbol of each pair of series, by its name
+Styles = dict[str, dict[str, Any]]  # the colour and the symbol by `Series.pair`, the name that twin series share
 
 
 def numbers(table: Table) -> list[str]:
@@ -127,7 +127,7 @@ def _split_sweep(sweep: Sweep, most: int) -> dict[str, Sweep]:
     axis_factors = [sweep.setting] if sweep.is_varied else []
     conditions = [factor for factor in design.condition_factors if factor not in axis_factors]
     methods = {design.name_method(line.cell, without=axis_factors) for line in sweep.lines}
-    fixed = []
+    fixed = []  # the factors that have one value within each panel
     if len(methods) > 1 and _count_pairs(sweep) >= len(methods) + 2:  # otherwise hardly a method has two conditions
         fixed = conditions
     further_factors = [factor for factor in design.factors if factor not in (*axis_factors, *fixed, "algorithm")]
@@ -207,7 +207,7 @@ def _make_bar(series: Series, measure: Measure, colour: str) -> Bar:
     if reading is None:
         return Bar(series.pair, series.kind, 0, 0, 0, colour, _describe_failure(series.best))
     label = " ".join([f"{_format_number(reading.mean)}{measure.axis.suffix}", *reading.marks])
-    ends = reading.interval if reading.interval and len(series.best.cell.runs) == 1 else reading
+    ends = reading.interval if reading.interval and len(series.best.cell.runs) == 1 else reading  # of the error bar
     return Bar(series.pair, series.kind, reading.mean, ends.low, ends.high, colour, label)
 
 

@@ -29,11 +29,11 @@ def winners(table: Table) -> go.Figure | None:
     colour_by_row = colours(table)
     rows = (table.family or table).rows
     colour_by_cell = {id(line.cell): colour_by_row[id(row)] for row in rows for line in row.lines}
-    tiles: dict[str, list] = {"base": [], "y": [], "hovertext": []}
+    tiles: dict[str, list] = {"base": [], "y": [], "hovertext": []}  # each tile is a horizontal bar of Plotly
     tile_colours = []
     notes = []
-    widest = 0
-    tallest = 1
+    widest = 0  # the most characters in a line of a tile or a header
+    tallest = 1  # the most lines of a tile or of a row's name
     for (row, column), contest in winner_map.contests.items():
         x = winner_map.columns.index(column)
         y = winner_map.rows.index(row)

@@ -1,4 +1,4 @@
-"""Gives the runs of a problem on equal machines one baseline: the best sequential setting among them and theirs.
+"""Gives a problem's runs on equal machines one baseline: the best sequential setting among them and their baselines.
 
 A run's own baseline has the run's learning rate, so a rate that harms the baseline would look like a speedup. The best
 setting reaches the target with the most seeds, and then in the shortest time by the geometric mean. Each run is
@@ -7,8 +7,8 @@ closest in the time of the shortest run. A setting that blew up is never the bes
 
 Several commands may have timed the best setting (`timings.py`). A run then gets the timing of its own command.
 
-A run loses nothing: it keeps its own baseline if the best one misses the target with its seed, and the own one
-reaches it or has a better value in common with the run.
+The best setting may miss the target with a run's seed. The run then keeps its own baseline if that one reaches the
+target, or if the best value that the run and its baseline both reach is better with the own baseline.
 
 Runs with `baseline=<run id>` keep their baseline. So do searches and ensembles, which are compared with themselves on
 one worker. A baseline whose folder is gone counts as far as the recorded speedups describe it, and only for the
@@ -48,11 +48,11 @@ from harness.terminal.speedup import AGE
 
 TUNED = "speedup/baseline_tuned"
 FROM_RECIPE = "speedup/baseline_from_recipe"
-LIMIT = "speedup/baseline_limit"
+LIMIT = "speedup/baseline_limit"  # why only the throughput, or nothing, can be compared with a run's baseline
 
 _TIME = "target/time_s"
 _RESULT = ("speedup/baseline_name", "speedup/baseline_s", "speedup/throughput", "stat/efficiency_ratio")
-_OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", OWN_ID)
+_OF_ANY_BASELINE: tuple[str, ...] = ("speedup/self", "speedup/self_over", OWN_ID)  # these outlast a change of baseline
 _OF_ANY_BASELINE += ("speedup/tune_command", "speedup/recipe_command")
 _OF_ANY_BASELINE += ("speedup/self_extent", "speedup/self_limit", "speedup/self_margin_frac", *TIMING_KEYS)
 _SEVERAL_MACHINES = "the speedups have different baselines, one for each machine, so compare machines by their times"
@@ -89,7 +89,7 @@ class Baseline:
         return ranked[len(ranked) // 2]
 
     def find_partner(self, run: Run) -> Run | None:
-        """Return the baseline's run for a run: `of_seed` among those on the same variant of the problem, if any."""
+        """Return the baseline's run to compare a run with; None if none had the run's variant of the problem."""
         partners = []
         for candidate in self.cell.runs:
             if all(candidate.settings.get(name) == value for name, value in run.problem_variant.items()):
@@ -97,7 +97,7 @@ class Baseline:
         if not partners:
             return None
         timed = [other for other in partners if (get_command(other), other.seed) == (get_command(run), run.seed)]
-        if timed and has_timed_baseline(run):
+        if timed and has_timed_baseline(run):  # prefer the timing that the run's own command has measured
             partners = timed
         return replace(self, cell=Cell(partners)).of_seed(run.seed)
 
@@ -111,7 +111,7 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
 
     A run keeps a baseline that the user has named, and so does an algorithm that is compared with itself.
     """
-    recorded = references(runs)
+    recorded = references(runs)  # the usable baselines as their files have them, by id
     compared = [timings.apply_timings(run, recorded) for run in runs]
     baselines = []
     for kind in ("real", "simulated"):
@@ -132,7 +132,7 @@ def shared(runs: Sequence[Run]) -> tuple[list[Run], list[Baseline]]:
 
 
 def _compare_on_machine(runs: Sequence[Run], best: Baseline | None, recorded: Mapping[str, Run]) -> list[Run]:
-    """Compare runs with their machine's best baseline. If its speed has changed, none gets another command's timing."""
+    """Compare runs with `best`. If the machine's speed has changed, no run gets a timing from another command."""
     compared = [_compare_with_best(run.changed(baseline=None), best) for run in runs]
     change = timings.describe_speed_change(compared)
     if not change:
@@ -171,7 +171,7 @@ def against(run: Run, baseline: Run | None) -> Run:
     if baseline is None or not _is_comparable(run, baseline):
         return run
     if "run/changes" in run.summary or (LIMIT in run.summary and baseline.id == own_id(run)):
-        return run  # the recorded speedups are all that is known
+        return run  # a resume has changed the run, or its baseline is limited: only the recorded speedups are known
     summary = dict(run.summary)
     for stale_key in (LIMIT, "speedup/baseline_extent", BEST_FACTOR, AGE):
         summary.pop(stale_key, None)
@@ -200,7 +200,7 @@ def _compute_speedups(run: Run, baseline: Run, summary: Mapping[str, Any]) -> di
 
 
 def _has_cheaper_step(run: Run, baseline: Run) -> bool:
-    """Return whether a run may gain more than its workers. A table's baseline may also have another optimizer."""
+    """Return whether a speedup may exceed the number of workers, through a cheaper step or another optimizer."""
     if run.summary.get("time/clock") != "wall" and "measured/step_s" not in run.summary:
         return False
     optimizers = set()
@@ -232,7 +232,7 @@ def _compare_with_best(run: Run, best: Baseline | None) -> Run:
     compared = against(run, baseline)
     if compared.baseline is None:
         return compared
-    if _TIME not in compared.baseline.summary:
+    if _TIME not in compared.baseline.summary:  # this baseline missed the target, so the run's own one may tell more
         against_own_baseline = against(run, run.own_baseline)
         if _rate_comparison(against_own_baseline) > _rate_comparison(compared):
             return against_own_baseline
@@ -247,12 +247,13 @@ def _compare_with_best(run: Run, best: Baseline | None) -> Run:
 
 
 def _has_timed_itself(run: Run, best: Run) -> bool:
-    """Return whether a run's own baseline is the best one, or trains like a best one from another command."""
+    """Return whether the run's own baseline, which its command has timed, can stand in for `best`."""
     baseline = run.own_baseline
     if baseline is None or not has_timed_baseline(run):
         return False
     if baseline.id == best.id or get_command(best) == get_command(run):
         return baseline.id == best.id
+    # Another command has timed `best`. The run's own timing is preferred if it is as exact, and of the same training.
     is_as_exact = LIMIT not in run.summary and _rate_time(baseline) >= _rate_time(best)
     return is_as_exact and describe_training(baseline) == describe_training(best)
 
@@ -345,7 +346,7 @@ def _build_cell(runs: Sequence[Run]) -> Cell:
 
 
 def _rate_time(run: Run) -> tuple[bool, bool]:
-    """Return a key that is larger if a run tells more about the time to the target."""
+    """Return whether a run has a time to the target, and whether that is exact. A larger pair tells more."""
     return _TIME in run.summary, not is_rough(run.summary)
 
 
@@ -362,7 +363,7 @@ def _measure_gap(cell: Cell, time_s: float) -> float:
 
 
 def _rank_setting(cell: Cell) -> tuple[int, float, float]:
-    """Return the sort key of a setting. Settings that never reach the target are ordered by throughput."""
+    """Return a setting's sort key: the most seeds at the target first, then the shortest time, then the throughput."""
     seeds = {run.seed for run in _take_reached(cell.runs)}
     time = quantity(cell, partial(value, key=_TIME))
     rate = quantity(cell, partial(value, key="perf/samples_per_s"))
@@ -386,7 +387,7 @@ def is_its_own_measure(run: Run) -> bool:
 
 
 def _is_comparable(run: Run, baseline: Run) -> bool:
-    """Return whether a run finished with the baseline's target and training set, whose file may have changed."""
+    """Return whether a run finished with the baseline's target and samples per epoch. A data file may have changed."""
     if run.status != "finished" or "perf/samples_per_s" not in run.summary or run.target != baseline.target:
         return False
     run_samples = _count_epoch_samples(run.summary)

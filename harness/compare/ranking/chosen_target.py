@@ -1,8 +1,8 @@
 """Chooses a target for a table whose runs have none, so that they are ranked by what they learn in a given time.
 
-The target is the worst final loss of the best rows. These are the better half, and at least two. So one poor row cannot
-make the target trivial, and the winner has a rival that reaches it too. A row also joins them if it ends below the loss
-that the last of them had halfway. Otherwise a fast row that learns almost as much would just miss the target.
+The target is the worst final loss of the best rows: the better half of the rows, and at least two. So one poor row
+cannot make the target trivial, and the winner has a rival that reaches it too. A row is also among the best if it ends
+below the halfway loss of the better half's last row. Otherwise a fast row that learns almost as much would just miss.
 
 A row counts with its worst seed. Rows that differ only in their machine or network count once, so that a twin does not
 move the target. A row does not count if its loss has hardly fallen, if it has too few evaluations, or if it cannot win.
@@ -29,7 +29,7 @@ ROUNDING = 1e-6  # or by at most this fraction of themselves, which the rounding
 
 
 def choose_target(runs: Sequence[Run]) -> list[Run]:
-    """Return a table's runs with their results at the target that it takes, if any, and with the reason."""
+    """Return a table's runs, measured against a target chosen for them if possible, and with a `target_reason`."""
     if not any(LOSS in run.summary for run in runs):  # fake tensors have no loss
         return list(runs)
     rows = cells(runs)
@@ -77,7 +77,7 @@ def _find_obstacle(runs: Sequence[Run], rows: Sequence[Cell]) -> str:
 def _choose_level(rows: Sequence[Cell]) -> float:
     """Return the worst final loss of the best rows, rounded up."""
     row_by_training: dict[frozenset[str], Cell] = {}
-    for row in sorted(rows, key=_find_final_loss):
+    for row in sorted(rows, key=_find_final_loss):  # of rows that differ only in their machine, the worst one stays
         row_by_training[frozenset(run.settings_id for run in row.runs)] = row
     ordered = sorted(row_by_training.values(), key=_find_final_loss)
     better_half = ordered[: max(2, len(ordered) // 2)]
@@ -87,7 +87,7 @@ def _choose_level(rows: Sequence[Cell]) -> float:
 
 
 def _describe_level(target: Target, counted: Sequence[Cell], num_rows: int) -> str:
-    """Return whose final loss a target is."""
+    """Return words that tell which rows the target was taken from, such as "the row's final loss"."""
     num_better = sum(target.gap({LOSS: _find_final_loss(row)}) <= 0 for row in counted)
     if num_rows == 1:
         return "the row's final loss"

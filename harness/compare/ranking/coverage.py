@@ -30,11 +30,9 @@ class Nearest:
 
 
 def nearest(cell: Cell, measured: Sequence[tuple[Twins, Error]]) -> Nearest | None:
-    """Find the measured case that is nearest to a simulated cell; None if nothing was measured.
+    """Find the measured case that is nearest to a simulated cell without a twin; None if nothing was measured.
 
-    Args:
-        cell: a simulated cell without a twin.
-        measured: all twins with their errors.
+    `measured` holds all twins with their errors.
     """
     if not measured:
         return None

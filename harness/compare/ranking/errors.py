@@ -10,11 +10,11 @@ from harness.compare.grouping.twins import Twins
 from harness.compare.ranking.baselines import against
 from harness.records.accuracy import AGREES
 
-TOLERANCE = 0.05
+TOLERANCE = 0.05  # the largest relative error with which a simulation does not count as "off"
 COUNTED = ("bytes", "memory")  # quantities that do not depend on timing
 SPEEDUP_NAMES = {"time_to_target_speedup": "speedup", "throughput_speedup": "throughput speedup"}  # as in sentences
 WHOLLY_MEASURED = "measured/is_whole_run"  # a twin with one worker has timed all that it simulates
-BADLY_MEASURED = "measured/warning"
+BADLY_MEASURED = "measured/warning"  # a twin's measurement is missing, disturbed or in doubt
 SAME_LENGTH = 0.01  # asynchronous runs with one budget may differ by a few batches
 
 
@@ -94,7 +94,7 @@ def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
     real_samples = []
     simulated_samples = []
     real_values: list[float] = []
-    relative_values = []
+    relative_values = []  # the real values, each divided by the simulated mean of its seed
     for seed in seeds:
         real_samples.append(measured[seed])
         simulated_samples.append(modelled[seed])
@@ -104,7 +104,7 @@ def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
             relative_values.append(real_value / simulated_mean)
     noise = spread(real_values)
     if noise:
-        noise = min(noise, spread(relative_values) or 0.0)  # seeds change both clocks alike
+        noise = min(noise, spread(relative_values) or 0.0)  # what seeds change on both clocks alike is no noise
     return Error(ratio(simulated_samples, real_samples), noise)
 
 

@@ -64,9 +64,9 @@ def _fit_law(num_workers: Sequence[float], speedups: Sequence[float], parameters
     workers = np.asarray(num_workers, float)
     measured = np.asarray(speedups, float)
     terms = np.stack([np.ones_like(workers), workers - 1, workers * (workers - 1)], axis=1)[:, :parameters]
-    terms *= (measured / workers)[:, None]
+    terms *= (measured / workers)[:, None]  # now `terms @ coefficients` is measured / predicted, which should be 1
     fits = []
-    # try each subset of the parameters, with the others at 0
+    # Least squares may give negative coefficients. So fit each subset that has the first one, with the others at 0.
     for used in product((True, False), repeat=parameters - 1):
         coefficients = np.zeros(3)
         columns = np.flatnonzero((True, *used))
@@ -74,5 +74,5 @@ def _fit_law(num_workers: Sequence[float], speedups: Sequence[float], parameters
         if coefficients[0] > 0 and coefficients.min() >= 0:
             squared_error = np.square(terms @ coefficients[:parameters] - 1).sum()
             fits.append((squared_error, *coefficients))
-    _, base, contention, crosstalk = map(float, min(fits))
+    _, base, contention, crosstalk = map(float, min(fits))  # the coefficients are 1, contention and crosstalk over rate
     return Law(1 / base, contention / base, crosstalk / base)

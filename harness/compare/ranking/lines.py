@@ -13,9 +13,9 @@ from harness.compare.reading.run import Run
 from harness.target import LOSS, ROUGH, has_ended_too_soon, is_rough
 from harness.terminal.caveats import NO_EXCHANGE, Caveat, list_caveats
 
-TARGET = "target/time_s"
-EPOCH = "perf/time_per_epoch_s"
-STEP = "predicted/step_s"
+TARGET = "target/time_s"  # the ranked time of runs with a target; these five are keys of `summary.json`
+EPOCH = "perf/time_per_epoch_s"  # the ranked time of runs without a target
+STEP = "predicted/step_s"  # the ranked time of predictions
 SCRIPT_STEP = "perf/step_s"  # the ranked time of scripts with optimizer steps
 RUN = "time/run_s"  # the ranked time of scripts without optimizer steps
 RANKED_BY = {TARGET: "time to target", EPOCH: "time per epoch", STEP: "time per step", "": "time"}
@@ -76,12 +76,12 @@ class Line:
 
     @property
     def has_earlier_rule(self) -> bool:
-        """Whether a time to the target is the one that an earlier release recorded, by its own rule."""
+        """Whether an earlier release has recorded a time to the target, by another rule for reaching the target."""
         return self.key == TARGET and any(self.cell.values("target/earlier_rule"))
 
     @property
     def has_ended_too_soon(self) -> bool:
-        """Whether a run has a time by an earlier rule, or a noisy crossing that is not decided."""
+        """Whether a run ended too soon after the target to settle its noisy crossing, or used an earlier rule."""
         return self.key == TARGET and any(has_ended_too_soon(run.summary) for run in self.cell.runs)
 
     @property
@@ -111,7 +111,7 @@ class Line:
         return any(caveat.kind == NO_EXCHANGE for caveat in self.caveats)
 
     def mark(self, number: str) -> str:
-        """Return the signs of the caveats that affect a number, such as "speedup"."""
+        """Return the signs, such as "!", of the caveats that affect one kind of result, such as "speedup"."""
         return "".join(sorted({caveat.traits.mark for caveat in self.caveats if number in caveat.traits.affects}))
 
     @property
@@ -272,7 +272,7 @@ def _average_speedups(cell: Cell, keys: Mapping[str, str]) -> dict[str, Interval
         speedup = quantity(cell, partial(value, key=key))
         if speedup is None:
             continue
-        margins = []
+        margins = []  # how far each run's recorded interval reaches above its value, as a fraction
         for run in cell.runs:
             if f"{key}_high" in run.summary:
                 margins.append(run.summary[f"{key}_high"] / run.summary[key] - 1)

@@ -29,7 +29,7 @@ def references(runs: Sequence[Run]) -> dict[str, Run]:
     If a baseline's folder is gone, the baseline is reconstructed from the speedups against it.
     """
     runs_by_id = {run.id: run for run in runs}
-    indexes: dict[Path, dict[str, str]] = {}
+    indexes: dict[Path, dict[str, str]] = {}  # a cache: for each `runs_dir`, the folders of its runs by id
     referrals = [(own_id(run), run) for run in runs]  # the id of a baseline, and a run that refers to it
     referrals += [(run.summary.get(ID), run) for run in runs]
     for baseline_id, run in referrals:
@@ -37,6 +37,7 @@ def references(runs: Sequence[Run]) -> dict[str, Run]:
             baseline = _read_baseline(baseline_id, run, indexes)
             if baseline:
                 runs_by_id[baseline_id] = baseline
+    # Reconstruct the baselines that are still missing, preferably from a run that has a speedup to the target.
     for run in sorted(runs, key=lambda run: ("speedup/time_to_target" not in run.summary, OWN_ID in run.summary)):
         if ID in run.summary and run.summary[ID] not in runs_by_id:
             baseline = _reconstruct_baseline(run)
@@ -74,16 +75,16 @@ def _reconstruct_baseline(run: Run) -> Run | None:
         summary = _reconstruct_summary(run.scale_times(find_median_factor(run.summary)))
     except (KeyError, ZeroDivisionError):
         return None
-    name = summary["run/name"]
-    option = name.partition("-")[2].partition("-")[0].partition("(")[0]
-    match = re.search(r"-w(\d+)-s\d+$", name)
+    name = summary["run/name"]  # such as "sim-sgd(batch_size=8)-numa2-w1-s0"
+    option = name.partition("-")[2].partition("-")[0].partition("(")[0]  # the algorithm, such as "sgd"
+    match = re.search(r"-w(\d+)-s\d+$", name)  # the number of workers
     manifest = {
         **run.manifest,
         "id": summary["run/id"],
         "name": name,
         "num_workers": int(match[1]) if match else 1,
         "tags": [option, run.machine, run.problem_option],
-        "config": {},
+        "config": {},  # by this, other code recognises a baseline whose folder is gone
     }
     time_scale = get_factor(run.summary, summary["run/id"]) or 1.0
     return Run(run.directory / "baseline", manifest, summary, time_scale=time_scale)

@@ -53,7 +53,7 @@ class Sweep:
     Args:
         setting: its dotted name.
         fixed: the factors in which these rows agree, and which names leave out.
-        is_along_setting: whether the rows are a panel of a sweep that `is_varied`, whatever values they have.
+        is_along_setting: whether `is_varied` is forced. A panel of a varied sweep keeps its axis, even with one value.
     """
 
     setting: str
@@ -96,12 +96,12 @@ class Sweep:
 
     @cached_property
     def is_varied(self) -> bool:
-        """Whether a series has several values of the setting, or a sweeper has chosen several."""
+        """Whether a series has several values of the setting, or a sweeper such as Optuna has chosen several."""
         return self.is_along_setting or self.is_scattered or any(len(lines) > 1 for lines in self._groups)
 
     @property
     def is_scattered(self) -> bool:
-        """Whether the values are worth an axis even if no two cells differ in them alone, as with Optuna's trials."""
+        """Whether a sweep has varied the setting, which is worth an axis even if no two cells differ in it alone."""
         return self.design.is_swept(self.setting) and self.setting != WORKERS  # a server may take a worker's core
 
     @property

@@ -23,7 +23,7 @@ from harness.records.time_scale import (
 from harness.terminal.speedup import AGE
 
 CHANGED = 1.15  # timings of one step that differ by more than this factor get a caveat
-SIMILAR = 2.0  # first steps are slower, so one command's timings count only if their samples are within this factor
+SIMILAR = 2.0  # first steps are slower, so one command's timings are compared only if their lengths are this similar
 
 _TARGET_RATE = "target/samples_per_s"
 _TRAINING = ("algorithm.", "loader.num_workers", "hardware.simd", "hardware.tf32", "hardware.cudnn_benchmark")
@@ -31,15 +31,15 @@ _FREE = ("algorithm.learning_rate", "algorithm.schedule")  # these settings do n
 
 
 def apply_timings(run: Run, recorded: Mapping[str, Run]) -> Run:
-    """Return a run with its measured time, and with its original and its present baseline as it has timed them.
+    """Return a run with its median time, and with both of its baselines at the times that its command has measured.
 
     Args:
-        recorded: the baselines as their files have them, by id.
+        recorded: the baselines as their files have them, by id. `candidates.py` explains "original" and "present".
     """
     original = recorded.get(own_id(run) or "")
     present = recorded.get(run.summary.get(ID, ""))
     ends_at_target = _TARGET_RATE in run.summary and _TARGET_RATE in (original or run).summary
-    is_timed_in_part = ends_at_target and not run.has_chosen_target
+    is_timed_in_part = ends_at_target and not run.has_chosen_target  # then only the times to the target are scaled
     run = run.scale_times(find_median_factor(run.summary), "target/" if is_timed_in_part else "")
     return run.changed(own_baseline=_time_baseline(original, run), baseline=_time_baseline(present, run))
 
@@ -59,12 +59,12 @@ def _time_baseline(baseline: Run | None, run: Run) -> Run | None:
 
 
 def has_timed_baseline(run: Run) -> bool:
-    """Return whether a run's command has measured its baseline too. A twin has timed the steps of both."""
+    """Return whether a run's command has timed its baseline too. A simulated twin has timed the steps of both."""
     return any(key in run.summary for key in (COMMAND_ID, TIMING_FACTOR, BEST_FACTOR, "measured/step_s"))
 
 
 def get_command(run: Run) -> str:
-    """Return the id of the command that has timed a run or a baseline. A run that has none counts as a command."""
+    """Return the id of the command that has timed a run or a baseline. A run without one is its own command."""
     if "measured/step_s" in run.summary:  # the twins of a sweep share their timed steps
         return run.summary.get(COMMAND_ID) or run.manifest.get("group") or run.id
     return run.summary.get(COMMAND_ID, run.id)
@@ -86,7 +86,7 @@ def describe_training(sequential: Run) -> dict[str, Any]:
 
 def describe_speed_change(runs: Sequence[Run]) -> str:
     """Return a sentence if the commands of one machine's runs have timed the same step differently; else ""."""
-    timings_by_step: dict[tuple, set[tuple[float, float, str]]] = {}
+    timings_by_step: dict[tuple, set[tuple[float, float, str]]] = {}  # each timing: samples per s, samples, command
     for run in filter(has_timed_baseline, runs):
         baseline = run.baseline if run.baseline and get_command(run.baseline) == get_command(run) else run.own_baseline
         if baseline is None:

@@ -18,8 +18,9 @@ BATCH = "algorithm.batch_size"  # the global batch has a column of its own
 def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
     """Return the settings of the training in which cells differ although no label says so, by the cell's id."""
     cells = [line.cell for line in table.lines]
+    # The manifest's "suited" lists the defaults that have given way to the chosen options. `settings` would hide them.
     values = {id(cell): settings({**cell.first_run.manifest, "suited": ()}, "algorithm") for cell in cells}
-    names = {RATE}
+    names = {RATE}  # the settings that may need a column
     cells_by_option: dict[str, list[Cell]] = {}
     for cell in cells:
         names.update(cell.first_run.manifest.get("suited", ()))
@@ -38,7 +39,7 @@ def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
 
 
 def _find_hidden_differences(variants: Sequence[Cell], values: Mapping[int, Mapping[str, Any]]) -> set[str]:
-    """Return the settings in which the cells of one algorithm differ, unless a label names them or their component."""
+    """Return the settings in which one algorithm's cells differ, unless a label has the setting or its component."""
     differences: set[str] = set()
     for cell in variants[1:]:
         differences.update(name for name, _ in values[id(cell)].items() ^ values[id(variants[0])].items())

@@ -16,7 +16,7 @@ def spell_label(label: str, run: Run) -> str:
     for setting, value in run.settings.items():
         if isinstance(value, ClassName):
             key = shorten_setting(setting)
-            for opening, closing in ("()", "(,", ",)", ",,"):
+            for opening, closing in ("()", "(,", ",)", ",,"):  # the characters that can surround a setting in a label
                 recorded = f"{opening}{key}={value}{closing}"
                 if recorded in label:
                     label = label.replace(recorded, f"{opening}{key}={name_option(setting, run)}{closing}")
@@ -38,7 +38,7 @@ def name_options(setting: str, runs: Sequence[Run]) -> list[Any]:
     taken: set[str] = set()
     for class_name, places in places_by_class.items():
         names = _name_components(setting, [runs[place] for place in places])
-        if not taken.isdisjoint(names):  # the file of an option has named another class meanwhile
+        if not taken.isdisjoint(names):  # an option's file was edited between the runs, so one name has two classes
             names = [str(class_name)] * len(places)
         taken.update(names)
         for place, name in zip(places, names, strict=True):
@@ -62,7 +62,7 @@ def _name_components(setting: str, runs: Sequence[Run]) -> list[str]:
 
 
 def _find_typed_option(setting: str, run: Run) -> str:
-    """Return the option that a run's sweep or its name tells; "" if they do not."""
+    """Return a component's option as the user typed it, from the sweep's values or the run's name; "" if unknown."""
     option = list_swept_settings(run.manifest).get(setting)
     if isinstance(option, str):
         return option
@@ -74,7 +74,7 @@ def _find_typed_option(setting: str, run: Run) -> str:
 
 
 def _find_built_in_option(setting: str, run: Run) -> str:
-    """Return the only option with a component's class, or else the only one that also has its switches; or ""."""
+    """Return the option in `conf/` with the component's class; "" unless one fits. Boolean settings break a tie."""
     component: Any = run.config
     for key in setting.split("."):
         component = component.get(key) or {}

@@ -26,7 +26,7 @@ from harness.errors import UserError
 
 METHOD_GROUPS = ("algorithm", "budget", "checkpoint", CHANGES)
 NEVER_AVERAGED = ("algorithm", "hardware", WORKERS)  # a row of the ranking shows one value of each
-_LACKING = object()
+_LACKING = object()  # counts as one more value of a setting that some runs do not have
 
 
 def assign_roles(runs: Sequence[Run]) -> list[Run]:
@@ -72,7 +72,7 @@ def get_default_role(setting: str) -> str:
 
 
 def list_varied_settings(runs: Sequence[Run]) -> list[str]:
-    """Return the settings that have several values, or that only some runs of the same options have."""
+    """Return the settings with several values, or that only some runs of one algorithm, hardware and problem have."""
     values_by_name: dict[str, set] = {}
     swept_options: dict[str, set[str]] = {}  # two options may have one class, as `adam` and `adamw` have
     names_by_options: dict[tuple, list[frozenset]] = {}

@@ -57,11 +57,11 @@ class Run:
 
     @cached_property
     def evaluations(self) -> list[Mapping[str, Any]]:
-        """The rows together with the probes that located the target, read at first use."""
+        """The rows together with the probes, which are the extra evaluations that located the target."""
         return in_order(self.rows, scale_rows(Record(self.directory).probes(), self.time_scale))
 
     def scale_times(self, time_scale: float, prefix: str = "") -> "Run":
-        """Return the run with this `time_scale`, in its curves and in the summary's keys with a prefix."""
+        """Return the run with its times at this `time_scale`. In the summary, only keys with `prefix` are scaled."""
         if math.isclose(time_scale, self.time_scale):
             return self
         entries = {key: value for key, value in self.summary.items() if key.startswith(prefix)}
@@ -71,7 +71,7 @@ class Run:
     def changed(self, **changes: Any) -> "Run":
         """Return a copy of the run with some fields replaced, keeping the history rows that were already read."""
         copy = replace(self, **changes)
-        for name in ("rows", "evaluations", "settings"):
+        for name in ("rows", "evaluations", "settings"):  # cached properties; another manifest outdates `settings`
             if name in vars(self) and (name != "settings" or "manifest" not in changes):
                 vars(copy)[name] = vars(self)[name]
         return copy
@@ -79,7 +79,7 @@ class Run:
     @cached_property
     def settings(self) -> Mapping[str, Any]:
         """All that decides the run's results apart from its seed, by dotted name, with the options first."""
-        # Labels hide the algorithm's defaults, but another release may have given it others.
+        # Labels hide the "suited" defaults. The algorithm's count here, since another release may have chosen others.
         hidden = [name for name in self.manifest.get("suited", ()) if not name.startswith("algorithm.")]
         values: dict[str, Any] = {"problem": self.problem_option, "algorithm": self.option, "hardware": self.machine}
         values[WORKERS] = self.num_workers

@@ -15,14 +15,14 @@ COLUMNS = {  # maps each label of a run to the config groups whose settings it s
 WORKERS = "hardware.num_workers"
 HOSTS = "host.hosts"  # the number of hosts of a real run, which is 1 without a launcher
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
-MEASURED = ("step_s", "settings", "run", "collectives")
+MEASURED = ("step_s", "settings", "run", "collectives")  # the compared keys of the config group `measured`
 SCALED = ("hardware.compute_factor", "hardware.protocol.timings")  # a baseline records these results of `measured`
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
 UNSET = ""  # the value of a setting that labels do not show
 VERSIONS = "users_versions"  # the key under which `versions.py` adds its settings to a manifest in memory
 TRACE_VERSION = "faults.trace_version"
 MEASURED_VERSION = "hardware.measured_version"
-_STEADY_SCHEDULE = {"_target_", "warmup_epochs", "warmup_start", "decay", "every"}
+_STEADY_SCHEDULE = {"_target_", "warmup_epochs", "warmup_start", "decay", "every"}  # keys that ignore the budget
 
 
 class ClassName(str):
@@ -137,7 +137,7 @@ def _read_problem(manifest: Mapping[str, Any]) -> dict[str, Any]:
 def _read_algorithm(manifest: Mapping[str, Any]) -> dict[str, Any]:
     config = manifest["config"]
     values = _read_groups(config, "algorithm", "data") | extent(config) | schedule(config)
-    for name in manifest.get("suited", ()):
+    for name in manifest.get("suited", ()):  # the settings whose defaults have given way to the chosen options
         if name in values:  # a default that follows the number of workers must not change an algorithm's label
             values[name] = UNSET
     if any(values[name] for name in SCHEDULE):  # the costs of checkpoints and restarts matter only if a run has any

@@ -31,7 +31,7 @@ PROBLEM_CODE = "problem.code_version"
 PROBLEM_DATA = "problem.data_version"
 CHANGED_FILES = "changed_files"  # a key of the manifest in memory: by setting, the files in which versions differ
 
-_METHOD = ("algorithm", "hardware", "faults")
+_METHOD = ("algorithm", "hardware", "faults")  # the config groups whose files count as the algorithm's
 _VERSION_OF_INPUTS = {  # by the group of the setting that names them; all others are the problem's data
     "algorithm": ALGORITHM_CODE,
     "hardware": ALGORITHM_CODE,
@@ -54,7 +54,7 @@ class _File(NamedTuple):
     name: str
 
 
-Stamps = dict[_File, set[str]]
+Stamps = dict[_File, set[str]]  # a stamp is a text that shows a file's state: a hash, time stamps, or both
 
 
 @dataclass
@@ -87,7 +87,7 @@ def number_versions(runs: Sequence[Run]) -> list[Run]:
     methods_modules = set()
     for run in runs:
         methods_modules |= _list_module_files(run, *_METHOD)
-    # For each setting of a version and its option, collect the stamps of the runs by their places, the oldest first.
+    # For each version setting and algorithm or problem, collect the runs' stamps by their places, the oldest first.
     histories: dict[tuple[str, str], dict[int, Stamps]] = {}
     for place in sorted(range(len(runs)), key=lambda place: str(runs[place].manifest.get("created"))):
         run = runs[place]
@@ -100,7 +100,7 @@ def number_versions(runs: Sequence[Run]) -> list[Run]:
         if len(versions) == 1:
             continue
         names = _name_files(files)
-        # Code may read a file only at times, but a run whose settings name none of the files is of no version.
+        # A run that lacks all changed files gets no version if they are inputs. Code may read a file only at times.
         are_named = all(file.kind in ("content", "tree") for file in files)
         for number, version in enumerate(versions, start=1):
             for place in version.places:
@@ -145,7 +145,7 @@ def _sort_stamps(run: Run, methods_modules: set[str]) -> dict[str, Stamps]:
     """Return a run's stamps by the setting whose version they decide.
 
     Args:
-        methods_modules: the files that the algorithm of any run names. The process of a sweep has loaded them all.
+        methods_modules: the module files that any run's algorithm names. The process of a sweep has loaded them all.
     """
     versions = ALGORITHM_CODE, PROBLEM_CODE, PROBLEM_DATA, TRACE_VERSION, MEASURED_VERSION
     by_setting: dict[str, Stamps] = {version: {} for version in versions}
@@ -173,7 +173,7 @@ def _add_code_stamps(
             continue
         is_method = entry in any_method_code or (bool(method_code) and not problem_code)
         stamps = by_setting[ALGORITHM_CODE if is_method else PROBLEM_CODE]
-        # Earlier releases kept no hash of a file that was edited during the run, so the mark is a version of its own.
+        # Earlier releases kept only `UNKNOWN` for a file that was edited during the run. That is a version of its own.
         stamp = recorded[entry].removeprefix(UNKNOWN) or UNKNOWN
         stamps.setdefault(_File("code", "", PurePosixPath(entry).name), set()).add(stamp)
 
@@ -206,7 +206,7 @@ def _add_data_stamps(by_setting: dict[str, Stamps], run: Run, recorded: Mapping[
 
 
 def _may_be_imported(entry: str, sources: Iterable[str], recorded: Mapping[str, str]) -> bool:
-    """Return False only if a run's other Python files are as they were, and none of them names this module."""
+    """Return whether another Python file of a run may import a module: it names the module, or has changed since."""
     path = PurePosixPath(entry)
     module = path.parent.name if path.stem == "__init__" else path.stem
     for other in sources:

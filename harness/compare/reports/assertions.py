@@ -14,8 +14,7 @@ TIMED = ("time/", "perf/")  # keys that depend on the clock
 # keys that do not depend on the clock
 RESULTS = ("progress/", "train/", "eval/", "ensemble/", "comm/", "stat/epochs_to_target")
 IDENTITY = ("problem", "algorithm", "num_workers", "real_hardware", "simulated_hardware")  # identifies a table's row
-# Suffixes of the keys that are checked.
-NUMBERS = ("_s", "_speedup", "statistical_efficiency", "_bytes", "_memory", "_error")
+NUMBERS = ("_s", "_speedup", "statistical_efficiency", "_bytes", "_memory", "_error")  # suffixes of the checked keys
 
 
 def unequal(first: Sequence[Run], second: Sequence[Run]) -> Iterator[str]:

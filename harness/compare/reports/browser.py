@@ -25,8 +25,8 @@ def open_browser(path: str) -> Iterator[Render]:
         BrowserFailedError: if the browser does not start.
     """
     logging.getLogger("choreographer").setLevel(logging.CRITICAL)  # it logs the browser's normal exit as an error
-    opened: Future[tuple[Kaleido, asyncio.AbstractEventLoop]] = Future()
-    ended: Future[None] = Future()
+    opened: Future[tuple[Kaleido, asyncio.AbstractEventLoop]] = Future()  # the thread sets it once the browser is up
+    ended: Future[None] = Future()  # the caller sets it to make the thread close the browser
 
     def render(figure: go.Figure, options: Mapping[str, Any]) -> bytes:
         browser, loop = opened.result()
@@ -36,7 +36,7 @@ def open_browser(path: str) -> Iterator[Render]:
     with ThreadPoolExecutor(1) as thread:
         try:
             thread.submit(asyncio.run, _keep_open(path, opened, ended))
-            opened.result()
+            opened.result()  # waits for the browser, and raises the error of a failed start
             yield render
         finally:
             ended.set_result(None)
@@ -51,7 +51,7 @@ async def _keep_open(path: str, opened: Future[tuple[Kaleido, asyncio.AbstractEv
         try:
             await asyncio.wait([opening, ending], return_when=asyncio.FIRST_COMPLETED)
             if opening.done():
-                opening.result()
+                opening.result()  # raises the error of a failed start
                 opened.set_result((browser, asyncio.get_running_loop()))
                 await ending
         finally:

@@ -41,7 +41,7 @@ def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()
 
 
 def name_figures(figures: Iterable[tuple[Plot, go.Figure]]) -> dict[str, Captioned]:
-    """Return figures with their readings, by name."""
+    """Return each figure with its caption (`Plot.reading`), by the name of its plot."""
     return {plot.name: (plot.reading, figure) for plot, figure in figures}
 
 

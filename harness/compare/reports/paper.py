@@ -1,7 +1,7 @@
 """Sets a table for a paper in LaTeX and in Markdown. `sheets.py` provides its text.
 
 The LaTeX needs no package. To fit the width of `article`, it puts intervals and settings below their numbers and names,
-and if necessary conditions above their rows. Names that users typed are escaped in both formats.
+and if necessary conditions above their rows (`has_headings`). Names that users typed are escaped in both formats.
 """
 
 import re
@@ -73,12 +73,13 @@ def _list_paragraphs(sheet: Sheet) -> list[str]:
 
 
 def _split_pages(sheet: Sheet, has_headings: bool) -> list[list[SheetRow]]:
+    """Return a sheet's rows, divided into pages of about `PAGE_LINES` lines."""
     pages: list[list[SheetRow]] = [[]]
     num_lines = 0
     for row in sheet.rows:
         height = max(map(len, _stack_row(row, has_headings)))
         if has_headings and (not pages[-1] or pages[-1][-1].values != row.values):
-            height += 1
+            height += 1  # the heading of a new condition
         if pages[-1] and num_lines + height > PAGE_LINES:
             pages.append([])
             num_lines = 0
@@ -98,7 +99,7 @@ def _write_latex_page(sheet: Sheet, has_headings: bool) -> list[str]:
     lines.append(rf"\centering{size}\renewcommand{{\arraystretch}}{{1.15}}")
     lines += [rf"\begin{{tabular}}{{@{{}}{columns}@{{}}}}", r"\hline"]
     lines += _join_latex([list(map(_escape_latex, header)) for header in headers])
-    has_groups = len({row.condition for row in sheet.rows}) < len(sheet.rows)
+    has_groups = len({row.condition for row in sheet.rows}) < len(sheet.rows)  # a condition has several rows
     previous = None
     for row in sheet.rows:
         if row.values != previous:  # another condition begins
@@ -115,8 +116,8 @@ def _write_latex_page(sheet: Sheet, has_headings: bool) -> list[str]:
 
 def _write_latex_row(row: SheetRow, has_headings: bool) -> list[str]:
     """Return the LaTeX lines of a row. The further lines of each column are set in smaller type."""
-    stacks = [list(map(_escape_latex, stack)) for stack in _stack_row(row, has_headings)]
-    method = stacks[-len(row.results) - 1]
+    stacks = [list(map(_escape_latex, stack)) for stack in _stack_row(row, has_headings)]  # the lines of each column
+    method = stacks[-len(row.results) - 1]  # the column before the results, which is edited in place
     if row.outcome in _LATEX_STYLES:
         method[0] = f"{_LATEX_STYLES[row.outcome]}{{{method[0]}}}"
     if row.letters:

@@ -69,7 +69,7 @@ def records(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets
     """
     flat = []
     for table in tables(runs, metrics, chooses_targets=chooses_targets):
-        races: list[Undecided] = []
+        races: list[Undecided] = []  # the cells that stopped too early to have lost their contest
         for kind in KINDS:
             races += list_races(table, kind)
         standings = _list_standings(table)
@@ -321,6 +321,7 @@ def _describe_baseline(line: Line, table: Table) -> Iterator[tuple[str, Any]]:
 
 
 def _describe_races(line: Line, races: Sequence[Undecided]) -> Iterator[tuple[str, Any]]:
+    """Yield whether a run that stopped too early leaves a line undecided, and the settings that would decide it."""
     if any(line.cell is race.line.cell or line.cell is race.leader.cell for race in races):
         yield "undecided", True
     for race in races:
