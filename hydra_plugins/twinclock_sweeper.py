@@ -35,7 +35,7 @@ class TwinclockSweeper(Sweeper):
         only_like: Sequence[int] | None = None,
         train_once: bool | str = "auto",
     ) -> None:
-        self._max_batch_size = max_batch_size
+        self._max_batch_size = max_batch_size  # the sweep reads the last four arguments from Hydra's configuration
         self._params = params or {}
 
     def setup(self, *, hydra_context: HydraContext, task_function: TaskFunction, config: DictConfig) -> None:
@@ -56,7 +56,7 @@ class TwinclockSweeper(Sweeper):
         from harness.hidden_devices import are_devices_hidden, keeps_devices  # noqa: PLC0415
 
         assert self.launcher is not None and self.config is not None and self.hydra_context is not None
-        task = run_task if self._task is run_task else None
+        task = run_task if self._task is run_task else None  # None in a user's Hydra application
         holds_devices = Report.owns_process and not are_devices_hidden() and not keeps_devices()
         is_side_by_side = may_run_side_by_side(self.config, is_our_task=task is not None, holds_devices=holds_devices)
         if is_side_by_side:

@@ -79,7 +79,7 @@ def _refuse_windows() -> None:
 
 
 def release(*packages: str) -> None:
-    """Give these names back to the user, if they have such packages, in a process that needs Twinclock's no more."""
+    """Give these names back to the user's packages, if there are any. The process must not need ours any more."""
     for package in filter(users_package, packages):
         claimed.discard(package)
         for name in [name for name in sys.modules if name.partition(".")[0] == package]:
@@ -88,7 +88,7 @@ def release(*packages: str) -> None:
 
 def last_resort(name: str, path: Any) -> ModuleSpec | None:
     """Return Twinclock's module for a name that no finder before `LastFinder` has found, or None."""
-    for finder in sys.meta_path[sys.meta_path.index(LastFinder) + 1 :]:
+    for finder in sys.meta_path[sys.meta_path.index(LastFinder) + 1 :]:  # finders that were added later go first too
         if spec := finder.find_spec(name, path):
             return spec
     package, _, rest = name.partition(".")
@@ -124,7 +124,7 @@ class SharedFinder:
 
 
 class OurLoader(SourceFileLoader):
-    """Loads one of Twinclock's modules. If it hides a module of the user's, asking for that one's names is refused."""
+    """Loads one of Twinclock's modules. Asking it for a name from a user's module that it hides raises `NameClash`."""
 
     def exec_module(self, module: ModuleType) -> None:
         """Run the module's code."""
@@ -152,7 +152,7 @@ class _AfterUsersPackage:
 
 
 def _get_users_attribute(package: str, name: str) -> Any:
-    """Return what the user's `__init__.py` defines. Libraries ask all modules for names, which must not run it."""
+    """Return a name from the user's `__init__.py`. Libraries probe all modules, so that file runs only if needed."""
     if (name == "__all__" or not name.startswith("__")) and name not in our_modules(package):
         users = users_package(package)
         if not _is_ours(sys.modules[package]) or (users and may_define(users, name)):
@@ -171,6 +171,7 @@ def _import_users_package(package: str) -> ModuleType:
 
 
 def _load_module(spec: ModuleSpec, attributes: dict[str, Any] | None = None) -> None:
+    """Import a module from its spec, with these attributes set first. If that fails, restore `sys.modules`."""
     before = sys.modules.get(spec.name)
     module = module_from_spec(spec)
     vars(module).update(attributes or {})
@@ -192,7 +193,7 @@ def _find_our_spec(name: str) -> ModuleSpec:
 
 
 def _refuse_clashes(spec: ModuleSpec, whole: bool = True) -> None:
-    """Refuse a user's module, or with `whole` any module in their package, that imports a hidden one."""
+    """Refuse a user's module that imports one which Twinclock's hides. With `whole`, check all of its package."""
     if spec.origin:
         refuse_clashes(Path(spec.origin), spec.parent or "", claimed)
     for folder in map(Path, spec.submodule_search_locations or () if whole else ()):

@@ -16,12 +16,12 @@ INTERNAL = "twinclock._internal"
 def write_stubs(root: Path, folder: Path) -> None:
     """Write the stubs for the source in `root` into a new folder."""
     tree = ast.parse((root / "twinclock.py").read_bytes())
-    (for_types,) = (node for node in tree.body if isinstance(node, ast.If))
+    (for_types,) = (node for node in tree.body if isinstance(node, ast.If))  # the block `if TYPE_CHECKING:`
     imports = [node for node in for_types.body if isinstance(node, ast.ImportFrom)]
     names = sorted(alias.asname or alias.name for node in imports for alias in node.names)
     tree.body = [tree.body[0], *imports, *ast.parse(f"__all__ = {names}").body]
 
-    pending = {folder / "__init__.pyi": tree}
+    pending = {folder / "__init__.pyi": tree}  # the stubs that are yet to be written, by their paths
     while pending:
         stub, tree = pending.popitem()
         needed = list(_redirect_imports(tree, root))

@@ -103,7 +103,7 @@ def refuse_clashes(file: Path, package: str, among: set[str]) -> None:
 
 
 def refuse_hidden(name: str) -> None:
-    """Refuse a dotted name that means something in a module of the user's which one of Twinclock's hides.
+    """Refuse a dotted name that refers to something in a user's module, if a module of Twinclock hides that module.
 
     Raises:
         NameClash: naming the user's module.
@@ -111,7 +111,7 @@ def refuse_hidden(name: str) -> None:
     if not (has_ours(name) and (users := users_module(name))):
         return
     folders = users.submodule_search_locations
-    inner = name.split(".")[2:3]
+    inner = name.split(".")[2:3]  # the third part, if any: ["c"] for "a.b.c"
     paths = (Path(folder, *inner) for folder in folders or ())
     is_in_package = any(path.is_dir() or path.with_suffix(".py").exists() for path in paths)
     if folders is None or is_in_package or may_define(users, inner[0]):

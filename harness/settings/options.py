@@ -14,7 +14,7 @@ from harness.settings.invocation import Invocation
 from harness.settings.nesting import check_yaml
 from harness.settings.precedence import is_ours
 
-# the settings of a problem that algorithms' files refer to
+# Stand-ins for the problem's settings that algorithms' files refer to, so that these can be built without a problem.
 PROBLEM_HINTS = {"learning_rate": 1.0, "minibatch_learning_rate": 1.0, "minibatch_size": 1}
 
 
@@ -60,10 +60,10 @@ def with_parts(path: Path, group: str) -> DictConfig:
 
 
 def _merge_with_bases(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
-    """Return an option's settings merged over the options that it extends, and the option of each of its parts."""
+    """Return an option's settings merged over the options that it extends, and the option that each part is set to."""
     node = _load_copy(path)
     bases = []
-    parts = dict[str, Any]()
+    parts = dict[str, Any]()  # a defaults entry such as `- compute: h100` is a part; a bare name is a base
     for entry in node.pop("defaults", []):
         if isinstance(entry, DictConfig):
             parts |= {str(name).split()[-1]: option for name, option in entry.items()}  # drop "override"

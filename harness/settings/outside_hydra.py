@@ -36,12 +36,12 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
         return
     setup_globals()
     with restored():
-        _compose_as_current([])
+        _compose_as_current([])  # `_find_nearest_option` takes the folders of options from the current configuration
         stand_in = _compose_as_current([f"{group}={_find_nearest_option(config[group], group)}" for group in GROUPS])
         stand_in.runs_dir = config.runs_dir
         with read_write(stand_in.hydra), open_dict(stand_in.hydra):
             stand_in.hydra.runtime.choices = {group: stand_in.hydra.runtime.choices[group] for group in GROUPS}
-            stand_in.hydra.job.config_name = None  # the files and overrides are unknown, so no default gives way
+            stand_in.hydra.job.config_name = None  # tells other modules that the files and overrides are unknown
             directory = Path(stand_in.hydra.run.dir).absolute()
             stand_in.hydra.mode = RunMode.RUN
             stand_in.hydra.runtime.output_dir = str(directory)
@@ -64,7 +64,7 @@ def composed_command(arguments: Sequence[str]) -> DictConfig:
 
 def load_command(arguments: Sequence[str], mode: RunMode) -> tuple[ConfigLoaderImpl, DictConfig]:
     """Return the loader that Hydra would make for a command line, and the configuration of the run or the sweep."""
-    parsed = get_args_parser().parse_known_args(sorted(arguments, key=is_override))[0]
+    parsed = get_args_parser().parse_known_args(sorted(arguments, key=is_override))[0]  # the overrides go last
     path = create_config_search_path(str(CONF.parent / (parsed.config_path or CONF)))
     if parsed.config_dir is not None:
         path.prepend("command-line", f"file://{Path(parsed.config_dir).absolute()}", SearchPathQuery(provider="schema"))

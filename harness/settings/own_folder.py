@@ -26,7 +26,7 @@ def keep_runs_together(config: DictConfig) -> Iterator[None]:
 
 
 def _make_absolute_(section: DictConfig, key: str, parent: str) -> None:
-    """Put a folder before a relative path. An interpolation stays, so that records still hide a variable's value."""
+    """Put `parent` before a relative path. Interpolations stay unresolved, so records still hide variables' values."""
     value = section.get(key)
     if isinstance(value, str | int | float) and not os.path.isabs(str(value)):
         written: Any = OmegaConf.to_container(section)

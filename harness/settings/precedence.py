@@ -13,7 +13,7 @@ from hydra.core.object_type import ObjectType
 from harness.environment.patching import patch
 from harness.settings.folders import CONF
 
-_first_source = ConfigRepository._find_object_source
+_first_source = ConfigRepository._find_object_source  # Hydra's own method, before it is patched
 
 
 def prefer_users_options() -> None:

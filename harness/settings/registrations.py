@@ -34,15 +34,15 @@ def import_registrations_on_demand() -> None:
     def load(
         loader: ConfigLoaderImpl, config_name: str | None, overrides: list[str], *arguments: Any, **options: Any
     ) -> DictConfig:
-        studies = _list_studies(loader, overrides)
+        studies = _list_studies(loader, overrides)  # a study is a user's folder of options
         try:
             config = load_configuration(loader, config_name, overrides, *arguments, **options)
         except HydraException as error:
             if not _import_missing_option(studies, error):
                 raise
-            return load(loader, config_name, overrides, *arguments, **options)
+            return load(loader, config_name, overrides, *arguments, **options)  # try again after the import
         for name in _RESOLVER.findall(str(OmegaConf.to_container(config))) if studies else ():
-            if not OmegaConf.has_resolver(name) and name not in ("now", "hydra", "python_version"):
+            if not OmegaConf.has_resolver(name) and name not in ("now", "hydra", "python_version"):  # Hydra's own
                 _import_registering_modules(studies, _REGISTERS_RESOLVER, name)
         return config
 
@@ -64,7 +64,7 @@ def _list_studies(loader: ConfigLoaderImpl, overrides: Sequence[str]) -> list[Pa
     if not any(map(is_ours, sources)):
         return []
     config_dirs = [Path(source.path) for source in sources if source.provider == "command-line"]
-    return [folder.absolute() for folder in (*config_dirs, *folders(overrides)[1:])]
+    return [folder.absolute() for folder in (*config_dirs, *folders(overrides)[1:])]  # the first of `folders` is conf/
 
 
 def _import_missing_option(studies: Sequence[Path], error: HydraException) -> bool:
@@ -75,7 +75,7 @@ def _import_missing_option(studies: Sequence[Path], error: HydraException) -> bo
 
 
 def _import_registering_modules(studies: Sequence[Path], call: str, name: str) -> bool:
-    """Import the modules whose source has a call and a name. Return whether any of them was new.
+    """Import the modules whose source matches the pattern `call` and has `name`. Return whether any of them was new.
 
     Raises:
         UserError: if such a module fails.

@@ -27,15 +27,16 @@ from harness.settings.folders import CONF, CONFIG_DIR, folders, shown
 CONFIG_PATH = ("--config-path", "-cp")
 CONFIG_NAME = ("--config-name", "-cn")
 HARMLESS = ("-m", "--multirun", *CONFIG_NAME, "--tune", "--seeds", "--jobs", "--json", "--html", "--recipe")
+# An absolute path in an override. It follows file://, or a sign that begins a value, such as = or a quote.
 _ABSOLUTE = re.compile(r"""(?:(?<=file://)|(?<=[=:,\['"])|(?<=[:,] ))/(?!/)[^'",\]}]*""")
-_TARGET = re.compile(r"""_target_['"]?\s*[=:]\s*['"]?([\w.]+)""")
+_TARGET = re.compile(r"""_target_['"]?\s*[=:]\s*['"]?([\w.]+)""")  # the dotted name after `_target_`
 _OF_ALGORITHM_OBJECT = re.compile(r"/objects/\w+-[0-9a-f]{16}$")  # see harness/api/algorithm_option.py
-_KNOWN = ("algorithms.", "harness.", "hardware.", "torch.nn.", "torch.optim.")
+_KNOWN = ("algorithms.", "harness.", "hardware.", "torch.nn.", "torch.optim.")  # a `_target_` in these gets no note
 
 
 @dataclass(frozen=True)
 class SavedCommand:
-    """The arguments stored in a record, and the paths that they refer to."""
+    """The arguments stored in a record. `places` finds the paths in them again, even if the project has moved."""
 
     arguments: Sequence[str]
     places: Places
@@ -87,7 +88,7 @@ class SavedCommand:
         return saved, given
 
     def refuse_enclosed_code(self, saved: Sequence[str], typed: Sequence[str], working: Path) -> None:
-        """Refuse arguments from the record that name code in its folder, unless the given --config-dir has that code.
+        """Refuse saved arguments that name code in the record's folder, unless a `typed` --config-dir has that code.
 
         Raises:
             UserError: with the --config-dir that allows the code.

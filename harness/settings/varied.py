@@ -66,11 +66,11 @@ def num_values(override: Override) -> int:
 
 def _list_sweep_values(override: Override) -> list[str]:
     if not override.is_sweep_override():
-        return [""]
+        return [""]  # a single value, whose text does not matter
     is_listed = override.is_discrete_sweep() and override.value_type is not ValueType.GLOB_CHOICE_SWEEP
     if is_listed and num_values(override) <= JOBS.most:
         return list(override.sweep_string_iterator())
-    return ["?" * 10] * 2  # unknown until the sweeper chooses
+    return ["?" * 10] * 2  # the values are unknown until the sweeper chooses, so two placeholders stand for them
 
 
 def label(overrides: Iterable[Override], varies: Iterable[str]) -> str:

@@ -3,9 +3,9 @@
 Adapters are saved next to their base model. A merged model is correct only if no adapted layer is tied to another, and
 if its dtype has at least 32 bits: in 16 bits merging would round much of the training away.
 
-`adapter_config.json` names the original base, or its own folder if the base may differ from the original, as with
-`problem.pretrained=false` and a user's own peft model. Only peft's classes load prompt tuning. A model with several
-active adapters, or inside a user's module, is saved as its `state_dict`.
+`adapter_config.json` names the original base model. It names the saved base if that may differ from the original, as
+with `problem.pretrained=false` and a user's own peft model. Only peft's classes load prompt tuning. A model with
+several active adapters, or inside a user's module, is saved as its `state_dict`.
 """
 
 import copy
@@ -60,7 +60,7 @@ def save_adapter(model: nn.Module, name: str, base: Any, folder: Path, home: Pat
     prefix = "" if is_a(model, "PeftModel") else "base_model.model."
     write({prefix + _normalize_key(key): tensor for key, tensor in state.items()}, folder / FILE)
     config.inference_mode = True
-    mapping = None
+    mapping = None  # tells peft the base model's class, if no `task_type` does
     if base is not None:
         saved = {memory_of(tensor) for tensor in state.values()}
         has_changed = any(weight.requires_grad and memory_of(weight) not in saved for weight in base.parameters())
@@ -110,7 +110,7 @@ def merged_copy(model: nn.Module) -> nn.Module | None:
     """Return the base model with its adapter merged, sharing other tensors; None if merging would change outputs."""
     if not active_adapter(model) or any(weight.itemsize < 4 for weight in model.parameters()):
         return None
-    uses = Counter(id(weight) for _, weight in model.named_parameters(remove_duplicate=False))
+    uses = Counter(id(weight) for _, weight in model.named_parameters(remove_duplicate=False))  # above 1 if tied
     layers = [module for module in model.modules() if is_a(module, "BaseTunerLayer")]
     if any(uses[id(weight)] > 1 for layer in layers for weight in layer.parameters()):
         return None

@@ -65,7 +65,7 @@ def is_batch_object(value: Any) -> bool:
         return False
     has_to = callable(getattr(value, "to", None))
     leaves = tree_leaves(value)
-    if len(leaves) == 1 and leaves[0] is value:
+    if len(leaves) == 1 and leaves[0] is value:  # torch's pytree cannot look into this class
         return has_to or is_dataclass(value) or bool(find_tensors(value))
     has_other_parts = not all(isinstance(leaf, torch.Tensor | np.ndarray) for leaf in leaves)
     return isinstance(value, PackedSequence) or (has_to and has_other_parts)
@@ -118,7 +118,7 @@ def _walk(value: Any, visited_ids: set[int]) -> Iterator[Any]:
 
 
 def _list_parts(value: Any) -> list[Any]:
-    items: Iterable[Any] = value if isinstance(value, list | tuple) else ()
+    items: Iterable[Any] = value if isinstance(value, list | tuple) else ()  # the attributes are added below
     if isinstance(value, Mapping):
         items = value.values()
     slots = [name for kind in type(value).__mro__ for name in vars(kind).get("__slots__", ())]

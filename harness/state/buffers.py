@@ -36,7 +36,7 @@ class ChangedBuffers:
     """
 
     def __init__(self, model: nn.Module, frozen_too: bool) -> None:
-        # Keep each module's `_buffers` dict: it shows replaced buffers too, and does not keep parameters alive.
+        # Keep each module's `_buffers` by its prefix. That dict shows replaced buffers, and keeps no parameter alive.
         self._tables = {f"{path}." if path else "": module._buffers for path, module in model.named_modules()}
         self._initial = {name: _copy_to_cpu(buffer) for name, buffer in model.named_buffers(remove_duplicate=False)}
         parameters = model.named_parameters() if frozen_too else ()
@@ -90,7 +90,7 @@ def load_buffers_(model: nn.Module, buffers: Buffers) -> None:
 
 @contextmanager
 def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[None]:
-    """Run a block whose forward passes update copies of the model's buffers, and of these frozen parameters.
+    """Run a block whose forward passes update copies of the buffers, and of the parameters that `frozen` names.
 
     Attributes of modules are restored too, since they may describe what a buffer has cached.
     """
@@ -113,7 +113,7 @@ def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[Non
 
 
 def dtype_for(present: torch.Tensor, value: torch.Tensor) -> torch.dtype:
-    """Return the dtype in which to store `value` in `present`: its own dtype, unless the cast would truncate."""
+    """Return the dtype in which to store `value`: that of `present`, or that of `value` if a cast would truncate."""
     return present.dtype if torch.can_cast(value.dtype, present.dtype) else value.dtype
 
 

@@ -39,11 +39,11 @@ class BuiltModels:
     def __init__(
         self, off_the_clock: Callable[[], AbstractContextManager[Any]], frozen_too: bool, attributes_too: bool = False
     ) -> None:
-        self._attributes: list[ModuleAttributes] | None = [] if attributes_too else None
-        self._device = torch.device("cpu")
+        self._attributes: list[ModuleAttributes] | None = [] if attributes_too else None  # one for each model
+        self._device = torch.device("cpu")  # where a checkpoint's buffers go if they cannot be restored in place
         self._off_the_clock = off_the_clock
         self._frozen_too = frozen_too
-        self._by_seed: dict[int, list[ChangedBuffers]] = {}
+        self._by_seed: dict[int, list[ChangedBuffers]] = {}  # the watched models, by the seed they were built with
         self.contents: ModelContents | None = None  # the first model's tensors, for checkpoints
         self.elsewhere: set[str] = set()  # the paths of the modules that only other stages of a pipeline run
 
@@ -97,7 +97,7 @@ class BuiltModels:
         return {"buffers": buffers, "attributes": attributes}
 
     def merged(self, states: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-        """Build this rank's `state_dict` from the states of ranks in another layout. The first with a value wins."""
+        """Build this rank's `state_dict` from those that ranks saved in another layout. Earlier `states` win."""
         buffers: dict[int, list[dict[str, Any]]] = {}
         attributes: dict[str, dict[str, Any]] = {"changed": {}, "extra": {}}
         for state in reversed(states):  # only the first model of each list is taken
@@ -138,7 +138,7 @@ def changed_buffers() -> dict[int, Buffers]:
 
 @contextmanager
 def keep_built_models() -> Iterator[None]:
-    """Run a block that leaves the buffers of the calling rank's models as they are. Its own models are unwatched."""
+    """Run a block that leaves the buffers of the calling rank's models as they are. Models built in it go unwatched."""
     models = _of_this_rank.get()
     with ExitStack() as stack:
         for watched in () if models is None else models._by_seed.values():

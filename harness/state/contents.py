@@ -48,7 +48,7 @@ class ModelContents:
         untrained_names = set(self.names.values()) - {plain_name(slot.name) for slot in self.layout}
         # A tied tensor may be held under any of its names.
         aliases = [*model.named_buffers(remove_duplicate=False), *model.named_parameters(remove_duplicate=False)]
-        self._untrained: dict[str, tuple[str, torch.Size]] = {}  # the tensor's first name and its shape
+        self._untrained: dict[str, tuple[str, torch.Size]] = {}  # maps each name to the tensor's first name and shape
         for name, tensor in aliases:
             if first_names[id(tensor)] in untrained_names:
                 self._untrained[name] = first_names[id(tensor)], tensor.shape
@@ -72,7 +72,7 @@ class ModelContents:
 
 def _find_pieces(tensor: Any, shape: torch.Size, shard: Any) -> list[Piece]:
     """Return the pieces of a tensor that tensor parallelism and FSDP may have sharded; [] for any other layout."""
-    indices = [[range(size)] for size in shape]
+    indices = [[range(size)] for size in shape]  # for each dimension, the ranges of the whole that this rank holds
     if shard is not None:
         indices[shard.dim] = shard.take_ranges(indices[shard.dim])
     if hasattr(tensor, "to_local"):  # a DTensor of FSDP, which cuts along the last dimension of its mesh

@@ -22,7 +22,7 @@ def take_fingerprint(value: Any, elsewhere: Collection[int] = ()) -> int:
     """Return a number that changes when the value does. It holds only in this process.
 
     Args:
-        elsewhere: the ids of objects that are watched by themselves, so that a reference to one never changes.
+        elsewhere: the ids of objects that are watched separately. Changes inside them do not count here.
     """
     if type(value) in (type(None), bool, int, float, str):
         return hash(repr(value))
@@ -51,6 +51,6 @@ class _Pickler(cloudpickle.Pickler):
             value = value.get_state()
         if not is_ordinary(value):
             return super().reducer_override(value)
-        # NumPy gets a copy, since the original could share its memory no longer (lazy_copies.py).
+        # NumPy gets a copy, since a tensor that NumPy has seen can no longer be copied lazily (lazy_copies.py).
         values = torch.empty(value.numel(), dtype=value.dtype, device="cpu").copy_(value.detach().flatten())
         return str, (f"{value.dtype} {value.shape} {zlib.crc32(values.view(torch.uint8).numpy().data)}",)

@@ -1,7 +1,7 @@
 """Lists the attributes of a loss or a model, and undoes the changes that a forward pass makes to them.
 
-Containers and helper objects are restored in place, since a hook may refer to them. Tensors are replaced by copies for
-the time being, since autograd may still need what the pass writes into them.
+Containers and helper objects are restored in place, since a hook may refer to them. Tensors are not, since autograd may
+still need what the pass writes into them. The pass is lent copies of them, and the originals are put back afterwards.
 """
 
 import copy
@@ -74,8 +74,8 @@ def _has_same_items(first: dict, second: dict) -> bool:
 
 
 class _Kept(NamedTuple):
-    table: dict[str, Any]
-    value: Any
+    table: dict[str, Any]  # the dict that holds the attribute
+    value: Any  # the attribute's original value
     undo: ExitStack  # restores what lies inside the value
 
 
@@ -90,9 +90,9 @@ class KeptAttributes:
     def __init__(self, owners: Mapping[str, Any], tensors_too: bool = True) -> None:
         self._owners = owners
         self._tensors_too = tensors_too
-        self._kept: dict[tuple[str, str], _Kept] = {}
+        self._kept: dict[tuple[str, str], _Kept] = {}  # by the owner's path and the attribute's name
         self._lent = {id(owner): owner for owner in owners.values()}  # what the block gets, by the original's id
-        self._unsearched: deque[Any] = deque()
+        self._unsearched: deque[Any] = deque()  # lent values whose contents `_keep_contents` has yet to visit
 
     def __enter__(self) -> Self:
         with _disable_current_modes():
@@ -114,7 +114,7 @@ class KeptAttributes:
         """Restore one attribute now, or delete it if it is new."""
         original = self._kept.get((path, name))
         if original is None:
-            del locate_attributes(self._owners[path])[name][name]
+            del locate_attributes(self._owners[path])[name][name]  # the first index gives the dict that holds it
         else:
             original.table[name] = original.value
             original.undo.close()
@@ -127,7 +127,7 @@ class KeptAttributes:
         self._unsearched.clear()
 
     def _lend(self, value: Any) -> Any:
-        """Return the object that the block gets in place of a value."""
+        """Return the object that the block gets in place of a value, and queue the value for `_keep_contents`."""
         if isinstance(value, str | int | float | None):
             return value
         if id(value) not in self._lent:
@@ -159,11 +159,11 @@ class KeptAttributes:
         elif type(value) is tuple:
             for item in value[:_SEARCHED_ITEMS]:
                 if not torch.is_tensor(item):
-                    self._lend(item)
+                    self._lend(item)  # a tuple cannot take a copy, but the item's contents are searched
         elif isinstance(value, list | deque | dict | set) and type(value).__module__ in ("builtins", "collections"):
             self._keep_items(value, undo)
         elif _is_helper(value):
-            self._lend(vars(value))
+            self._lend(vars(value))  # its attributes are then restored like the items of any dict
 
     def _keep_items(self, container: list | deque | dict | set, undo: ExitStack) -> None:
         if self._tensors_too or len(container) <= _SEARCHED_ITEMS:
@@ -184,7 +184,7 @@ def _is_helper(value: Any) -> bool:
     if kind is SimpleNamespace:
         return True
     is_builtin = kind.__module__ in sys.builtin_module_names
-    if is_builtin or isinstance(value, type | Dataset | Component) or not kind.__dictoffset__:
+    if is_builtin or isinstance(value, type | Dataset | Component) or not kind.__dictoffset__:  # 0 without `__dict__`
         return False
     file = getattr(sys.modules.get(kind.__module__), "__file__", None) or ""
     return hasattr(kind, "load_state_dict") or not file.startswith(LIBRARIES)

@@ -17,7 +17,7 @@ from harness.errors import UserError
 from harness.state.deferred.model import replace_, swap_
 
 Read = Callable[[], torch.Tensor]
-_SAME = torch.ops.aten.detach.default, torch.ops.aten.alias.default
+_SAME = torch.ops.aten.detach.default, torch.ops.aten.alias.default  # their result shares its argument's `Source`
 
 
 @dataclass(eq=False)
@@ -119,7 +119,7 @@ def make_lazy_(model: nn.Module, device: torch.device, read: Callable[[str], tor
 @contextmanager
 def read_for_forward(model: nn.Module) -> Iterator[None]:
     """Materialize each module's lazy parameters during its `forward`, as kernels outside of torch need."""
-    replaced: list[tuple[nn.Module, dict[str, Any]]] = []
+    replaced: list[tuple[nn.Module, dict[str, Any]]] = []  # a stack of the running modules, with their lazy parameters
 
     def begin(module: nn.Module, _: Any) -> None:
         table: dict[str, Any] = module._parameters
@@ -138,7 +138,7 @@ def read_for_forward(model: nn.Module) -> Iterator[None]:
     try:
         yield
     finally:
-        while replaced:
+        while replaced:  # the modules whose `forward` was interrupted
             end()
         for hook in hooks:
             hook.remove()
@@ -196,7 +196,7 @@ def _postpone_operator(func: Any, args: tuple, kwargs: dict, compute: Callable[[
         results = func(*meta_args, **meta_kwargs | ({"device": torch.device("meta")} if "device" in kwargs else {}))
     except RuntimeError:  # this includes NotImplementedError
         return compute()
-    numbers = iter(range(len(tree_leaves(results))))
+    numbers = iter(range(len(tree_leaves(results))))  # each lazy result remembers its position among the results
     base = args[0].source if func.is_view else None
 
     def make_lazy(meta_result: torch.Tensor) -> LazyTensor:

@@ -26,9 +26,9 @@ from harness.state.lazy_copies import copy_lazily, is_ordinary
 from harness.state.random_streams import GeneratorStates, forked_generators
 
 NEW_MODEL = "make new layers in each call, and do not use the model through a global variable"
-_SHARED = "shared by two builds"
-_EDITS = "edits a shared model"
-_UNCOPIED = ("copies train differently",)
+_SHARED = "shared by two builds"  # `results[_SHARED, function's name]` has the names of the shared tensors and layers
+_EDITS = "edits a shared model"  # `results[_EDITS, function's name]` has the message that has refused the function
+_UNCOPIED = ("copies train differently",)  # this key is in `results` after `give_up`
 _HOOKS = ("_forward_pre_hooks", "_forward_hooks", "_backward_pre_hooks", "_backward_hooks")
 _lent: ContextVar[ExitStack | None] = ContextVar("restores the originals that are lent", default=None)
 _originals: ContextVar[WeakIdKeyDictionary | None] = ContextVar("the originals that a rank has copied", default=None)
@@ -38,7 +38,7 @@ class ModelCopies:
     """Calls the functions that make a problem's model, and remembers whether their results must be copied.
 
     Args:
-        results: the dict in which that is stored.
+        results: the dict in which the findings are stored, under the three kinds of keys above.
         large_bytes: the size from which two models are not kept in memory at once.
     """
 
@@ -61,7 +61,7 @@ class ModelCopies:
         self._results[_UNCOPIED] = True
 
     def build(self, make: Callable[[], nn.Module], name: str) -> nn.Module:
-        """Return the result of the function with this name, or a copy if two of its results share something."""
+        """Return the model that `make` builds, or a copy if its builds share parts. `name` is the user's function."""
         if (_EDITS, name) in self._results:  # a further call would meet the edited model, and hide the cause
             raise UserError(self._results[_EDITS, name])
         if (_SHARED, name) in self._results:
@@ -70,7 +70,7 @@ class ModelCopies:
             model, self._results[_SHARED, name] = self._make_twice(make, name)
         if self.has_given_up or not self._results[_SHARED, name]:
             return model
-        lent = _lent.get()
+        lent = _lent.get()  # None outside of `lend_originals`
         if lent is None:
             _note_originals(model)
             return _copy_model(model)
@@ -102,7 +102,7 @@ class ModelCopies:
         third = self._make_again(make, name)
         reused = tuple(f"{path}." for path, part in _list_members(third) if _identify(part) in of_second)
         after = _describe_model(third)
-        for path, _ in sorted(after.items() ^ before.items()):
+        for path, _ in sorted(after.items() ^ before.items()):  # the members that differ between the two builds
             is_in_both = path in before and path in after
             if not is_in_both or f"{path}.".startswith(reused):  # a new part's values may come from its own generator
                 self._refuse_edit(name, f"changes {path} again")
@@ -141,7 +141,7 @@ def watch_originals() -> Iterator[Iterable[nn.Parameter]]:
     Raises:
         UserError: if an original has got a gradient, which the copy then lacks.
     """
-    originals = WeakIdKeyDictionary()  # each parameter's name and gradient
+    originals = WeakIdKeyDictionary()  # maps each parameter to its name and the result of `_mark_gradient`
     token = _originals.set(originals)
     try:
         yield originals
@@ -161,6 +161,7 @@ def _note_originals(model: nn.Module) -> None:
 
 
 def _mark_gradient(parameter: nn.Parameter) -> Any:
+    """Return a value that changes when a parameter's gradient is set, replaced or added to."""
     return None if parameter.grad is None else (id(parameter.grad), parameter.grad._version)
 
 

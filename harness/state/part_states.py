@@ -32,9 +32,9 @@ class PartStates:
     def __init__(self, parts: Mapping[str, Any], device: torch.device | None = None) -> None:
         self._parts = parts
         self._device = device
-        self._losses = {id(part) for path, part in parts.items() if _is_loss(path)}
+        self._losses = {id(part) for path, part in parts.items() if _is_loss(path)}  # the loss and its submodules
         self._settings = {path: "" if _is_loss(path) else _hash_settings(part) for path, part in parts.items()}
-        self._initial = {}
+        self._initial = {}  # each attribute's fingerprint before training, by the part's path and the attribute's name
         self._objects = set()  # the attributes into whose initial object a state can be loaded
         for path, name, value in self._list_attributes():
             self._initial[path, name] = self._take_fingerprint(name, value)
@@ -71,7 +71,7 @@ class PartStates:
                     object.__setattr__(part, name, saved)  # the dataclass may be frozen
 
     def explain_loss(self, state: Mapping[str, Any], changed: Mapping[str, bool] | None, is_moved: bool) -> str:
-        """Return a warning if a resume cannot restore the parts as they were; "" if it can.
+        """Return a warning about the state that a resume cannot restore as it was; "" if there is none.
 
         Args:
             state: the result of `state_dict` in the checkpoint.
@@ -112,6 +112,7 @@ class PartStates:
                 yield path, name, value
 
     def _can_save(self, path: str, name: str, value: Any) -> bool:
+        """Return whether the state is plain, and the attribute needs an object to load into exactly if it has one."""
         return _needs_object(value) == ((path, name) in self._objects) and is_plain(state_of(value))
 
 
@@ -141,7 +142,7 @@ def _restore_attribute_(owner: Any, name: str, saved: Any) -> None:
 
 
 def _read_attributes(path: str, part: Any) -> dict[str, Any]:
-    """Return a part's attributes by name, without the parts in it, which are saved by themselves."""
+    """Return a part's attributes by name. Attributes that hold other parts are left out, and saved separately."""
     if _is_loss(path):
         attributes = {name: table[name] for name, table in locate_attributes(part).items()}
         if isinstance(part, nn.Module) or not hasattr(part, "load_state_dict"):
@@ -176,9 +177,9 @@ def _needs_object(value: Any) -> bool:
 
 
 def fingerprint_classes(parts: Mapping[str, Any]) -> dict[str, int]:
-    """Return a number for each value in the classes of these parts, by a name such as "Rule.memory".
+    """Return a fingerprint of each class attribute of these parts, by a name such as "Rule.memory".
 
-    Copies of a part share these values. Their numbers change when they do.
+    All copies of a part share its class attributes. A fingerprint changes when the attribute does.
     """
     fingerprints = {}
     for part in parts.values():

@@ -120,6 +120,7 @@ def _unwrap_module(module: Any) -> Any:
 
 
 def _copy_without_wrappers(module: nn.Module) -> Any:
+    """Return new modules that share the tensors of these, without the wrappers of `torch.compile` and of peft."""
     module = _unwrap_module(module)
     if isinstance(module, torch.jit.ScriptModule):
         return module

@@ -84,7 +84,7 @@ def is_dense(value: object) -> bool:
 def separate(state: Mapping[str, Any]) -> dict[str, torch.Tensor]:
     """Return contiguous tensors that do not overlap. Each name of a tied tensor gets a copy."""
     tensors = {name: tensor.detach().contiguous() for name, tensor in state.items() if is_dense(tensor)}
-    end = 0
+    end = 0  # the address at which the memory of the earlier tensors ends; a tensor that begins before it overlaps
     storages = {}
     for name, tensor in sorted(tensors.items(), key=lambda item: item[1].data_ptr()):
         if tensor.data_ptr() < end:

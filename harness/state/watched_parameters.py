@@ -44,6 +44,8 @@ class _Seen(NamedTuple):
 class WatchedParameters:
     """Watches the parameters of the models that one rank has built.
 
+    A run calls `add` for each model, `begin` before the first batch, `check` after each, and `check_values` at the end.
+
     Args:
         lost: the kinds of parameters for which the algorithm would lose a write in the forward pass.
         rewritten: returns the frozen parameters that a dry run has changed. They are not watched, since the
@@ -55,11 +57,11 @@ class WatchedParameters:
         self.rewritten = rewritten
         # The references are weak, since a pipeline stage frees the modules of other stages.
         self._models: list[WeakValueDictionary[str, nn.Module]] = []
-        self._seen = WeakKeyDictionary[nn.Module, list[_Seen]]()
-        self._copies: list[_Seen] = []
+        self._seen = WeakKeyDictionary[nn.Module, list[_Seen]]()  # the records that `begin` has made
+        self._copies: list[_Seen] = []  # the records that `add_copies` has made
         self._guarded: dict[int, _Seen] = {}  # the parameters that must not be written to, by id
-        self._aliases: list[tuple[_Seen, torch.Tensor]] = []
-        self._checksums: dict[int, int] = {}
+        self._aliases: list[tuple[_Seen, torch.Tensor]] = []  # the results of `parameter.data` since the last check
+        self._checksums: dict[int, int] = {}  # the initial checksums of the guarded frozen parameters, by id
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -99,7 +101,7 @@ class WatchedParameters:
         """
         aliases, self._aliases = self._aliases, []
         for record, alias in aliases:
-            if alias._version:
+            if alias._version:  # an alias begins at version 0, so it has been written to
                 raise _make_change_error(record)
         for record in self._copies:
             _check_memory(record)
@@ -151,7 +153,7 @@ def watched_parameters() -> WatchedParameters | None:
 
 
 def _is_plain(parameter: nn.Parameter | None) -> bool:
-    """Return whether a parameter is dense and not a DTensor, of which modules only use gathered copies."""
+    """Return whether a parameter is dense and not a DTensor. Modules compute only with gathered copies of DTensors."""
     return type(parameter) is nn.Parameter and parameter.layout == torch.strided
 
 

@@ -27,10 +27,10 @@ from harness.state.pretrained import base_of, converted, save_pretrained
 from harness.state.random_streams import forked_generators
 from harness.state.tensor_files import FILE, INDEX, is_dense, read, shards_of, write
 
-UNMERGED = "adapter"
+UNMERGED = "adapter"  # the subfolder for the model as it was trained, before its adapters were merged
 BASE = "adapter_base"
 Tensors = Mapping[str, torch.Tensor]
-_LORA_OUTPUTS = (".lora_B.", ".lora_embedding_A.")
+_LORA_OUTPUTS = (".lora_B.", ".lora_embedding_A.")  # of LoRA's two factors, these are set to zero to reset an adapter
 _LORA_INPUTS = (".lora_A.", ".lora_embedding_B.")
 
 
@@ -49,7 +49,7 @@ def save_weights(
     """
     state = _read_state(model)
     adapter = adapters.active_adapter(model)
-    base = base_of(model) if adapter or not adapters.configs_of(model) else None
+    base = base_of(model) if adapter or not adapters.configs_of(model) else None  # with None, the `state_dict` is saved
     buffers = {_strip_compile_prefix(name): buffer for name, buffer in model.named_buffers() if name in changed}
     rest = {name: buffer for name, buffer in buffers.items() if name not in state}
     try:

@@ -15,7 +15,7 @@ from harness.terminal.speedup import FAIR, describe_age
 
 CAVEATS = "run/caveats"
 WARNING = "run/warning"  # the text of all warnings, which is all that earlier releases have stored
-SPEED_CHANGE = "table/speed_change"  # a comparison gives its runs these three sentences, in memory only
+SPEED_CHANGE = "table/speed_change"  # under these three keys a comparison adds sentences to summaries, in memory only
 MACHINES = "table/machines"
 AUTOGRAD = "table/autograd"
 NO_EXCHANGE = "no_exchange"  # the kind of a run that ended before its workers had averaged once
@@ -44,7 +44,7 @@ class Kind(NamedTuple):
     is_invalid: bool = False
 
 
-WARNING_KINDS = {
+WARNING_KINDS = {  # these are found while a run is evaluated; the further `KINDS` are derived on each reading
     "miscounted": Kind((TIME, SPEEDUP, EFFICIENCY), mark="?", is_invalid=True),
     NO_EXCHANGE: Kind(RESULTS, is_invalid=True),
     "unsteady": Kind(RESULTS),
@@ -104,7 +104,7 @@ class Caveat(NamedTuple):
 
 
 def list_caveats(summary: Mapping[str, Any]) -> list[Caveat]:
-    """Return all caveats of a run of any release, in the words for their reader.
+    """Return all caveats of a run of any release. For a caller in Python, a call replaces the command that tunes.
 
     >>> list_caveats({"perf/disturbed_frac": 0.5, "speedup/baseline_disturbed_frac": 0.01})[0].text
     "other programs took a worker's core for 50% of the run: repeat it on idle cores"
@@ -180,7 +180,7 @@ def _read_warnings(summary: Mapping[str, Any]) -> list[Caveat]:
     text = str(summary.get(WARNING) or "")
     if join_warnings(warnings) == text:
         return warnings
-    # These are the words of those releases, which cannot change any more.
+    # Only the text is stored, so its kind is inferred from the wording of those releases, which cannot change any more.
     kind = "other"
     if "samples, so that times are wrong" in text:
         kind = "miscounted"

@@ -12,7 +12,7 @@ WIDE = 2.0  # the median of repeated timings says little if the best is this man
 
 
 def explain_doubt(summary: Mapping[str, Any]) -> tuple[str, str]:
-    """Return why a speedup is doubtful, or "" if it is not, and what to do. Only a twin's virtual time is measured.
+    """Return why a speedup is doubtful, or "", and the fix. Virtual time is doubted only if a twin has measured a step.
 
     >>> run = {"speedup/throughput": 1.93, "run/num_workers": 2, "speedup/baseline_s": 0.012, "run/id": "1"}
     >>> explain_doubt(run | {"speedup/baseline_id": "0", "time/clock": "wall"})[0]
@@ -47,7 +47,7 @@ def has_cheaper_step(config: Mapping[str, Any], baseline: Mapping[str, Any]) -> 
         return True
     samples = baseline.get("progress/sample", 0)
     full_batches = baseline.get("progress/update", 1) - 1  # the last batch may be smaller
-    return 0 < samples < (algorithm.get("batch_size") or 0) * full_batches
+    return 0 < samples < (algorithm.get("batch_size") or 0) * full_batches  # the baseline's batches were smaller
 
 
 def _describe_excess(summary: Mapping[str, Any]) -> str:
@@ -60,7 +60,7 @@ def _describe_excess(summary: Mapping[str, Any]) -> str:
 
 
 def _describe_noise(summary: Mapping[str, Any]) -> str:
-    """Return that repeated timings are far apart, or that a single one is too short; "" if neither is true."""
+    """Return a sentence if repeated timings are far apart, or if a single one is too short; else ""."""
     if "speedup/throughput_min" in summary:
         low = summary["speedup/throughput_min"]
         high = summary["speedup/throughput_max"]

@@ -7,9 +7,9 @@ from harness.target import BASELINE_CLEARER, BASELINE_NOISE, CLEARER, NOISE, NOI
 
 
 def explain_noisy_target(summary: Mapping[str, Any]) -> tuple[str, str]:
-    """Return that noise has decided when a run or its baseline reached the target, or "" if it has not, and the fix.
+    """Return a sentence and a fix if noise has decided when a run or its baseline reached the target; else ("", "").
 
-    The fix names `target.value`, since that goes before `target.loss` and suits any metric.
+    The fix names `target.value`, since that overrides `target.loss` and suits any metric.
 
     >>> explain_noisy_target({"target/noise_frac": 0.99, "target/clearer_value": 0.35})[1]
     'set target.value=0.35, which was crossed clearly'

@@ -15,8 +15,8 @@ from rich.console import Console
 from rich.progress import BarColumn, TextColumn
 from rich.progress import Progress as RichBar
 
-REFRESH_S = 0.25
-LINE_S = 10.0
+REFRESH_S = 0.25  # the time between two redraws of a bar
+LINE_S = 10.0  # the time between two lines, without a terminal
 STALLS_S = 30.0  # a phase reports a stall after this long without progress; workers may be deadlocked
 LASTS_S = 1.0  # without a terminal, a shorter phase prints nothing
 
@@ -62,7 +62,6 @@ class Progress:
         so that compiling and the like are left out.
 
         Args:
-            name: the name of the phase.
             total: the amount of work, or None if it is not known.
             of: the unit of `total`, in words, with a noun whose plural ends in s.
             rate: the unit of the rate, in words; "" to show none.
@@ -114,6 +113,8 @@ class Progress:
 
 
 class _Phase:
+    """The progress of one phase. `Progress.phase` explains the arguments."""
+
     def __init__(self, label: str, total: int | None, clock: Callable[[], float], of: str, rate_unit: str) -> None:
         self.label = label
         self.total = math.inf if total is None else total
@@ -127,7 +128,7 @@ class _Phase:
         self._clock = clock
         self._start_s = clock()
         self._first: tuple[float, int] | None = None  # (elapsed seconds, work done) when the work began
-        self._last = (0.0, 0)
+        self._last = (0.0, 0)  # (elapsed seconds, work done) at the last update
         self._news_s = 0.0  # the elapsed time at the last progress
 
     def elapsed_s(self) -> float:

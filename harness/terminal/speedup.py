@@ -38,7 +38,7 @@ def describe_speedup(summary: dict[str, Any]) -> str:
 
 
 def describe_age(summary: Mapping[str, Any]) -> str:
-    """Return that a baseline has kept its recorded time, and how old that is; "" if the run's command has timed it."""
+    """Return a sentence with the age of a baseline's recorded time; "" if the run's command has timed the baseline."""
     if AGE not in summary:
         return ""
     return f"the baseline was timed {_format_age(summary[AGE])} earlier, and the machine's speed may have changed since"
@@ -145,5 +145,5 @@ def _explain_no_speedup(summary: dict[str, Any]) -> str:
         return "no speedup to a target, since there is none"
     if not summary["target/reached"]:
         return f"no speedup to the target, which was not {'held' if summary.get('target/lost') else 'reached'}"
-    missed = summary["target/time_s"] > 0
+    missed = summary["target/time_s"] > 0  # the run has trained to the target, so the baseline must have missed it
     return f"no speedup to the target, which {'the baseline has not reached' if missed else 'the initial model meets'}"

@@ -17,7 +17,7 @@ FEWEST_BATCHES = 3  # two batch sizes determine both constants, and a third chec
 # The fit holds if it is this close to the mean steps of every batch size, or within their standard error.
 TOLERANCE = 0.15
 BEYOND = 64  # the search for B_crit extends this factor beyond the measured batch sizes
-POINTS = 2000
+POINTS = 2000  # the number of candidates for B_crit
 
 
 @dataclass(frozen=True)
@@ -59,8 +59,8 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
     batches, logarithms = np.array([(batch, math.log(count)) for batch, runs in steps.items() for count in runs]).T
     grid = np.geomspace(min(steps) / BEYOND, max(steps) * BEYOND, POINTS)
     implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, shape (candidates for B_crit, runs)
-    variances = implied.var(axis=1)
-    freedom = len(batches) - 2
+    variances = implied.var(axis=1)  # the best S_min is the mean, so this is each candidate's mean squared residual
+    freedom = len(batches) - 2  # the degrees of freedom: the runs, less the two fitted constants
     best = float(grid[variances.argmin()])
     least = math.exp(implied[variances.argmin()].mean())
     # The interval of an F test.

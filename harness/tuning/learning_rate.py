@@ -59,7 +59,7 @@ class BestRate:
 
 
 class RateSearch:
-    """The search for the learning rate of one case.
+    """The search for the learning rate of one case (see `Trial`). A point is the index of a rate on the grid.
 
     Args:
         others: the trials' settings other than the learning rate.
@@ -74,7 +74,7 @@ class RateSearch:
         self._most_epochs = most_epochs
         self._is_brief = is_brief
         self._results: dict[tuple[int, int], Result] = {}  # by (grid point, seed)
-        self._start = 0
+        self._start = 0  # the point of the rate from which the search starts
 
     def run(self, rate: float, epochs: float, is_near: bool) -> Search[BestRate]:
         """Search, starting at `rate`, with first trials of `epochs` epochs.
@@ -111,8 +111,8 @@ class RateSearch:
     def _approach(self, epochs: float) -> Search[None]:
         """Move coarse trials towards the lowest loss, and lengthen them until one reaches the target or none can."""
         centre = self._find_best()
-        left_before = 1.0
-        reach = 1
+        left_before = 1.0  # the best `Result.left` of the shorter trials: the fraction of the gap that they left
+        reach = 1  # the number of coarse rates that are tried below the centre; one is tried above it
         while True:
             points = [point for point in self._list_points_around(centre, COARSE, reach) if point <= centre + COARSE]
             yield from self._run_trials(points, SEEDS[:1], epochs)
@@ -123,7 +123,7 @@ class RateSearch:
             left = self._get_first_result(best).left
             if all(result.left > 1 for result in results):  # every rate has made the metric worse
                 best = points[0]
-            if best != centre and best in (points[0], points[-1]):
+            if best != centre and best in (points[0], points[-1]):  # a better rate may lie beyond the edge
                 centre = best
                 continue
             is_stagnant = left > STAGNANT * left_before
@@ -161,7 +161,7 @@ class RateSearch:
             if not self._is_brief:
                 rivals = {point for point in neighbours if self._get_first_result(point).epochs <= limit}
             if self._average_epochs(best) == math.inf and best - 1 >= min(close) - 2:  # a seed missed the target
-                rivals.add(best - 1)
+                rivals.add(best - 1)  # so try the next smaller rate, down to two points below the close ones
             if rivals.issubset(points):
                 return best
             points += sorted(rivals.difference(points))

@@ -21,7 +21,7 @@ _DECAYS = ("momentum", "outer_momentum", "beta1", "beta2")  # these average over
 
 @dataclass(frozen=True)
 class Question:
-    """A case whose settings are to be tuned.
+    """A case whose settings are to be tuned. A case identifies a run, except its tuned settings, seed and length.
 
     Args:
         case: the case on which trials are timed.
@@ -127,7 +127,7 @@ class _Candidate:
         self.first_s = math.inf
         self.is_confirmed = False
         self._search = RateSearch(question.cheap_case, others, most_epochs, is_brief=bool(others))
-        self._epoch_s: float | None = None
+        self._epoch_s: float | None = None  # the time of an epoch on `question.case`, once it is known
 
     def run(self, rate: float, epochs: float, is_near: bool) -> Search[None]:
         """Run the whole search for the learning rate; see `RateSearch.run`."""
@@ -144,7 +144,7 @@ class _Candidate:
         self.is_confirmed = True
 
     def _time_rate(self, best: BestRate) -> Search[None]:
-        """Keep a learning rate with its time. An epoch is timed once, if the trials ran on other hardware."""
+        """Set `found` to a learning rate and its time. If the trials ran on the cheap case, one more run times it."""
         case = self.question.case
         timed = best.first
         if best.epochs < math.inf and (self._epoch_s is None or case == self.question.cheap_case):
@@ -156,7 +156,7 @@ class _Candidate:
 
 
 def _walk(tried: list[_Candidate]) -> Search[Tuned]:
-    """Move the settings from the only candidate in `tried`, add the others to it, and return the fastest settings."""
+    """Return the fastest settings. The walk starts at the only candidate in `tried`, and appends each one it tries."""
     (best,) = tried
     while best.found.time_s < math.inf:
         leader = yield from _descend(best, tried)
@@ -175,7 +175,7 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
 
 
 def _descend(best: _Candidate, tried: list[_Candidate]) -> Search[_Candidate]:
-    """Move one setting at a time for as long as a neighbour is clearly faster with one seed; add them to `tried`."""
+    """Move one setting at a time while a neighbour is clearly faster with one seed. New candidates go into `tried`."""
     before = None
     while before is not best:
         before = best

@@ -56,13 +56,13 @@ class Result:
         return self.epochs < math.inf
 
 
-Search = Generator[list[Trial], list[Result], _Found]
+Search = Generator[list[Trial], list[Result], _Found]  # `Search[X]` returns an X at its end
 
 
 def together(searches: Sequence[Search[_Found]]) -> Search[list[_Found]]:
     """Advance searches side by side, so that their trials can run in parallel, and return what each has found."""
-    outcomes: dict[int, _Found] = {}
-    answers: dict[int, list[Result] | None] = dict.fromkeys(range(len(searches)))
+    outcomes: dict[int, _Found] = {}  # what the finished searches have returned, by their numbers
+    answers: dict[int, list[Result] | None] = dict.fromkeys(range(len(searches)))  # what to send; None starts a search
     while True:
         requests: dict[int, list[Trial]] = {}
         for number, answer in answers.items():

@@ -30,7 +30,7 @@ class MappedFiles:
     """The files that this process has mapped. Each is opened once."""
 
     def __init__(self) -> None:
-        self._opened: dict[tuple[str, ...], OpenFile] = {}
+        self._opened: dict[tuple[str, ...], OpenFile] = {}  # by device, inode and path
 
     def find(self, storage: torch.UntypedStorage) -> tuple[OpenFile, int] | None:
         """Return the file that has a storage's bytes, and their offset in it; None if they are in ordinary memory."""
@@ -39,7 +39,7 @@ class MappedFiles:
             for line in Path("/proc/self/maps").read_bytes().splitlines():
                 start, stop = (int(digits, 16) for digits in line.partition(b" ")[0].split(b"-"))
                 if start <= address < stop:
-                    _, access, offset, *file = os.fsdecode(line).split(maxsplit=5)
+                    _, access, offset, *file = os.fsdecode(line).split(maxsplit=5)  # `file`: device, inode, any path
                     is_shared = "w" in access and "s" in access  # other processes may write to the mapping
                     if is_shared or address + storage.nbytes() > stop or not file[-1].startswith("/"):
                         return None

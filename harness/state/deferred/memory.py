@@ -1,7 +1,7 @@
 """The history of a storage, from which any range of its bytes can be computed.
 
-Writes that are overwritten later are not replayed. If all remaining writes can compute a slice of their target, as
-random draws, constants and copies can, only the range is computed. Otherwise the whole storage is.
+Writes that are overwritten later are not replayed. If all remaining writes are `Fill`s, such as random draws, constants
+and copies, only the range is computed. If one of them is a `Call` of any other operator, the whole storage is computed.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,7 +13,7 @@ import torch
 
 from harness.environment.torch_private import tree_leaves, tree_map_only
 
-_ALIGNMENT = 16  # bytes of the largest dtype
+_ALIGNMENT = 16  # the bytes of the largest dtype; ranges are rounded to this, so that they cut no element
 _RECENT = 6  # how many results are cached, so that a loop that reads each several times takes linear time
 
 Recent = dict[tuple["Memory", int], torch.Tensor]  # whole storages by (memory, version), newest last
@@ -38,7 +38,7 @@ class Memory:
         return View(self, len(self.writes), torch.uint8, (self.nbytes,), (1,), 0)
 
     def computed(self, version: int, span: range, recent: Recent) -> torch.Tensor:
-        """Return a range of the storage's bytes after `version` writes. The result may be cached in `recent`."""
+        """Return a range of the storage's bytes after `version` writes. Whole storages are cached in `recent`."""
         if (whole := recent.pop((self, version), None)) is None:
             writes = self._list_needed_writes(version, span)
             if all(isinstance(write, Fill) for write in writes):
@@ -50,7 +50,7 @@ class Memory:
         return whole[span.start : span.stop]
 
     def _list_needed_writes(self, version: int, span: range) -> list["Fill | Call"]:
-        """Return the writes that touch a range of bytes, from the last one on that overwrites all of it."""
+        """Return the writes that touch a range of bytes, beginning with the last write that overwrites all of it."""
         needed = []
         for write in reversed(self.writes[:version]):
             written = write.target.span
@@ -148,13 +148,13 @@ class Call:
         """Apply the call to `block`, which must hold all bytes of the memory."""
 
         def make_tensor(view: View) -> torch.Tensor:
-            is_read = view.memory is not self.target.memory or self.overwrites
+            is_read = view.memory is not self.target.memory or self.overwrites  # otherwise `block` has its values
             return view.value(recent) if is_read else view.inside(block, start)
 
         target = self.target.inside(block, start)
         in_place = self.output is None
         inputs = self.args[1:] if in_place else self.args
-        args, kwargs = tree_map_only(torch.Tensor, torch.clone, (inputs, self.kwargs))
+        args, kwargs = tree_map_only(torch.Tensor, torch.clone, (inputs, self.kwargs))  # the record must not change
         args, kwargs = tree_map_only(View, make_tensor, (args, kwargs))
         result = self._call_operator((target, *args) if in_place else args, kwargs)
         if self.output is not None:
@@ -165,7 +165,7 @@ class Call:
             return self.operator(*args, **kwargs)
         if any(argument.name == "generator" and argument.kwarg_only for argument in self.operator._schema.arguments):
             return self.operator(*args, **kwargs | {"generator": generator_in(self.state)})
-        with torch.random.fork_rng(devices=[]):
+        with torch.random.fork_rng(devices=[]):  # the operator has no keyword `generator`, so the global one is set
             torch.set_rng_state(self.state)
             return self.operator(*tree_map_only(torch.Generator, lambda _: torch.default_generator, args), **kwargs)
 

@@ -32,8 +32,8 @@ class OnMeta:
     """
 
     def __init__(self, model: nn.Module, recording: Recording | None, is_reused: bool = False) -> None:
-        movable = [weight for weight in model.parameters() if is_plain(weight)]
-        values: dict[int, View | torch.Tensor] = {}
+        movable = [weight for weight in model.parameters() if is_plain(weight)]  # these move to "meta"
+        values: dict[int, View | torch.Tensor] = {}  # by a parameter's id: its recorded history, or else its data
         for weight in movable:
             view = recording.view_of(weight) if recording else None
             values[id(weight)] = view or weight.data
@@ -61,7 +61,7 @@ class OnMeta:
         Args:
             attributes_too: whether to move the tensors and devices that modules keep as plain attributes.
         """
-        # Holds the old tensor too, so that its id is not reused.
+        # Maps an id to the old tensor and the moved one. The old tensor is kept, so that its id is not reused.
         moved: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
 
         def move_to_device(value: Any) -> Any:
@@ -82,7 +82,7 @@ class OnMeta:
 
 @contextmanager
 def recorded(min_bytes: int) -> Iterator[Recording]:
-    """Run a block in which tensors of at least `min_bytes` are hollow. Those that outlive it are materialized."""
+    """Yield a `Recording` for a block. The hollow tensors that are still in use after the block get their values."""
     recording = Recording(min_bytes)
     with _disable_current_modes(), ExitStack() as undo:
         if _NO_THREADS not in os.environ:
@@ -92,7 +92,7 @@ def recorded(min_bytes: int) -> Iterator[Recording]:
             with config.patch({"load.mmap": True}):  # type: ignore[attr-defined]
                 yield recording
         except BaseException as error:
-            traceback.clear_frames(error.__traceback__)
+            traceback.clear_frames(error.__traceback__)  # the frames would keep hollow tensors in use
             raise
         finally:
             if recording.hollow_bytes >= 2**26:  # gc.collect() takes as long as drawing 64 MB of random numbers

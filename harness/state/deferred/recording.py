@@ -1,9 +1,11 @@
 """Records the operators that write to large tensors, in place of running them.
 
 Such a tensor is hollow: an ordinary CPU tensor whose memory is never touched, so that it takes none. Constructors see
-the devices, dtypes, ties and generators that they always see. Small tensors are computed at once. A constructor that
-reads a hollow tensor gets its true values: for one operator, or permanently if the memory leaves torch, as in
-`numpy()`.
+the devices, dtypes, ties and generators that they always see. Small tensors are computed at once.
+
+The storage of a hollow tensor has a `Memory`, which lists the writes to it and can replay them (memory.py). So a
+constructor that reads a hollow tensor gets its true values. Usually they are computed for one operator only. If the
+memory leaves torch, as in `numpy()`, or a write cannot be recorded, the tensor is settled: it gets its values for good.
 """
 
 import mmap
@@ -29,11 +31,11 @@ _ALLOCATES = {"empty", "empty_like", "empty_strided", "empty_permuted", "new_emp
 _READS_NOTHING = {"_unsafe_view", "set_", "is_pinned", "is_same_size", "is_set_to", "_has_compatible_shallow_copy_type"}
 _FILLED_BY: dict[str, Callable[..., Tensor]] = {"zeros": Tensor.zero_, "ones": partial(Tensor.fill_, value=1)}
 _FILLED_BY |= {"rand": Tensor.uniform_, "randn": Tensor.normal_}
-_DRAWS = {aten.normal_.default: Tensor.normal_, aten.uniform_.default: Tensor.uniform_}
-_CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}
+_DRAWS = {aten.normal_.default: Tensor.normal_, aten.uniform_.default: Tensor.uniform_}  # draws.py can skip these
+_CONSTANTS = {aten.fill_.Scalar, aten.zero_.default}  # these write the same value to every element
 _LEAVES_TORCH = {"numpy", "tolist", "__array__", "__dlpack__", "__reduce_ex__", "share_memory_", "apply_", "map_"}
 _DEPTH = 4  # results of longer operator chains, as in a forward pass, are stored instead of recorded
-_MARK = 0xFF  # fills the first bytes of a hollow tensor; it reads as NaN in every floating-point dtype
+_MARK = 0xFF  # fills a hollow tensor's first 16 bytes, to reveal unrecorded writes; NaN in every floating-point dtype
 
 
 class NotRecorded(Exception):
@@ -41,18 +43,15 @@ class NotRecorded(Exception):
 
 
 class Recording(DispatchMode):
-    """Records the writes to the hollow tensors of one constructor.
-
-    Args:
-        min_bytes: the size from which a storage is hollow.
-    """
+    """Records the writes to the hollow tensors of one constructor. Storages of at least `min_bytes` are hollow."""
 
     def __init__(self, min_bytes: int) -> None:
         super().__init__()
         self._min_bytes = max(min_bytes, 1)
         self._files = MappedFiles()
+        # The history of each large storage. None stands for an ordinary or settled storage, which holds its values.
         self._memories: WeakKeyDictionary[torch.UntypedStorage, Memory | None] = WeakKeyDictionary()
-        self._recent: Recent = {}
+        self._recent: Recent = {}  # caches the storages that were computed last
 
     @contextmanager
     def active(self) -> Iterator[None]:
@@ -104,15 +103,16 @@ class Recording(DispatchMode):
     def _run(self, func: Any, args: tuple, kwargs: dict) -> Any:
         """Record an operator if it can be replayed later, and run it otherwise."""
         name = func.overloadpacket.__name__
-        is_reshaped = torch.Tag.inplace_view in func.tags and not name.startswith("resize")
+        is_reshaped = torch.Tag.inplace_view in func.tags and not name.startswith("resize")  # as by `unsqueeze_`
         if func.is_view or is_reshaped or name in _READS_NOTHING or str(kwargs.get("device")) == "meta":
-            return func(*args, **kwargs)
+            return func(*args, **kwargs)  # these operators touch no values
         if name in _ALLOCATES:
             return self._make_hollow(func(*args, **kwargs))
         if (filled := self._allocate_and_fill(name, args, kwargs)) is not None:
             return filled
         tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, Tensor)]
         written = [argument.name for argument in func._schema.arguments if argument.is_write]
+        # A replay needs the inputs as they are now. Large ones must have a history, and small ones are copied.
         can_wait = all(is_plain(tensor) and (self.view_of(tensor) or not self._is_large(tensor)) for tensor in tensors)
         if not written and "batch_norm" not in name:  # `batch_norm` writes its statistics without declaring it
             return (
@@ -121,7 +121,7 @@ class Recording(DispatchMode):
         writes_self = written == ["self"] and isinstance(args[0], Tensor)
         if can_wait and writes_self and not name.startswith("resize"):
             if func is aten.copy_.default and self.view_of(args[1]) and not self.view_of(args[0]):
-                self._adopt(args[0])
+                self._adopt(args[0])  # the copy of a hollow tensor becomes hollow too
             if target := self.view_of(args[0]):
                 target.memory.writes.append(self._record_write(target, func, args, kwargs))
                 return args[0]
@@ -146,11 +146,11 @@ class Recording(DispatchMode):
         if not self._is_large(tensor):
             return None
         self._make_hollow(tensor)
-        with self:
+        with self:  # torch leaves a mode while that handles an operator, but the fill must be recorded too
             return fill_(tensor, **{key: kwargs[key] for key in kwargs.keys() & {"generator"}})
 
     def _record_write(self, target: View, func: Any, args: tuple, kwargs: dict) -> Fill | Call:
-        """Return the record of an operator that writes to its first argument, and advance its generator."""
+        """Return the record of an in-place operator: a `Fill` if any slice can be replayed alone, else a `Call`."""
         state = _read_generator_state(func, args, kwargs)
         is_contiguous = args[0].is_contiguous()
         if is_contiguous and state is not None and func in _DRAWS and can_skip(_DRAWS[func], target.dtype):
@@ -160,7 +160,7 @@ class Recording(DispatchMode):
             def draw(part: Tensor, generator: torch.Generator) -> Tensor:
                 return func(part, *rest, generator=generator)
 
-            skip_(_find_generator(args, kwargs), draw, target.dtype, count)
+            skip_(_find_generator(args, kwargs), draw, target.dtype, count)  # later draws get their usual numbers
             return Fill(target, lambda part, first: draw_part_(part, first, count, draw, generator_in(state)))
         if is_contiguous and func in _CONSTANTS:
             constant = args[1:]
@@ -171,7 +171,7 @@ class Recording(DispatchMode):
         frozen_args = self._freeze_arguments(args)
         frozen_kwargs = self._freeze_arguments(kwargs)
         call = Call(target, func, frozen_args, frozen_kwargs, None, state, overwrites=is_copy and is_contiguous)
-        # Run the operator now as well, since it may advance a generator or raise an error.
+        # Run the operator now as well, and drop its result, since it may advance a generator or raise an error.
         if state is not None or not (is_copy or torch.Tag.pointwise in func.tags):
             self._run_now(func, (target.value({}), *args[1:]), kwargs)
         return call
@@ -195,9 +195,10 @@ class Recording(DispatchMode):
             result = result if self._is_large(result) else self._run_now(func, args, kwargs)
         else:
             result = self._run_now(func, args, kwargs)
-        numbers = {id(leaf): number for number, leaf in enumerate(tree_leaves(result))}
+        positions = {id(leaf): position for position, leaf in enumerate(tree_leaves(result))}
 
         def record_output(output: Tensor) -> Tensor:
+            """Return a hollow tensor whose history is this call, in place of a large output."""
             if not self._is_large(output):
                 return output
             tensor = torch.empty_strided(output.shape, output.stride(), dtype=output.dtype, device="cpu")
@@ -207,7 +208,7 @@ class Recording(DispatchMode):
             target.memory.depth = depth
             # Record the dtype, since the default may have changed by the time of the replay.
             dtype = {"dtype": output.dtype} if not tensors else {}
-            target.memory.writes.append(Call(target, func, frozen[0], frozen[1] | dtype, numbers[id(output)], state))
+            target.memory.writes.append(Call(target, func, frozen[0], frozen[1] | dtype, positions[id(output)], state))
             return tensor
 
         return tree_map_only(Tensor, record_output, result) if any(map(self._is_large, tree_leaves(result))) else result
@@ -229,7 +230,7 @@ class Recording(DispatchMode):
         return isinstance(value, Tensor) and is_plain(value) and value.untyped_storage().nbytes() >= self._min_bytes
 
     def _make_hollow(self, new: Tensor) -> Tensor:
-        """Make a large new tensor hollow, on mmap pages of its own. In malloc's heap its holes would fill up."""
+        """Make a large new tensor hollow. It gets mmap pages, since in malloc's heap its holes would fill up."""
         if self._is_large(new):
             pages = mmap.mmap(-1, new.untyped_storage().nbytes(), flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
             new.set_(torch.frombuffer(pages, dtype=torch.uint8).untyped_storage(), 0, new.shape, new.stride())
@@ -257,7 +258,7 @@ class Recording(DispatchMode):
 
     def _settle(self, storage: torch.UntypedStorage) -> None:
         memory, self._memories[storage] = self._memories.get(storage), None
-        if memory is not None and (not memory.is_of_file or len(memory.writes) > 1):
+        if memory is not None and (not memory.is_of_file or len(memory.writes) > 1):  # an unchanged file has the values
             _view_bytes(storage).copy_(memory.whole().value({}))
 
 
