@@ -80,20 +80,16 @@ class BuiltModels:
 
     def attributes_of_first(self) -> dict[str, Any]:
         """Return the `ModuleAttributes.state_dict` of the first model."""
-        return (
-            self._drop_other_stages(self._attributes[0].state_dict())
-            if self._attributes
-            else {"changed": {}, "extra": {}}
-        )
+        if not self._attributes:
+            return {"changed": {}, "extra": {}}
+        return self._drop_other_stages(self._attributes[0].state_dict())
 
     def state_dict(self) -> dict[str, Any]:
         """Return the models' changed state, except their trainable parameters."""
         buffers = {}
         for seed, watched in self._by_seed.items():
             buffers[seed] = [model_buffers.copies() for model_buffers in watched]
-        attributes = [
-            self._drop_other_stages(model_attributes.state_dict()) for model_attributes in self._attributes or ()
-        ]
+        attributes = [self._drop_other_stages(of_model.state_dict()) for of_model in self._attributes or ()]
         return {"buffers": buffers, "attributes": attributes}
 
     def merged(self, states: Sequence[Mapping[str, Any]]) -> dict[str, Any]:

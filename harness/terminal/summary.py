@@ -307,10 +307,8 @@ def _describe_search(summary: dict[str, Any]) -> str:
         return counts
     (best,) = [trial for trial in summary["search/results"] if trial["trial"] == summary["search/best_trial"]]
     settings = ", ".join(f"{key}={value:.4g}" for key, value in best.items() if key not in RESULT)
-    return (
-        f"{counts}; the best after {seconds(summary['search/best_time_s'], summary)}: {settings}, validation loss "
-        f"{summary['search/best_loss']:.4g}"
-    )
+    best_time = seconds(summary["search/best_time_s"], summary)
+    return f"{counts}; the best after {best_time}: {settings}, validation loss {summary['search/best_loss']:.4g}"
 
 
 RESULT = ("trial", "samples", "validation_loss")  # the keys in search/results that are not settings

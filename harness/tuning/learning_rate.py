@@ -175,9 +175,8 @@ class RateSearch:
         if keys:
             trials = [self._make_trial(point, seed, epochs) for point, seed in keys]
             self._results |= zip(keys, (yield trials), strict=True)
-        while self._get_first_result(
-            self._find_best()
-        ).is_cut_short:  # the search must not follow a rate that only touches the target
+        # The search must not follow a rate that only touches the target, so such a trial is repeated for longer.
+        while self._get_first_result(self._find_best()).is_cut_short:
             best = self._find_best()
             longer = float(f"{UNLUCKY * self._get_first_result(best).spent_epochs:.3g}")
             (result,) = yield [self._make_trial(best, SEEDS[0], longer)]
@@ -198,11 +197,9 @@ class RateSearch:
 
     def _find_best(self) -> int:
         """Return the point whose first trial needed the fewest epochs, or else came closest to the target."""
-        order = {
-            point: (self._get_first_result(point).epochs, self._get_first_result(point).left)
-            for point in self._list_points()
-        }
-        return min(order, key=lambda point: (*order[point], abs(point - self._start)), default=self._start)
+        results = {point: self._get_first_result(point) for point in self._list_points()}
+        order = {point: (result.epochs, result.left, abs(point - self._start)) for point, result in results.items()}
+        return min(order, key=lambda point: order[point], default=self._start)
 
     def _average_epochs(self, point: int) -> float:
         return self._score(point, math.inf)

@@ -53,7 +53,8 @@ def once_a_host(key: str, build: Callable[[], nn.Module], owner: object) -> nn.M
     _offer_model(address, build, owner)
     with suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
         connection.connect(address)
-        for descriptor in socket.recv_fds(connection, 1, 1)[1] if _is_own_user(connection) else ():
+        descriptors = socket.recv_fds(connection, 1, 1)[1] if _is_own_user(connection) else []
+        for descriptor in descriptors:  # at most one
             try:
                 return torch.load(f"/proc/self/fd/{descriptor}", mmap=True, weights_only=False)
             finally:
@@ -90,4 +91,4 @@ def _serve_file(listener: socket.socket, file: IO[bytes]) -> None:
 
 def _is_own_user(connection: socket.socket) -> bool:
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII"))
-    return struct.unpack("iII", credentials)[1] == os.geteuid()
+    return struct.unpack("iII", credentials)[1] == os.geteuid()  # the peer's process, user and group ids

@@ -74,7 +74,8 @@ class OnMeta:
             return moved[id(value)][1]
 
         for module in self.model.modules() if device.type != "cpu" else ():
-            for table in (module._buffers, vars(module)) if attributes_too else (module._buffers,):
+            tables = (module._buffers, vars(module)) if attributes_too else (module._buffers,)
+            for table in tables:
                 for name, value in list(table.items()):
                     table[name] = move_to_device(value)
         replace_parameters_(self.model, lambda name, weight: None if weight.is_meta else weight.data.to(device))

@@ -113,13 +113,13 @@ class Recording(DispatchMode):
         tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, Tensor)]
         written = [argument.name for argument in func._schema.arguments if argument.is_write]
         # A replay needs the inputs as they are now. Large ones must have a history, and small ones are copied.
-        can_wait = all(is_plain(tensor) and (self.view_of(tensor) or not self._is_large(tensor)) for tensor in tensors)
+        can_record = all(is_plain(arg) and (self.view_of(arg) or not self._is_large(arg)) for arg in tensors)
         if not written and "batch_norm" not in name:  # `batch_norm` writes its statistics without declaring it
-            return (
-                self._run_out_of_place(func, args, kwargs, tensors) if can_wait else self._run_now(func, args, kwargs)
-            )
+            if can_record:
+                return self._run_out_of_place(func, args, kwargs, tensors)
+            return self._run_now(func, args, kwargs)
         writes_self = written == ["self"] and isinstance(args[0], Tensor)
-        if can_wait and writes_self and not name.startswith("resize"):
+        if can_record and writes_self and not name.startswith("resize"):
             if func is aten.copy_.default and self.view_of(args[1]) and not self.view_of(args[0]):
                 self._adopt(args[0])  # the copy of a hollow tensor becomes hollow too
             if target := self.view_of(args[0]):
@@ -183,15 +183,15 @@ class Recording(DispatchMode):
         if depth > _DEPTH:
             return self._run_now(func, args, kwargs)
         state = _read_generator_state(func, args, kwargs)
-        frozen = self._freeze_arguments((args, kwargs))
+        frozen_args, frozen_kwargs = self._freeze_arguments((args, kwargs))
         shapes = {tensor.shape for tensor in tensors if tensor.ndim}
         is_simple = torch.Tag.pointwise in func.tags and len(shapes) == 1 == len(func._schema.returns) and state is None
         if is_simple and all(tensor.is_contiguous() for tensor in tensors) and views:
             # Arguments of one element give the result's dtype, so a large result need not be computed.
-            tiny = tree_map_only(
+            tiny_args, tiny_kwargs = tree_map_only(
                 Tensor, lambda tensor: tensor.new_ones(1) if tensor.ndim else tensor.new_ones(()), (args, kwargs)
             )
-            result = torch.empty(shapes.pop(), dtype=func(*tiny[0], **tiny[1]).dtype, device="cpu")
+            result = torch.empty(shapes.pop(), dtype=func(*tiny_args, **tiny_kwargs).dtype, device="cpu")
             result = result if self._is_large(result) else self._run_now(func, args, kwargs)
         else:
             result = self._run_now(func, args, kwargs)
@@ -208,7 +208,8 @@ class Recording(DispatchMode):
             target.memory.depth = depth
             # Record the dtype, since the default may have changed by the time of the replay.
             dtype = {"dtype": output.dtype} if not tensors else {}
-            target.memory.writes.append(Call(target, func, frozen[0], frozen[1] | dtype, positions[id(output)], state))
+            call = Call(target, func, frozen_args, frozen_kwargs | dtype, positions[id(output)], state)
+            target.memory.writes.append(call)
             return tensor
 
         return tree_map_only(Tensor, record_output, result) if any(map(self._is_large, tree_leaves(result))) else result
