@@ -41,7 +41,7 @@ def as_hydra_run(config: DictConfig) -> Iterator[None]:
         stand_in.runs_dir = config.runs_dir
         with read_write(stand_in.hydra), open_dict(stand_in.hydra):
             stand_in.hydra.runtime.choices = {group: stand_in.hydra.runtime.choices[group] for group in GROUPS}
-            stand_in.hydra.job.config_name = None  # tells other modules that the files and overrides are unknown
+            stand_in.hydra.job.config_name = None  # the files and overrides are unknown, so no default is adjusted
             directory = Path(stand_in.hydra.run.dir).absolute()
             stand_in.hydra.mode = RunMode.RUN
             stand_in.hydra.runtime.output_dir = str(directory)

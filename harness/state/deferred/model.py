@@ -83,7 +83,7 @@ class OnMeta:
 
 @contextmanager
 def recorded(min_bytes: int) -> Iterator[Recording]:
-    """Yield a `Recording` for a block. The hollow tensors that are still in use after the block get their values."""
+    """Yield a `Recording` of tensors of at least `min_bytes`. Hollow ones that outlive the block get values."""
     recording = Recording(min_bytes)
     with _disable_current_modes(), ExitStack() as undo:
         if _NO_THREADS not in os.environ:

@@ -153,6 +153,7 @@ class Recording(DispatchMode):
         """Return the record of an in-place operator: a `Fill` if any slice can be replayed alone, else a `Call`."""
         state = _read_generator_state(func, args, kwargs)
         is_contiguous = args[0].is_contiguous()
+        # Random draws, constants and copies can be sliced. A draw is skipped, which still advances its generator.
         if is_contiguous and state is not None and func in _DRAWS and can_skip(_DRAWS[func], target.dtype):
             count = args[0].numel()
             rest = args[1:]
@@ -179,6 +180,7 @@ class Recording(DispatchMode):
     def _run_out_of_place(self, func: Any, args: tuple, kwargs: dict, tensors: list[Tensor]) -> Any:
         """Return the results of an operator that writes to no argument. Large ones are hollow."""
         views = [view for view in map(self.view_of, tensors) if view]
+        # The length of the chain of operators behind the result. Pointwise ones do not count.
         depth = max((view.memory.depth for view in views), default=0) + (torch.Tag.pointwise not in func.tags)
         if depth > _DEPTH:
             return self._run_now(func, args, kwargs)
@@ -231,8 +233,9 @@ class Recording(DispatchMode):
         return isinstance(value, Tensor) and is_plain(value) and value.untyped_storage().nbytes() >= self._min_bytes
 
     def _make_hollow(self, new: Tensor) -> Tensor:
-        """Make a large new tensor hollow. It gets mmap pages, since in malloc's heap its holes would fill up."""
+        """Make a large new tensor hollow. Return the tensor."""
         if self._is_large(new):
+            # It gets pages of its own. In malloc's heap it would leave holes, which fill up over time.
             pages = mmap.mmap(-1, new.untyped_storage().nbytes(), flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
             new.set_(torch.frombuffer(pages, dtype=torch.uint8).untyped_storage(), 0, new.shape, new.stride())
             self._begin_history(new.untyped_storage())
