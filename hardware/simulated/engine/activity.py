@@ -87,11 +87,11 @@ class Activity(ctypes.Structure):
         self.measure: Callable[[], float] | None = None  # returns the compute seconds since its last call
         self.where: Callable[[], object] | None = None
         self.beside: Activity | None = None
-        self.wake = lambda: None
+        self.wake = lambda: None  # `Engine.spawn` sets this to a function that lets the activity have its next turn
         self.uncharged = 0  # the nesting depth of blocks that cost no virtual time
         self.thread: threading.Thread | None = None  # started when the activity first gets the baton
         self.thread_id = 0  # the system's id of that thread, once it runs
-        self.baton = threading.Lock()
+        self.baton = threading.Lock()  # its thread sleeps on this lock, which the engine releases to give it a turn
         self.baton.acquire()
         self._owed_s = 0.0
 

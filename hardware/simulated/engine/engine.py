@@ -49,7 +49,7 @@ class Engine:
     """Runs activities in virtual time.
 
     Args:
-        deaths: virtual time at which each rank in it dies.
+        deaths: the virtual time at which a rank dies, by rank.
         mortal: whether a rank or a link may fail, so that waits with one of torch's usual timeouts can time out.
             Otherwise such a wait without end is reported as a deadlock as soon as no event is left. A wait that ends
             too late times out in any case.
@@ -58,7 +58,6 @@ class Engine:
     Attributes:
         env: SimPy's environment, in which the running activity may schedule events.
         current: the activity that holds the baton.
-        deaths: virtual time at which each rank in it dies.
         origin_s: the virtual time from which the run's clock counts.
         held_until: the signal that happens when the times of deaths become known; None if they are known already.
         died: virtual time at which ranks have died before they had finished.
@@ -96,7 +95,7 @@ class Engine:
         self._failure: BaseException | None = None
         self._stopping = False
         self._over = threading.Event()  # is set when no activity is left to take the baton
-        self._core = core_of_this_thread()
+        self._core = core_of_this_thread()  # the core to which all activities are pinned; empty if they are not
 
     @property
     def is_stopping(self) -> bool:
@@ -162,13 +161,13 @@ class Engine:
     def uncharged(self) -> Iterator[None]:
         """Let computation in this block cost no virtual time."""
         activity = self.current
-        activity.now()
+        activity.now()  # pays the deferred charges, which are from before the block
         activity.uncharged += 1
         try:
             yield
         finally:
             if activity.measure is not None:
-                activity.measure()
+                activity.measure()  # discards the time that was measured in the block
             activity.uncharged -= 1
 
     def at(self, time_s: float, rank: int, action: Callable[[], None]) -> None:
@@ -260,7 +259,7 @@ class Engine:
 
     def sync(self) -> None:
         """Let all other activities reach the virtual time of the current one, including its deferred charges."""
-        self.current.now()
+        self.current.now()  # pays the deferred charges
         self.catch_up()
 
     def catch_up(self) -> None:

@@ -16,4 +16,4 @@ class Environment(simpy.Environment):
         heapq.heapify(self._queue)
 
 
-Environment.now = vars(Environment)["_now"]  # type: ignore[method-assign]
+Environment.now = vars(Environment)["_now"]  # type: ignore[method-assign]  # the slot replaces SimPy's property

@@ -45,6 +45,6 @@ class Pause:
     def wait(self) -> None:
         """Wait in a rank until the pause is over."""
         with self._changed:
-            self._has_stopped = self.is_wanted
+            self._has_stopped = self.is_wanted  # false if the main thread has given up waiting meanwhile
             self._changed.notify_all()
             self._changed.wait_for(lambda: not self._has_stopped)

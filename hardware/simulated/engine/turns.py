@@ -76,7 +76,7 @@ class Locks:
         lock = self._locks.setdefault(name, _Lock())
         self._poll()
         self._acquire(lock, name, rank)
-        if lock.last not in (None, rank):
+        if lock.last not in (None, rank):  # the lock's cache line has to come from the rank that held it last
             charge(self._transfer_s(rank, lock.last))
         lock.last = rank
         try:
@@ -89,7 +89,7 @@ class Locks:
         self._release(lock)
 
     def _poll(self) -> None:
-        """Advance time in a loop that only takes locks, so that the rank that the loop waits for can continue."""
+        """Charge `POLL_S` after `FREE_TAKES` acquisitions at one instant, so that a polling loop lets others go on."""
         activity = self._engine.current
         last_s, takes = self._takes.get(activity, (0.0, 0))
         takes = takes + 1 if activity.now() == last_s else 1
@@ -102,7 +102,7 @@ class Locks:
         if lock.holder is None:
             lock.holder = rank
             return
-        waiter = self._engine.current.local_s, rank, next(self._sequence), Signal()
+        waiter = self._engine.current.local_s, rank, next(self._sequence), Signal()  # `_release` fires the signal
         heapq.heappush(lock.queue, waiter)
         try:
             self._engine.wait(waiter[-1], lambda: f"lock {name!r}, which rank {lock.holder} holds")

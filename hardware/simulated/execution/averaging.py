@@ -15,7 +15,7 @@ from harness.errors import TwinclockError
 
 def simulate_averaging_s(hardware: Description, program: Program, start_s: float) -> float:
     """Return the virtual seconds of the all-reduce, on the network as it is from `start_s` on."""
-    steady = hardware.even()
+    steady = hardware.even()  # without jitter, stragglers, faults or other traffic
     try:
         return _simulate_s(replace(steady, network=since(hardware, start_s).network), program)
     except TwinclockError:  # a link has broken for good, though the run itself has not needed it
@@ -26,7 +26,7 @@ def _simulate_s(hardware: Description, program: Program) -> float:
     num_ranks = hardware.workers_offered
     num_workers = program.workers(num_ranks)
     shard_bytes = count_shard_bytes(program)
-    tensors = [torch.zeros(1) for _ in range(num_workers)]
+    tensors = [torch.zeros(1) for _ in range(num_workers)]  # `sizing` below gives their all-reduce the size of a shard
 
     def reduce_shard(place: SimulatedPlace) -> None:
         if place.rank < num_workers:

@@ -25,20 +25,20 @@ class ClockStart:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
         self.schedules: list[Callable[[float], None]] = [self._schedule_deaths]
-        self._lifetimes_s = engine.deaths
+        self._lifetimes_s = engine.deaths  # the times of deaths on the run's clock, by rank
         self.started = Signal()
         self.setup_s: float | None = None
         self._arrivals = 0
-        self._alarm: simpy.Event | None = None
+        self._alarm: simpy.Event | None = None  # starts the clock, unless another rank arrives first
 
     def hold_events(self) -> None:
         """Let no timed event happen until the clock starts."""
         if not self.started.happened and self._engine.held_until is None:
             self._engine.held_until = self.started
-            self._schedule_events(inf)
+            self._schedule_events(inf)  # events that count from infinity never come
 
     def wait_for_ranks(self, num_ranks: int, is_counted: bool, patience_s: float) -> None:
-        """Wait until `num_ranks` counted ranks have called this, or the last caller's patience has run out."""
+        """Wait until `num_ranks` ranks have called this with `is_counted`, or no rank has called for `patience_s`."""
         engine = self._engine
         engine.sync()
         if self.started.happened:

@@ -17,7 +17,7 @@ from harness.core.worker import Worker
 
 @contextmanager
 def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
-    """Run a worker's training. If it dies, the models of the other workers are averaged without its own from then on.
+    """Run a worker's training in this block. If the worker dies, later averages of the models leave its model out.
 
     This holds where each worker trains a whole model at its own pace, and only while some other worker lives.
     """
@@ -38,7 +38,7 @@ def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
 
 def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:
     """Return the ranks that died, and the samples of the budget that no worker reported as processed."""
-    died = sorted(machine.engine.died.items(), key=itemgetter(1, 0))
+    died = sorted(machine.engine.died.items(), key=itemgetter(1, 0))  # by time, and then by rank
     origin_s = machine.engine.origin_s  # subtracting it adds a rounding error, which 12 digits leave out
     return {
         "run/deaths": [{"rank": rank, "time_s": float(f"{time_s - origin_s:.12g}")} for rank, time_s in died],

@@ -24,7 +24,7 @@ class MemoryPlace(Place):
     """The part of `SimulatedPlace` that uses shared memory."""
 
     _machine: Machine
-    timelines: Device
+    timelines: Device  # the simulated device; its `charge` takes the seconds to launch some work, and to run it
 
     @override
     def put_value(self, key: str, value: object) -> None:
@@ -74,7 +74,7 @@ class MemoryPlace(Place):
         kernel: Kernel,
         shares: Mapping[int | None, Share],
         share: Share,
-        fresh: bool = False,
+        fresh: bool = False,  # whether to copy the rows
         sequential: bool = False,
     ) -> Rows:
         """Return the kernel, or one copy of its rows for all nodes, since the rows' location changes only the cost.
@@ -116,14 +116,14 @@ class MemoryPlace(Place):
         samples: torch.Tensor,
         learning_rate: float,
         access: Access,
-        salt: int,
+        salt: int,  # the start of the kernel's sequence of random numbers
     ) -> None:
         """Run a native kernel: update by update on a shared model, and in one call on a private model.
 
         Raises:
             UserError: if the hardware has no cost of kernels, or the model is a view into a shared one.
         """
-        whole = model.cold if isinstance(model, SplitModel) else model
+        whole = model.cold if isinstance(model, SplitModel) else model  # `cold` has the shape of the whole model
         machine = self._machine
         cost = self._machine.compute.kernel
         if cost is None:
@@ -153,7 +153,7 @@ class MemoryPlace(Place):
         kernel(model, samples, learning_rate, replace(access, delay_s=0.0), salt)
         with machine.engine.uncharged():
             nonzeros = kernel.nonzeros(samples)
-        row_s = row_nonzero_s = stall_s = 0.0
+        row_s = row_nonzero_s = stall_s = 0.0  # extra seconds for memory: per row, per nonzero, and for the model
         if machine.models is not None:
             row_s, row_nonzero_s = machine.models.row_s(self.rank, kernel, samples, whole.nbytes)
             stall_s = machine.models.forgotten_s(self.rank, kernel, whole, samples)
@@ -172,7 +172,7 @@ class MemoryPlace(Place):
         engine = self._machine.engine
         models = self._machine.models
         if isinstance(self.host_memory, SimulatedHostMemory):
-            self.host_memory.stream(6 * model.nbytes)
+            self.host_memory.stream(6 * model.nbytes)  # three tensors are read and written
             with engine.uncharged():
                 super().merge(model, known, common, share)
             return

@@ -22,6 +22,6 @@ def collect_metrics(simulation: Simulation, run_s: float, host_s: float) -> dict
         metrics["sim/unpriced_operators"] = dict(unpriced.most_common())
     if run_s > 0:
         metrics["sim/slowdown"] = host_s / run_s
-        for name, carried in list(simulation.traffic().items())[:1]:
+        for name, carried in list(simulation.traffic().items())[:1]:  # the busiest link, if any has carried something
             metrics |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / run_s}
     return metrics | (machine.models.metrics() if machine.models is not None else {})

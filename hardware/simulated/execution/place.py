@@ -50,8 +50,8 @@ class SimulatedPlace(MemoryPlace):
         self._world = torch_world.RankWorld(machine.fabric, device)
         self.timelines = device  # the simulated device, whereas `self.device` is where its tensors really are
         self._on_output: Made | None = None  # is called with the output of each operator that is not a view
-        self._helpers: list[Signal] = []
-        self._packer: Packer | None = None
+        self._helpers: list[Signal] = []  # the ends of the rank's background activities
+        self._packer: Packer | None = None  # is set by `keep_only_totals`
         self.on_batch: Callable[[int], None] | None = None  # is called with the samples of each batch
         gpu = getattr(machine.compute_of(rank), "gpu", None)
         hosts = machine.fabric.hosts
@@ -63,7 +63,7 @@ class SimulatedPlace(MemoryPlace):
         """Run `body` as this rank's main activity.
 
         Args:
-            num_peers: how many first ranks get a default process group, which lasts until their background work ends.
+            num_peers: the ranks below this number get a default process group, until their background work ends.
         """
         engine = self._machine.engine
         store = self._machine.store
@@ -77,7 +77,7 @@ class SimulatedPlace(MemoryPlace):
                     body()
                     self.timelines.futures.settle()
                 self.timelines.synchronize()
-                activity.now()
+                activity.now()  # pays the deferred charges
             finally:
                 self.finish_s = min(activity.local_s, activity.dies_s)
             for helper in self._helpers:
@@ -103,11 +103,12 @@ class SimulatedPlace(MemoryPlace):
 
     @override
     def wait_for_probe(self, step: int, probe_samples: int | None) -> None:
-        """Wait for the probe, unless that might change the time to the target.
+        """Wait for the last step's probe, an extra evaluation, unless the wait might change the time to the target.
 
-        If every exchange needs all ranks, it waits for the slowest one anyway. Otherwise the worker waits only for a
-        probe that may confirm a crossing, whose time is known by then. A very short run can therefore take further
-        steps. If later probes miss the target again, that wait may have delayed the workers that were ahead.
+        If every exchange needs all ranks, the next one waits for the slowest rank anyway. Otherwise the worker waits
+        only for a probe that may confirm that the target was crossed, since the time of the crossing is known by then.
+        A very short run can therefore take further steps. If later probes miss the target again, that wait may have
+        delayed the workers that were ahead.
         """
         machine = self._machine
         machine.probe_wait.count_arrival(step)
@@ -169,7 +170,7 @@ class SimulatedPlace(MemoryPlace):
 
     @override
     def swap(self, counter: str, expected: int, desired: int) -> int:
-        if self.add(counter, 0) == expected:
+        if self.add(counter, 0) == expected:  # adding 0 reads the counter once the other ranks have caught up
             self._machine.counters[counter] = desired
         return self._machine.counters[counter]
 
@@ -279,7 +280,7 @@ class SimulatedPlace(MemoryPlace):
             engine.sync()
         if self._helpers:
             self.timelines.give_way()
-        engine.current.now()
+        engine.current.now()  # pays for the previous batch, whose cost `owe` would overwrite
         if self._packer is not None:
             self._packer.count_event()
         account = self.timelines.account
@@ -326,18 +327,18 @@ class SimulatedPlace(MemoryPlace):
         activity = self._machine.engine.current
         models = self._machine.models
         factor = None if self.rank in self._machine.servers_on_cores else self._machine.compute_factor
-        if self.rank in self._machine.speeds:
+        if self.rank in self._machine.speeds:  # see `lockstep.py`
             factor = (factor or 1.0) / self._machine.speeds[self.rank]
         charge = self.timelines.charge if factor is None else partial(self._charge_scaled, factor)
         activity.pay = partial(charge, 0.0)
-        spend = partial(self.timelines.charge, 0.0)
+        spend = partial(self.timelines.charge, 0.0)  # unlike `charge`, it ignores the factor
         compute = self._machine.compute_of(self.rank)
         activity.measure = compute.meter()
         landing = nullcontext() if models is None else Landing(self._machine.engine, models, self.rank, spend)
         device = self.timelines
         meter = compute.watch(charge, device.read, lambda: activity.uncharged > 0, self._on_output)
         can_time_passes = compute.kernel is not None or activity.measure is not None
-        passes = allowing_passes(can_time_passes and not compute.streams)
+        passes = allowing_passes(can_time_passes and not compute.streams)  # whether the rank may use native passes
         tally = device.make_tally(1.0 if factor is None else factor)
         with self._machine.values.used(), self._machine.repeats.of(compute, meter, tally), landing, passes:
             yield

@@ -68,10 +68,10 @@ class Machine:
     fake: bool = False  # whether `torch_world.isolated` adapts torch to fake tensors
     placement: dict[str, dict[str, object]] = field(default_factory=dict)  # NUMA placement, for the manifest
     observations: list[Observation] = field(default_factory=list)
-    values: RealValues = field(default_factory=RealValues)
+    values: RealValues = field(default_factory=RealValues)  # the real processors that compute for the ranks
     monitor: Monitor = field(default_factory=lambda: Monitor(lambda samples: None))
     pause: Pause = field(default_factory=Pause)
-    repeats: Repeats = field(default_factory=Repeats)
+    repeats: Repeats = field(default_factory=Repeats)  # the prices of operators that the ranks have found so far
 
     compute_from_rank: Mapping[int, Compute] = field(default_factory=dict)
     stored: dict[str, object] = field(default_factory=dict)  # the values of `worker.memory.put`

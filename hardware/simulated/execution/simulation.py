@@ -53,12 +53,13 @@ class Simulation:
             place.timelines.account.events_kept = events_kept(len(self.places))
         self.failure: BaseException | None = None
         self._seed = seed
-        self._setup_traffic: dict[str, Traffic] = {}
+        self._setup_traffic: dict[str, Traffic] = {}  # what the links had carried when the run's clock started
         machine.start.schedules += [pace.schedule_slowdowns for pace in paces.values()]
         machine.start.schedules.append(machine.fabric.links.schedule_changes)
         machine.start.started.then(self._leave_out_setup)
 
     def _leave_out_setup(self) -> None:
+        """Let accounts and traffic count from the start of the run's clock, and warm up the shared models."""
         for place in self.places:
             place.timelines.account.origin_s = self.machine.engine.origin_s
         if self.machine.models is not None and self.machine.start.setup_s is not None:

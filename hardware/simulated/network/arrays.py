@@ -13,30 +13,34 @@ from harness.kernels.native import inlined
 
 PAUSED, ENDED, FEW_TRANSFERS = range(3)  # why `solver.run` returns
 STARTS, FLOWS, TRAVELS = range(3)  # kinds of transfers; the start of a job counts as one
-HEAP, FREE, READY, OVER, DIRTY, SEQUENCE, MARK, CHANGE, LIMITED = range(9)  # indices of `State.counts`
+# These index `State.counts`. The first five give the lengths of the lists of the same names. The others count the
+# transfers begun, the solutions of rates, the capacity changes applied, and the transfers begun with a limited rate.
+HEAP, FREE, READY, OVER, DIRTY, SEQUENCE, MARK, CHANGE, LIMITED = range(9)
 
 _RANKS, _TRANSFERS, _HOPS, _WINDOW, _JOBS, _SENDS = 64, 256, 4, 8, 16, 256  # initial capacities
 
+# "flows" counts a link's transfers, and "head" is the first node of their list. While rates are solved, "open" counts
+# the transfers without a rate, "left" is the capacity that remains for them, and "mark" shows that it was visited.
 LINK = np.dtype(
     [(name, "f8") for name in ("capacity", "left", "since_s", "busy_s", "load_s", "wire_bytes", "payload_bytes")]
     + [(name, "i8") for name in ("flows", "open", "head", "mark", "dirty")]
 )
-TRANSFER = np.dtype(
+TRANSFER = np.dtype(  # "key" is the time of its next event, and "position" its index in the heap
     [(name, "f8") for name in ("key", "latency_s", "left_bytes", "rate", "new_rate", "most", "since_s")]
     + [
         (name, "i8")
         for name in ("kind", "sequence", "position", "mark", "source", "destination", "step", "route", "hops")
     ]
 )
-SEND = np.dtype(
-    # "most" is the highest rate in bytes/s
+SEND = np.dtype(  # "most" is the highest rate in bytes/s, and "route" is where its links begin in `State.routes`
     [(name, "f8") for name in ("wire_bytes", "payload_bytes", "latency_s", "most")]
     + [(name, "i8") for name in ("destination", "route", "hops")]
 )
-RANK = np.dtype(
+RANK = np.dtype(  # "step" is the next step to send, and "sending" counts its transfers that have not left yet
     [(name, "i8") for name in ("job", "step", "round", "sending", "prefix", "prefix_round", "queued", "over")]
-    + [(name, "i8") for name in ("waits", "first_waiter", "next_waiter")]
+    + [(name, "i8") for name in ("waits", "first_waiter", "next_waiter")]  # a list of the ranks that wait for a rank
 )
+# "first" is a job's first index in `State.ranks`, and "busy" counts its ranks that have not ended.
 JOB = np.dtype([(name, "i8") for name in ("ranks", "first", "depth", "steps", "offsets", "expect", "until", "busy")])
 
 
@@ -44,7 +48,7 @@ class State(NamedTuple):
     """The whole state of a network.
 
     The transfers on a link form a linked list: node `transfer * hops + hop` of `nodes` holds the next and the previous
-    node.
+    node. A row of `window` is a ring buffer, which begins at the rank's *prefix*: its first step that lacks an arrival.
     """
 
     clock: np.ndarray  # (2,) virtual times in s: now, and that of the next event
@@ -77,7 +81,6 @@ def idle(network: Network, names: list[str], bandwidth: np.ndarray) -> State:
 
     Args:
         network: its `background` and `changes` apply to the links in `names`; other links in them are ignored.
-        names: the links.
         bandwidth: the bandwidth of each link in bytes/s, shape (links,).
     """
     index = {name: i for i, name in enumerate(names)}
@@ -88,7 +91,7 @@ def idle(network: Network, names: list[str], bandwidth: np.ndarray) -> State:
     links = np.zeros(len(names), LINK)
     links["capacity"] = bandwidth - background
     links["head"] = -1
-    changes = sorted(
+    changes = sorted(  # rows of (time, link, new capacity)
         (time_s, index[name], max(0.0, bandwidth[index[name]] * factor - background[index[name]]))
         for name, factors in network.changes.items()
         if name in index
@@ -165,7 +168,7 @@ def wider_window(s: State) -> State:
     """Return the state with room for twice as many steps in flight per rank."""
     width = s.window.shape[1]
     window = np.zeros((len(s.window), 2 * width), np.int64)
-    steps = s.ranks["prefix"][:, None] + np.arange(width)
+    steps = s.ranks["prefix"][:, None] + np.arange(width)  # the steps that each ring buffer holds
     rows = np.arange(len(s.window))[:, None]
     window[rows, steps & (2 * width - 1)] = s.window[rows, steps & (width - 1)]
     return s._replace(window=window)

@@ -46,14 +46,14 @@ def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes:
     >>> [(one.sources.tolist(), one.destinations.tolist(), float(one.payload_bytes[0])) for one in plan.steps()]
     [([0, 2, 1, 3], [2, 0, 3, 1], 2.0), ([0, 1, 2, 3], [1, 0, 3, 2], 4.0)]
     """
-    per_host, per_site = (np.unique(labels, return_counts=True)[1] for labels in (hosts, sites))
-    if np.ptp(per_host) or np.ptp(per_site):
+    per_host, per_site = (np.unique(labels, return_counts=True)[1] for labels in (hosts, sites))  # numbers of ranks
+    if np.ptp(per_host) or np.ptp(per_site):  # these numbers are not all equal
         if kind == "all_reduce":
             return hierarchical_all_reduce(sites, payload_bytes)
         return plans.ring_all_gather(len(hosts), payload_bytes)
     mesh = np.argsort(hosts, kind="stable").reshape(len(per_site), -1, per_host[0])  # (sites, hosts, ranks)
-    outward = []
-    for axis in (2, 1, 0):
+    outward = []  # the levels of a reduce-scatter
+    for axis in (2, 1, 0):  # inside hosts, between the hosts of a site, between sites
         size = mesh.shape[axis]
         payload_bytes /= size
         groups = list(np.moveaxis(mesh, axis, -1).reshape(-1, size))
@@ -72,6 +72,7 @@ def _plan_rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, nu
 
 
 def _plan_through_first_ranks(num_ranks: int, groups: list[np.ndarray], payload_bytes: float) -> Plan:
+    """Return the all-reduce in which ranks send to their group's first rank, and only the first ranks form a ring."""
     inward = step((int(rank), int(group[0]), payload_bytes) for group in groups for rank in group[1:])
     first_ranks = [np.array([group[0] for group in groups])]
     between = _plan_rings(num_ranks, first_ranks, payload_bytes / len(groups), 2 * (len(groups) - 1))

@@ -89,9 +89,7 @@ class Links:
     begins before that end, the first one is solved after all, from its beginning.
 
     Args:
-        network: the links.
-        engine: the engine whose clock applies.
-        num_devices: the number of devices that are connected.
+        num_devices: the number of devices that the network connects.
         shortcuts: whether a plan that is alone on the links may skip the solver.
     """
 
@@ -117,20 +115,19 @@ class Links:
         self._ranks_used = 0  # the number of slots in all blocks, including free ones
         self._over: list[tuple[Ended, np.ndarray]] = []  # ranks that have ended, and the callback that is still due
 
-        # A lone program skips the solver. What is cached for it holds for one number of past bandwidth changes.
+        # A lone program skips the solver. Its duration and traffic are cached until a bandwidth changes.
         self._alone: _Alone | None = None
-        self._lockstep: dict[Program, tuple[int, float | None]] = {}  # that number, and the program's duration
-        self._last_alone: tuple[tuple[Program, int], list[Carried]] | None = None  # the last one's traffic
+        self._lockstep: dict[Program, tuple[int, float | None]] = {}  # (number of changes, the program's duration)
+        self._last_alone: tuple[tuple[Program, int], list[Carried]] | None = None  # ((program, changes), its traffic)
 
-        # Only the newest wake-up counts.
-        self._turn = 0  # its number
+        # SimPy calls `_wake` at the times that `_wake_at` has set, but only the newest of these wake-ups counts.
+        self._turn = 0  # the number of the newest wake-up
         self._due_s = 0.0  # its virtual time
 
     def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
         """Begin a plan now.
 
         Args:
-            plan: the transfers.
             devices: the device of each rank of the plan, shape (ranks,).
             ended: called with ranks of the plan, shape (some,), at the virtual time at which all that they send and
                 receive has arrived; every rank is passed once.

@@ -26,7 +26,7 @@ from hardware.simulated.network import plans, rails
 from hardware.simulated.network.base import Network, Wires
 from hardware.simulated.network.plans import Plan, Step
 
-RINGS = ("all_gather", "reduce_scatter", "all_reduce")  # in the order in which they stand in for each other
+RINGS = ("all_gather", "reduce_scatter", "all_reduce")  # the kinds that stand in for each other, the preferred first
 KINDS = (*RINGS, "all_to_all")
 MESSAGE = "message"
 TESTS = {kind: f"{kind}_perf" for kind in RINGS} | {"all_to_all": "alltoall_perf", MESSAGE: "sendrecv_perf"}
@@ -83,17 +83,17 @@ def count_bus_bytes(kind: str, num_ranks: int, payload_bytes: float) -> float:
 
 def select_timings(measured: Sequence[Timings], kind: str, num_hosts: int, num_ranks: int) -> list[Timings]:
     """Return the timings that apply to a group, one for each number of ranks, in ascending order."""
-    same_reach = [table for table in measured if (table.num_hosts > 1) == (num_hosts > 1)]
+    same_reach = [table for table in measured if (table.num_hosts > 1) == (num_hosts > 1)]  # in one host, or across
     tables = [table for table in same_reach if table.kind in (kind, *RINGS)]
     if kind not in RINGS and any(table.kind == kind for table in tables):
         tables = [table for table in tables if table.kind == kind]
-    if tables and num_hosts > 1:
+    if tables and num_hosts > 1:  # take the fewest GPUs per host that hold the group, or else the most
         counts = {table.ranks_per_host for table in tables}
         per_host = min((count for count in counts if count * num_hosts >= num_ranks), default=max(counts))
         tables = [table for table in tables if table.ranks_per_host == per_host]
     by_ranks: dict[int, Timings] = {}
     for table in sorted(tables, key=lambda table: (table.num_ranks, (kind, *RINGS).index(table.kind))):
-        by_ranks.setdefault(table.num_ranks, table)
+        by_ranks.setdefault(table.num_ranks, table)  # the group's own kind comes first, and then its stand-ins
     return list(by_ranks.values())
 
 
@@ -109,7 +109,7 @@ def interpolate_timings(
 
 
 class MeasuredPlans:
-    """Replaces the modelled plans of one run."""
+    """Replaces the modelled plans of one run by plans that take the measured times, and notes missing measurements."""
 
     def __init__(self, network: Network, num_ranks: int) -> None:
         self._network = network
@@ -147,14 +147,15 @@ class MeasuredPlans:
             latency_s, rate = selected[0].split_time(payload_bytes, modelled.setup_s + modelled.overhead_s)
             efficiency = rate * self._time_byte(kind, devices)
             return replace(plans.message(payload_bytes), setup_s=latency_s, efficiency=efficiency)
+        # `tested` has the devices that a measurement like the selected one would use on the group's hosts.
         tested = devices if num_hosts == 1 else self._take_first_devices(hosts, selected[0].ranks_per_host)
-        if kind not in (*RINGS, selected[0].kind):
+        if kind not in (*RINGS, selected[0].kind):  # this kind was not measured, so rings only limit its efficiency
             _, rate = interpolate_timings(selected, num_ranks, np.inf)
             return replace(modelled, efficiency=min(modelled.efficiency, rate * self._time_byte(RINGS[0], tested)))
         tested_bytes = payload_bytes * len(tested) / len(devices) if kind in RINGS else payload_bytes
         assumed_s = modelled.setup_s + (num_hosts > 1) * modelled.overhead_s
         latency_s, rate = interpolate_timings(selected, num_ranks, tested_bytes, assumed_s)
-        efficiency = rate * self._time_byte(kind, tested)
+        efficiency = rate * self._time_byte(kind, tested)  # the measured rate as a fraction of the links' rate
         if num_hosts == 1 and not any((table.kind, table.num_ranks) == (kind, num_ranks) for table in selected):
             efficiency = min(efficiency, self._limit_efficiency(modelled, kind, payload_bytes))
         if _may_overstate_links(selected, kind, num_hosts, num_ranks):
@@ -165,7 +166,7 @@ class MeasuredPlans:
 
     @staticmethod
     def _limit_efficiency(modelled: Plan, kind: str, payload_bytes: float) -> float:
-        """Return the efficiency of a modelled plan in bus bytes. A switch speeds up only all-reduces of many GPUs."""
+        """Return the modelled efficiency in bus bytes, as a limit: a switch speeds up only all-reduces of many GPUs."""
         sent_bytes = sum(times * step.payload_bytes.sum() for step, times in modelled.rounds) / modelled.num_ranks
         return modelled.efficiency * count_bus_bytes(kind, modelled.num_ranks, payload_bytes) / float(sent_bytes)
 
@@ -189,7 +190,7 @@ def _is_covered(selected: Sequence[Timings], kind: str, num_ranks: int, payload_
     """Return whether the tables that time an exchange are of its own kind, and reach about its size."""
     if payload_bytes <= _SMALL_BYTES:  # its latency is about that of the other kinds
         return True
-    below = [table for table in selected if table.num_ranks <= num_ranks][-1:]
+    below = [table for table in selected if table.num_ranks <= num_ranks][-1:]  # rates are interpolated from these two
     above = [table for table in selected if table.num_ranks >= num_ranks][:1]
     return bool(selected) and all(table.kind == kind and table.reaches(payload_bytes) for table in below + above)
 

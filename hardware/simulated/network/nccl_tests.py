@@ -21,13 +21,13 @@ _TYPE = r"u?int\d+|half|float|double|bfloat16|fp?8\w+"
 _RANK = re.compile(r"\bRank\s+(?P<rank>\d+)\s+(?:Group\s+(?P<group>\d+)\s+)?Pid\s+\d+\s+on\s+(?P<host>\S+)\s+device\b")
 _NAME = re.compile(r"Collective test starting: \S*?([a-z_]+)_perf")
 _HEADER = re.compile(r"\bsize\s+count\s+type\b.*\bbusbw\b")
-_ROW = re.compile(
+_ROW = re.compile(  # a row of a table up to its first result; "rest" has the second result, which is in place
     rf"(?<![\w.])(?P<size>\d+)\s+(?P<count>\d+)\s+(?P<type>{_TYPE})\s+"
     r"(?:(?P<operation>[a-z]+)\s+)?(?:(?P<root>-?\d+)\s+)??"
     rf"(?P<time>{_NUMBER})\s+(?P<algbw>{_NUMBER})\s+(?P<busbw>{_NUMBER})\s+(?P<wrong>N/A|{_NUMBER})(?P<rest>\s.*|$)"
 )
-_ROW_WITH_ROOT = re.compile(_ROW.pattern.replace(")??", ")"))
-_ROW_START = re.compile(
+_ROW_WITH_ROOT = re.compile(_ROW.pattern.replace(")??", ")"))  # the same, but the column of the root is required
+_ROW_START = re.compile(  # the columns before the first result: size, count, type, and perhaps operation and root
     rf"(?<![\w.])\d+\s+\d+\s+(?:{_TYPE})(?:\s+(?:sum|prod|max|min|avg|mulsum|none))?(?:\s+(?:-1|0(?!\.)))?"
 )
 _RESULT = re.compile(rf"(?:(?:^|\s+){_NUMBER}){{3}}\s+(?:N/A|\d+(?:e[+-]\d+)?)")  # time, algbw, busbw and errors
@@ -38,7 +38,7 @@ _KINDS = {test: kind for kind, test in TESTS.items()}
 
 @dataclass
 class _Test:
-    """The output of one run of nccl-tests."""
+    """The output of one run of nccl-tests: its name, its table's header, and the matches of `_RANK` and `_ROW`."""
 
     name: str = ""
     header: str = ""
@@ -78,12 +78,13 @@ def _read_text(file: Path) -> str:
         fix = "name a file with the output of nccl-tests, or a folder of them"
         raise UserError(f"measured.collectives={file} cannot be read ({error.strerror}): {fix}") from error
     is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return re.sub(r"\x1b\[[\d;]*m", "", content.decode("utf-16" if is_wide else "utf-8", "replace"))
+    text = content.decode("utf-16" if is_wide else "utf-8", "replace")
+    return re.sub(r"\x1b\[[\d;]*m", "", text)  # removes a terminal's colour codes
 
 
 def _join_rows(text: str) -> Iterator[str]:
     """Yield the lines without NCCL's log. A row is printed in three pieces, and the log may begin after each."""
-    pieces: list[str] = []
+    pieces: list[str] = []  # the row that is being put together: its start, and then up to two results
     for line in (_LOG.sub("", raw_line) for raw_line in text.splitlines()):
         start = _ROW_START.search(line)
         results = _RESULT.findall(line, start.end() if start else 0)
@@ -131,7 +132,7 @@ def _check_test(test: _Test, file: Path) -> None:
     """Refuse a table whose times are not those of one known group of GPUs."""
     start = f"measured.collectives={file} has a table"
     last = test.rows[-1]
-    lacks_ranks = len(test.ranks) == 1 and float(last["busbw"]) not in (0.0, float(last["algbw"]))
+    lacks_ranks = len(test.ranks) == 1 and float(last["busbw"]) not in (0.0, float(last["algbw"]))  # not one GPU's rate
     if lacks_ranks or len(test.ranks) != 1 + max(test.ranks, default=0):
         raise UserError(f"{start} without all its lines 'Rank ... on HOST': keep the whole output of nccl-tests")
     if len({rank["group"] for rank in test.ranks.values()}) > 1:
@@ -139,7 +140,7 @@ def _check_test(test: _Test, file: Path) -> None:
     if "cputime" in test.header:
         raise UserError(f"{start} of CPU times: run nccl-tests without --report_cputime")
     for row in test.rows:
-        rate = int(row["size"]) / float(row["time"]) / 1e3
+        rate = int(row["size"]) / float(row["time"]) / 1e3  # in GB/s, like algbw; the time is in microseconds
         if not 0.45 * rate - 0.01 <= float(row["algbw"]) <= 1.05 * rate + 0.01:  # old all-gathers omit their own part
             fix = "keep the output of nccl-tests as it was printed"
             raise UserError(f"{start} whose time {row['time']} does not fit its size {row['size']} and algbw: {fix}")
@@ -150,12 +151,12 @@ def _find_kind(test: _Test, file: Path) -> str:
     if test.name:
         return _KINDS.get(f"{test.name}_perf", "")
     row = max(test.rows, key=lambda row: float(row["algbw"]))
-    if row["root"] not in (None, "-1"):
+    if row["root"] not in (None, "-1"):  # a collective with a root, such as a broadcast
         return ""
     is_reduced = row["operation"] not in (None, "none")
     is_checked = row["wrong"] != "N/A"
     lacks_in_place = is_checked and "N/A" in row["rest"]  # only alltoall_perf and sendrecv_perf have no such check
-    if int(row["size"]) == int(row["count"]) * _ELEMENT_BYTES.get(row["type"], 1):
+    if int(row["size"]) == int(row["count"]) * _ELEMENT_BYTES.get(row["type"], 1):  # the payload is not cut into parts
         is_sendrecv = lacks_in_place or (len(test.ranks) > 2 and row["busbw"] == row["algbw"])
         if is_sendrecv:
             return MESSAGE
@@ -164,7 +165,7 @@ def _find_kind(test: _Test, file: Path) -> str:
         return "reduce_scatter"
     if is_checked:
         return "all_to_all" if lacks_in_place else "all_gather"
-    letters = re.sub("[^a-z]", "", file.name.lower())
+    letters = re.sub("[^a-z]", "", file.name.lower())  # only the file's name is left to tell these two apart
     kinds_in_name = [kind for kind in ("all_gather", "all_to_all") if kind.replace("_", "") in letters]
     if len(kinds_in_name) != 1:
         fix = "put it into a file with all_gather or alltoall in its name"

@@ -138,7 +138,7 @@ class Plan:
     @property
     def nbytes(self) -> int:
         """The approximate memory of the plan's arrays, in bytes."""
-        return 500 + sum(500 + 3 * step.sources.nbytes for step, _ in self.rounds)
+        return 500 + sum(500 + 3 * step.sources.nbytes for step, _ in self.rounds)  # a step has three arrays
 
     def steps(self) -> Iterator[Step]:
         """Yield all steps in order, repetitions included."""
@@ -169,7 +169,6 @@ def pipelined(ring: Plan, segments: int, in_flight: int) -> Plan:
     """Return the plan of a ring whose every step is cut into segments that follow each other.
 
     Args:
-        ring: the plan.
         segments: the number of segments of a step.
         in_flight: the number of segments that a rank may have in flight at the same time.
 
@@ -203,12 +202,7 @@ def switched_all_reduce(num_ranks: int, payload_bytes: float) -> Plan:
 
 
 def pairwise_all_to_all(num_ranks: int, payload_bytes: float) -> Plan:
-    """Return the plan in which rank i sends its part for rank i + k at step k.
-
-    Args:
-        num_ranks: the size of the group.
-        payload_bytes: the size of what one rank holds.
-    """
+    """Return the plan in which rank i sends its part for rank i + k at step k. Each rank holds `payload_bytes`."""
     part = payload_bytes / num_ranks
     return _plan_shifts(num_ranks, range(1, num_ranks), part)
 

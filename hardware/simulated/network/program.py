@@ -14,7 +14,7 @@ class Program:
     """A collective's plan, flattened into arrays of transfers and routes.
 
     Args:
-        plan: the plan that it was made from.
+        plan: the plan that it was made from. Each of its *rounds* is one step, which may be repeated.
         until: the step after the last one of each round, shape (rounds,).
         sends: the transfers of all rounds, by round and source, shape (sends,), `arrays.SEND`; each one's route begins
             at its `route` in `routes`.
@@ -44,14 +44,14 @@ class Program:
 def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
     """Return the program of a plan whose ranks are on these devices."""
     tables = [_tabulate_sends(step, plan, devices, wires) for step, _ in plan.rounds]
-    empty = np.zeros(0, arrays.SEND), np.zeros(0, np.int64), np.zeros(plan.num_ranks, np.int64)
+    empty = np.zeros(0, arrays.SEND), np.zeros(0, np.int64), np.zeros(plan.num_ranks, np.int64)  # if there is no round
     sends, routes, counts = zip(*(tables or [empty]), strict=True)
     receives = [np.bincount(step.destinations, minlength=plan.num_ranks) for step, _ in plan.rounds]
     expect = [sent + received for sent, received in zip(counts, receives, strict=False)]
     begins = np.cumsum([0, *map(len, sends)])
     route_begins = np.cumsum([0, *map(len, routes)])
     for table, begin in zip(sends, route_begins, strict=False):
-        table["route"] += begin
+        table["route"] += begin  # it becomes an index into the routes of all rounds
     return Program(
         plan,
         np.cumsum([times for _, times in plan.rounds], dtype=np.int64),
@@ -63,19 +63,18 @@ def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
 
 
 def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
-    """Return the duration of a program whose ranks all run in lockstep, each on its own links.
+    """Return the duration of the program `made` if its ranks all run in lockstep, each on its own links.
 
-    A step then takes tau to leave and alpha to arrive. With d steps of N in flight at the same time, step t begins at t
-    tau if d tau >= tau + alpha; otherwise step q d + r begins at q (tau + alpha) + r tau.
+    A step then takes tau to leave and alpha to arrive. With d steps in flight at the same time, step t begins at t tau
+    if d tau >= tau + alpha; otherwise step q d + r begins at q (tau + alpha) + r tau.
 
     Args:
-        made: the program.
         capacity: the capacity of every link in bytes/s.
 
     Returns:
         None if the ranks are not in lockstep.
     """
-    paces = []
+    paces = []  # (tau, alpha) of each round
     for index in range(len(made.until)):
         pace = _time_round(made, index, capacity)
         if pace is None:
@@ -103,7 +102,7 @@ def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[flo
     num_ranks = program.plan.num_ranks
     sends = program.sends[offsets[0] : offsets[-1]]
     if len(sends) != num_ranks or (np.diff(offsets) != 1).any() or (program.expect[index] != 2).any():
-        return None
+        return None  # some rank does not send exactly once and receive exactly once
     first = sends["wire_bytes"][0]
     latency_s = sends["latency_s"][0]
     if (sends["wire_bytes"] != first).any() or (sends["latency_s"] != latency_s).any():
@@ -111,13 +110,13 @@ def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[flo
     begin = int(sends["route"][0])
     end = int(sends["route"][-1] + sends["hops"][-1])
     if (capacity[program.routes[begin:end]] <= 0).any():
-        return None
+        return None  # a link is broken
     if first == 0 or sends["hops"].max() == 0:
         return 0.0, float(latency_s)
     links = program.routes[begin:end]
     hops = sends["hops"]
     if hops.min() == 0 or np.bincount(links).max() > 1:
-        return None
+        return None  # only some transfers use links, or two share one
     rate = np.minimum(np.minimum.reduceat(capacity[links], sends["route"] - begin), sends["most"])
     if (rate != rate[0]).any():
         return None

@@ -63,15 +63,15 @@ class WithServers(Network):
         devices = self.find_devices(num_devices)
         outer = self.network.wires(int(devices.max()) + 1)
         hosts = self.hosts(num_devices)
-        link_out = np.full(num_devices, -1)
+        link_out = np.full(num_devices, -1)  # each rank's link to its own host; only servers have one
         link_out[self.servers] = len(outer.names) + np.arange(count)
         link_in = np.where(link_out < 0, -1, link_out + count)
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-            loopback = np.maximum(link_out[sources], link_in[destinations])
+            loopback = np.maximum(link_out[sources], link_in[destinations])  # -1 unless one of the ends is a server
             loopback[hosts[sources] != hosts[destinations]] = -1
             hops = outer.route(devices[sources], devices[destinations])
-            return np.column_stack([loopback, np.where(loopback[:, None] < 0, hops, -1)])
+            return np.column_stack([loopback, np.where(loopback[:, None] < 0, hops, -1)])  # the loopback, or the hops
 
         names = name_ports("server", count, ("out", "in"))
         bytes_per_s = LOOPBACK_BYTES_PER_S

@@ -43,8 +43,8 @@ _NEW_RANK = np.zeros(1, RANK)
 def run(state, until_s):  # noqa: C901 - the compiled event loop
     """Advance until ranks have ended, the next event is later than `until_s`, or an array is too small."""
     s = borrowed(state)
-    while True:
-        while True:
+    while True:  # `s.clock[0]` is the present time
+        while True:  # process the events that are due, and begin the sends that they allow
             while s.counts[HEAP] and s.transfers[s.heap[0]].key <= s.clock[0]:
                 _process_event(s, pop(s))
             if s.counts[READY] == 0:
@@ -53,17 +53,17 @@ def run(state, until_s):  # noqa: C901 - the compiled event loop
             if status != PAUSED:
                 return status
         while s.counts[CHANGE] < len(s.change_s) and s.change_s[s.counts[CHANGE]] <= s.clock[0]:
-            link = s.change_link[s.counts[CHANGE]]
+            link = s.change_link[s.counts[CHANGE]]  # a change of this link's capacity is due
             s.links[link].capacity = s.change_capacity[s.counts[CHANGE]]
             _mark_dirty(s, link)
             s.counts[CHANGE] += 1
         if s.counts[DIRTY]:
             _solve(s)
-            continue
+            continue  # with the new rates, further events may be due now
         next_s = s.transfers[s.heap[0]].key if s.counts[HEAP] else np.inf
         if s.counts[HEAP] and s.counts[CHANGE] < len(s.change_s):
             next_s = min(next_s, s.change_s[s.counts[CHANGE]])
-        s.clock[1] = next_s
+        s.clock[1] = next_s  # tells the caller when the next event is
         if s.counts[OVER]:
             return ENDED
         if next_s > until_s or next_s == np.inf:
@@ -83,7 +83,7 @@ def start(state, job, at_s):
     t = _take_transfer(s)
     transfer = s.transfers[t]
     transfer.kind = STARTS
-    transfer.source = job
+    transfer.source = job  # a start has no source, so the field holds its job
     transfer.key = at_s
     push(s, t)
 
@@ -121,7 +121,7 @@ def _process_event(s, t):
         rank = s.ranks[transfer.source]
         rank.sending -= 1
         _queue(s, transfer.source)
-    else:
+    else:  # the transfer has arrived, which counts for both of its ranks
         for slot in (transfer.source, transfer.destination):
             s.window[slot, transfer.step & (s.window.shape[1] - 1)] += 1
             _pass_arrived(s, slot)
@@ -153,6 +153,7 @@ def _pass_arrived(s, slot):
 
 @inlined
 def _move_prefix(s, slot):
+    """Advance a rank's prefix while `s.window` has counted all the arrivals that the next step expects."""
     rank = s.ranks[slot]
     job = s.jobs[rank.job]
     while rank.prefix < job.steps:
@@ -181,9 +182,9 @@ def _issue_sends(s, slot):
             return FEW_TRANSFERS
         for send in range(first, last):
             other = job.first + s.sends[send].destination
-            if s.ranks[other].prefix <= rank.step - job.depth:
+            if s.ranks[other].prefix <= rank.step - job.depth:  # the receiver has no room for this step yet
                 _wait_for(s, slot, other)
-                return PAUSED
+                return PAUSED  # here it only means that `run` can go on
         for send in range(first, last):
             _begin_transfer(s, slot, send)
         rank.step += 1
@@ -203,13 +204,14 @@ def _wait_for(s, slot, other):
     if not rank.waits:
         rank.waits = 1
         rank.next_waiter = s.ranks[other].first_waiter
-        s.ranks[other].first_waiter = slot + 1  # 0: none
+        s.ranks[other].first_waiter = slot + 1  # the list stores slot + 1, so that 0 can mean its end
     rank.queued = 0
     s.counts[READY] -= 1
 
 
 @inlined
 def _begin_transfer(s, slot, index):
+    """Begin the send `s.sends[index]` of a rank. Without hops, or without bytes on intact links, it only travels."""
     send = s.sends[index]
     t = _take_transfer(s)
     rank = s.ranks[slot]
@@ -223,7 +225,7 @@ def _begin_transfer(s, slot, index):
     transfer.hops = send.hops
     if send.hops > 0 and (send.wire_bytes > 0 or _is_broken(s, send)):
         transfer.kind = FLOWS
-        transfer.key = np.inf
+        transfer.key = np.inf  # until `_solve` gives it a rate
         transfer.left_bytes = send.wire_bytes
         transfer.rate = 0.0
         transfer.since_s = s.clock[0]
@@ -299,7 +301,7 @@ def _mark_dirty(s, link):
 @inlined
 def _solve(s):
     """Determine new rates for all transfers that share links, directly or not, with one that has begun or left."""
-    s.counts[MARK] += 1
+    s.counts[MARK] += 1  # links and transfers that have this mark were visited in this call
     for i in range(s.counts[DIRTY]):
         link = s.dirty[i]
         s.links[link].dirty = 0
@@ -352,10 +354,10 @@ def _fill_rates(s, num_links, num_members):  # noqa: C901 - a compiled inner loo
         link = s.links[s.component[i]]
         link.left, link.open = link.capacity, link.flows
     for i in range(num_members):
-        s.transfers[s.members[i]].new_rate = -1.0
+        s.transfers[s.members[i]].new_rate = -1.0  # not settled yet
     unsettled = num_members
     while unsettled:
-        least = -1
+        least = -1  # the link with the smallest fair share, which is `rate`
         rate = np.inf
         for i in range(num_links):
             link = s.links[s.component[i]]

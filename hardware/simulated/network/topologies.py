@@ -18,7 +18,7 @@ from hardware.simulated.network.graphs import find_shortest_paths, is_edge
 from harness.errors import UserError, require
 from harness.rules import Count, NonNegative, Positive, Within, optional
 
-_TWICE = "is the latency of one cable, and a route has at least two"
+_TWICE = "is the latency of one cable, and a route has at least two"  # a `Network.latency_meaning`
 Group = Annotated[int, Within(0, 65_535)]  # the number of a site or leaf; all lower ones get links too
 
 
@@ -83,12 +83,12 @@ class Torus(Network):
         return Wires(names, latency_s, bandwidth, self._route)
 
     def _route(self, sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-        size = prod(self.shape)
+        size = prod(self.shape)  # there are this many links for each dimension and direction
         position = np.array(np.unravel_index(sources, self.shape))  # (dimensions, transfers)
         target = np.array(np.unravel_index(destinations, self.shape))
         hops = [np.empty((len(sources), 0), np.int64)]
         for dimension, length in enumerate(self.shape):
-            ahead = (target[dimension] - position[dimension]) % length
+            ahead = (target[dimension] - position[dimension]) % length  # the hops in the forward direction
             forward = 2 * ahead <= length
             num_hops = np.where(forward, ahead, length - ahead)
             for hop in range(int(num_hops.max(initial=0))):
@@ -362,14 +362,14 @@ class Edges(Network):
         """
         num_hosts = ceil(num_devices / self.devices_per_host)
         directed = [(a, b, *cost) for a, b, *cost in self.edges] + [(b, a, *cost) for a, b, *cost in self.edges]
-        inside = {f"host{host}": self.inside_latency_s for host in range(num_hosts)}
+        inside = {f"host{host}": self.inside_latency_s for host in range(num_hosts)}  # latencies of links inside hosts
         if self.inside_per_device:
             ports = ("out", self.inside_latency_s), ("in", 0.0)
             inside = {f"device{i}.{port}": port_s for port, port_s in ports for i in range(num_devices)}
         names = list(inside) + [f"{a}-{b}" for a, b, _, _ in directed]
         latency_s = list(inside.values()) + [edge[2] for edge in directed]
         bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [edge[3] for edge in directed]
-        index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}
+        index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}  # each link's number, by its ends
         paths = {f"host{host}": find_shortest_paths(f"host{host}", directed) for host in range(num_hosts)}
 
         def find_links(source: int, destination: int) -> list[int]:

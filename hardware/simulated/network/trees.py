@@ -76,7 +76,7 @@ def double_tree(num_ranks: int, payload_bytes: float, num_chunks: int) -> Plan:
     of their half to their parent; then the same transfers go backwards.
     """
     size = payload_bytes / 2 / num_chunks
-    first = {node: parent for node, parent in _walk_tree(0, num_ranks, None) if parent is not None}
+    first = {node: parent for node, parent in _walk_tree(0, num_ranks, None) if parent is not None}  # the first tree
     second = {_mirror_rank(node, num_ranks): _mirror_rank(parent, num_ranks) for node, parent in first.items()}
     sends = []
     for parents in (first, second):
@@ -118,6 +118,7 @@ def _mirror_rank(rank: int, num_ranks: int) -> int:
 
 
 def _find_heights(parents: dict[int, int]) -> dict[int, int]:
+    """Return each node's distance from the deepest leaf below it."""
     heights: dict[int, int] = dict.fromkeys({*parents, *parents.values()}, 0)
     for node in parents:
         height = 0
@@ -152,7 +153,7 @@ def _count_inner_ranks(num_ranks: int) -> int:
 
 
 def _plan_exchanges(num_ranks: int, payload_bytes: float, exchanges: list[tuple[int, float]]) -> Plan:
-    """Return the plan of exchanges (distance, bytes) among the inner ranks; the other ranks join before and after."""
+    """Return the plan of exchanges (distance, bytes) among the first 2^k ranks. Others take part before and after."""
     inner = _count_inner_ranks(num_ranks)
 
     def make_steps() -> Iterator[Step]:

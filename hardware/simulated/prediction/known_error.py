@@ -32,10 +32,10 @@ class KnownError(NamedTuple):
     """The errors of predicted steps, as fractions of the measured time.
 
     Args:
-        median: the median of their sizes.
-        worst: the larger size of `low` and `high`.
-        basis: what they were measured on.
-        low, high: their 10th and 90th percentile; a prediction that is too fast has a negative error.
+        median: the median of the absolute errors.
+        worst: the larger absolute value of `low` and `high`.
+        basis: the runs on which the errors were measured.
+        low, high: the 10th and 90th percentile of the errors; a prediction that is too fast has a negative error.
     """
 
     median: float
@@ -54,7 +54,7 @@ MODEL_PARALLEL = _make_error(-0.06, 0.11, 0.04, "published steps of Megatron-Dee
 HOST_BOUND = _make_error(-0.44, 0.18, 0.27, "small models whose H200 waited for its host")
 _HOPPER = _make_error(-0.21, -0.09, 0.17, "published steps of nanotron on H100s; other frameworks may differ")
 _BEYOND_DENSE = _make_error(-0.16, 0.20, 0.13, "published steps with float8 or context parallelism on H100s and H200s")
-_GIVEN_STEP = _make_error(
+_GIVEN_STEP = _make_error(  # for users who have measured a step
     -0.05, 0.12, 0.04, "published steps of dense transformers, given another of the same framework"
 )
 _CONVOLUTIONS = _make_error(-0.16, 0.15, 0.10, "published steps of convolutional networks in one host")
@@ -142,8 +142,8 @@ def known_error(
         host_frac: the fraction of a step in which devices wait for their hosts to issue work.
         unchecked, beyond, model: the results of `find_unchecked`, `find_beyond_dense` and `classify_model`.
     """
-    gpu_names = {device.gpu.name if device.kernels and device.gpu else "" for device in devices}
-    is_split = any(axis.size > 1 and not axis.own_batches for axis in axes)
+    gpu_names = {device.gpu.name if device.kernels and device.gpu else "" for device in devices}  # "" if it is unknown
+    is_split = any(axis.size > 1 and not axis.own_batches for axis in axes)  # whether workers split one model
     is_convolutional_over_tcp = model == _CONVOLUTIONAL and cluster.uses_tcp
     error: KnownError | str  # a text names what none of the measured runs had
     if set(unchecked) == {Feature.REPLICAS, Feature.SLOW_LINKS} and is_convolutional_over_tcp:

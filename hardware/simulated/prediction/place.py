@@ -24,7 +24,7 @@ class PredictedPlace(SimulatedPlace):
     def __init__(self, machine: Machine, rank: int, device: Device, is_asynchronous: bool, has_rounds: bool) -> None:
         super().__init__(machine, rank, device)
         self.steps = Steps(device, machine.fabric.sent[rank])
-        self._on_output = device.memory.seen
+        self._on_output = device.memory.seen  # counts the memory of every operator's output
         self._is_asynchronous = is_asynchronous
         self._has_rounds = has_rounds
 

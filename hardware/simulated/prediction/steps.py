@@ -50,7 +50,7 @@ class Steps:
 
     def begin(self) -> None:
         """Begin a step, after its batch has been sampled."""
-        if len(self.begins) < 2:
+        if len(self.begins) < 2:  # the peak is measured anew from the second step on, since the first is left out
             self.device.memory.begin()
         else:
             self.device.memory.step()
@@ -131,7 +131,7 @@ class Predicted:
         if period > 1:
             fastest_s = [worker.fastest_s(window) for worker, window in zip(steps, windows, strict=True)]
             inner_s = max(fastest_s) if program.algorithm.synchronous else harmonic_mean(fastest_s)
-            exchange_s = period * (step_s - inner_s) if step_s > inner_s * (1 + 1e-9) else 0.0  # rounding
+            exchange_s = period * (step_s - inner_s) if step_s > inner_s * (1 + 1e-9) else 0.0  # less is only rounding
             times |= {"predicted/inner_step_s": inner_s, "predicted/exchange_s": exchange_s}
         return windows, times if step_s > 0 else {}
 
@@ -141,7 +141,7 @@ class Predicted:
         period = program.preflight.period or 1
         assert rounds is not None
         reports = next(iter(self.servers.values())).reports
-        ends = reports[period - 1 : len(reports) - period : period]
+        ends = reports[period - 1 : len(reports) - period : period]  # the last report of each period
         if len(ends) < 2:
             needs = f"it needs about {round(3 * period * rounds.report_samples):,} samples"
             raise Unknown(f"no round is predicted: {needs}: raise the budget, or leave it out")
@@ -173,7 +173,7 @@ class Predicted:
         return {
             "predicted/compute_frac": min(1.0, average_fraction("compute_s")),
             "predicted/exposed_comm_frac": average_fraction("exposed_s"),
-            "predicted/bubble_frac": max(0.0, average_fraction("idle_s")),  # rounding
+            "predicted/bubble_frac": max(0.0, average_fraction("idle_s")),  # rounding can make it negative
             "predicted/host_frac": round(average_fraction("issuing_s"), 12) + 0.0,  # adding 0.0 clears a negative zero
         }
 

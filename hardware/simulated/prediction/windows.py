@@ -9,7 +9,7 @@ step is left out, because in it optimizers create their state, and stages of a p
 
 If an algorithm states no `Preflight.period`, and its first steps differ in what they send or leave some workers without
 contact, longer runs search for a period that shows twice. The search cannot find a period that changes later, or a rare
-exchange of workers that also exchange more in every step. Such an algorithm must state its period.
+exchange between workers that also exchange more in every step. Such an algorithm must state its period.
 """
 
 from collections.abc import Sequence
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 GROWTH = 4  # a run whose steps show no period is repeated with this many times as many
 MOST_STEPS = 1200  # no run is repeated if a worker would take more steps than this
 MOST_WORK = 600  # nor if the simulated ranks together would do the work of more steps than this
-STATISTICS = 1e-4  # bytes per parameter, up to which a payload is taken for statistics
+STATISTICS = 1e-4  # a payload of up to this many bytes per parameter is taken for statistics, and ignored
 REPLAYED_WORK = 0.03  # the host's time for a replayed step, as a fraction of that for one that is run
 
 
@@ -95,6 +95,7 @@ def _find_common_period(sent: Sequence[Sequence[Any]], is_synchronous: bool) -> 
 
 
 def _add_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
+    """Return a group together with the symmetric groups, which were not simulated; shape (groups, ranks)."""
     if len(group) == 2:
         return symmetry.translated(group[None, :], np.arange(symmetry.size)[:, None])
     return symmetry.siblings(group)
@@ -103,8 +104,8 @@ def _add_translations(group: np.ndarray, symmetry: Symmetry) -> np.ndarray:
 def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int, program: Program) -> list[Window]:
     """Return the whole periods of each simulated worker.
 
-    A period ends when the step after it begins, since a run may end with messages of its own. Only equal steps of an
-    algorithm without servers that states no period are measured until the end.
+    A period ends when the step after it begins, since a run may end with messages of its own. A window reaches to the
+    worker's end only if all steps are equal, and the algorithm has no servers and states no period.
 
     Raises:
         Unknown: if a worker has not taken a whole period.
@@ -126,7 +127,7 @@ def windows_of(steps: Sequence["Steps"], finish_s: Sequence[float], period: int,
 
 
 def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program | None:
-    """Return the program with more steps if those of its run gave no prediction, and more can be afforded."""
+    """Return the program with more steps if its run was too short for a prediction and more are cheap; else None."""
     if "predicted/unknown" not in metrics or program.budget_samples >= program.most_samples:
         return None
     batches = program.preflight.batch_of(0, program.workers(num_ranks))[1]

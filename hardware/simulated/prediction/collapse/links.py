@@ -1,15 +1,19 @@
 """Times collectives when a few simulated ranks represent all, including the traffic of sibling groups.
 
-There are three cases, by what can be shown of a plan and its siblings on the links:
+`symmetry.py` defines translations, classes and siblings. A plan and its siblings are solved in one of two ways:
 
-- Translations that map hosts to hosts map the whole plan to itself: one transfer is solved for all symmetric ones
-  (`quotient.py`), together with whatever else is in flight.
-- They do not, as in a tree: the plans of all siblings are solved together beforehand, and nothing else may use their
+- If the translations that map hosts to hosts also map these plans to themselves, one transfer is solved for all
+  symmetric ones (`quotient.py`), together with whatever else is in flight.
+- Otherwise, as in a tree, the plans of all siblings are solved together beforehand, and nothing else may use their
   links meanwhile.
-- If the ranks of a class do not end together, the one that ends last sets the pace. That is exact if the same rank, the
-  leader, ends last every time, since then no other rank of its class ever delays it. It also holds if every exchange
-  involves all ranks, since each then waits for the last one. Otherwise the run is too slow by at most the sum of these
-  differences, which must be negligible; see `verdict`.
+
+If the ranks of a class do not end together, the one that ends last sets the pace. That is exact if the same rank, the
+*leader*, ends last every time, since then no other rank of its class ever delays it. It is also exact if every exchange
+involves all ranks, since each then waits for the last one. Otherwise the run is too slow by at most the sum of the
+*spreads* between the first and the last ends, which must be negligible. `_judge` records them, and `verdict` decides.
+
+Siblings have the same *colour* if their ranks are symmetric even when hosts must stay whole. A colour is stored as the
+bytes of a mask over the translations, which is true for those that move the simulated rank into one of these siblings.
 """
 
 from collections import defaultdict
@@ -39,13 +43,13 @@ class _Prepared:
     """A plan together with those of its sibling groups, ready to be carried out.
 
     Args:
-        ends: for each class of the group and each translation, the index of the rank whose end counts, shape (classes,
-            translations).
-        links: the links that are used, each the first of its kind.
-        colours: for each kind of sibling, the translations that lead into it, and its links.
+        ends: for each class of the group and each translation, the index under which the solver reports the end of
+            that rank, shape (classes, translations). Ranks that are solved as one have the same index.
+        links: the links that are used. Of symmetric links, only the first is listed.
+        colours: each colour of the siblings, with the links that its siblings use.
         program: the program of the ranks that represent all; None if all siblings are solved beforehand.
-        taken_s: in that case, how long each of their ranks takes.
-        carried: in that case, what each link carries: the fields of `Traffic`; shape (4, links).
+        taken_s: without a program, how long each rank of all siblings takes.
+        carried: without a program, what each link carries: the fields of `Traffic`; shape (4, links).
     """
 
     ends: np.ndarray
@@ -57,14 +61,14 @@ class _Prepared:
 
     @cached_property
     def owners(self) -> list[int]:
-        """For each rank whose end counts, the row of `ends` that has it."""
+        """For each index in `ends`, the row that has it, which is the number of its simulated rank in the group."""
         owners = np.zeros(int(self.ends.max()) + 1, np.int64)
         owners[self.ends] = np.arange(len(self.ends))[:, None]
         return owners.tolist()
 
     @cached_property
     def counts(self) -> list[int]:
-        """For each row of `ends`, the number of its different ranks."""
+        """For each row of `ends`, the number of different indices in it: the ends that its simulated rank waits for."""
         return np.bincount(np.array(self.owners)[np.unique(self.ends)], minlength=len(self.ends)).tolist()
 
 
@@ -72,8 +76,6 @@ class CollapsedLinks:
     """The links of a run in which only the first rank of each class is simulated.
 
     Args:
-        network: the links.
-        engine: the engine whose clock applies.
         symmetry: the classes of ranks, and the translations between them.
 
     Attributes:
@@ -89,14 +91,15 @@ class CollapsedLinks:
         self._symmetry = symmetry
         self._hosts = network.hosts(symmetry.num_ranks)
         self._sites = network.sites(symmetry.num_ranks)
-        self._fine = self._across_hosts = keeping(symmetry, self._hosts, self._sites)
+        self._across_hosts = keeping(symmetry, self._hosts, self._sites)  # the translations that keep hosts whole
+        self._fine = self._across_hosts  # the translations by which plans are reduced; `rotate` adds more
         self._links = Links(network, engine, symmetry.num_ranks)
         self._wires = network.wires(symmetry.num_ranks)
         self._kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
-        self._prepared: dict[tuple[Plan, bytes], _Prepared] = {}
-        self._active: dict[int, _Prepared] = {}
-        self._number = 0
-        self._carried = np.zeros((4, len(self._wires.names)))
+        self._prepared: dict[tuple[Plan, bytes], _Prepared] = {}  # a cache, by plan and devices
+        self._active: dict[int, _Prepared] = {}  # the plans in flight, by number
+        self._number = 0  # the number of the plan that began last
+        self._carried = np.zeros((4, len(self._wires.names)))  # the traffic of the plans that were solved beforehand
         self.begin_together()
 
     def rotate(self) -> None:
@@ -108,21 +111,21 @@ class CollapsedLinks:
 
     def begin_together(self) -> None:
         """Record that all ranks of each class are at the same time now, whatever happened before."""
-        self._leaders = np.ones(self._symmetry.size, bool)
-        self._has_subgroups = False
-        self._spread_s = 0.0
+        self._leaders = np.ones(self._symmetry.size, bool)  # by translation, whether its ranks have always ended last
+        self._has_subgroups = False  # whether an exchange has involved only some of the ranks
+        self._spread_s = 0.0  # the largest spread so far
         self._together_s = self._env.now
-        self._all_spreads_s = 0.0
+        self._all_spreads_s = 0.0  # the sum of all plans' spreads
+        # For each colour, this is a mask of the links that its siblings have used.
         self._colours = defaultdict[bytes, np.ndarray](partial(np.zeros, len(self._wires.names), bool))
 
     def carry(self, plan: Plan, devices: np.ndarray, ended: Ended) -> None:
         """Begin a plan, and those of its siblings, now.
 
         Args:
-            plan: the transfers.
             devices: the ranks of the group, shape (ranks,).
-            ended: called with simulated ranks, numbered in the order of the group, shape (some,), when everything has
-                arrived that they and the ranks they represent send and receive.
+            ended: is called with simulated ranks, numbered in the order of the group, shape (some,), once all transfers
+                of these ranks and of the ranks that they represent have arrived.
 
         Raises:
             UserError: if the cost of the plan cannot be derived from the ranks simulated.
@@ -134,14 +137,14 @@ class CollapsedLinks:
         self._active[self._number] = prepared
         for colour, links in prepared.colours:
             self._colours[colour][links] = True
-        if prepared.program is not None:
+        if prepared.program is not None:  # the reduced plan is solved now, with whatever else is in flight
             gathered = _Gathered(prepared, self._env, ended, self._judge, self._number)
             self._links.begin(prepared.program, gathered.over)
             return
         assert prepared.taken_s is not None and prepared.carried is not None
         self._carried += prepared.carried
         gathered = _Gathered(prepared, self._env, ended, self._judge, self._number)
-        for taken_s in np.unique(prepared.taken_s).tolist():
+        for taken_s in np.unique(prepared.taken_s).tolist():  # the ends are known, and only have to be scheduled
             indices = np.flatnonzero(prepared.taken_s == taken_s)
             event = self._env.timeout(taken_s)
             event.callbacks.append(partial(gathered.over, indices))
@@ -167,7 +170,7 @@ class CollapsedLinks:
         leaders = self._leaders.copy()
         for (colour, links), (other_colour, other_links) in combinations(self._colours.items(), 2):
             if (links & other_links).any():  # a group without the leader may begin earlier and delay it
-                leaders &= np.frombuffer(colour, bool) == np.frombuffer(other_colour, bool)
+                leaders &= np.frombuffer(colour, bool) == np.frombuffer(other_colour, bool)  # in both, or in neither
         if leaders.any():
             return ""
         return (
@@ -176,6 +179,7 @@ class CollapsedLinks:
         )
 
     def _look_up(self, plan: Plan, devices: np.ndarray) -> _Prepared:
+        """Return the prepared plan of a group, from the cache if possible."""
         key = plan, devices.tobytes()
         if key not in self._prepared:
             is_message = plan.num_ranks == 2 and len(plan.rounds) == 1 and len(plan.rounds[0][0].sources) == 1
@@ -190,8 +194,8 @@ class CollapsedLinks:
     def _check_hosts(self, siblings: np.ndarray) -> None:
         """Refuse symmetric groups that lie differently on hosts, for which a library would choose different plans."""
         for name, places in (("hosts", self._hosts[siblings]), ("sites", self._sites[siblings])):
-            if places.shape[1] <= 64:
-                first = (places[:, :, None] == places[:, None, :]).argmax(2)  # equals `_find_first_on_host`
+            if places.shape[1] <= 64:  # both branches give the same result; this one compares all pairs of ranks
+                first = (places[:, :, None] == places[:, None, :]).argmax(2)
             else:
                 first = _find_first_on_host(places)
             if (first != first[0]).any():
@@ -199,7 +203,7 @@ class CollapsedLinks:
                 raise CannotCollapse(f"collapse: {groups}, are placed differently on {name}: {HINT}")
 
     def _prepare(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> _Prepared:
-        """Reduce a plan to one transfer for all symmetric ones if that is possible, else solve all its siblings."""
+        """Reduce a plan so that one transfer stands for all symmetric ones. If that fails, solve all its siblings."""
         classes = self._symmetry.classes[devices]
         simulated = devices[classes == devices]
         everyone = self._symmetry.translated(simulated[:, None], np.arange(self._symmetry.size)[None, :])
@@ -209,13 +213,14 @@ class CollapsedLinks:
             return self._prepare_all_siblings(plan, siblings, everyone)
 
         def find_links(ranks: np.ndarray) -> np.ndarray:
+            """Return the links over which these global ranks send."""
             return _find_used_links(reduced.program, np.isin(reduced.ranks, self._fine.classes[ranks]))
 
         ends = np.searchsorted(reduced.ranks, self._fine.classes[everyone])
         return _Prepared(ends, reduced.links, self._find_colours(siblings, everyone[0], find_links), reduced.program)
 
     def _check_rotation(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> None:
-        """End the run if a plan that cannot be reduced could have been without `rotate`."""
+        """End the run if `rotate` is the reason why a plan cannot be reduced."""
         if self._fine.size > self._across_hosts.size:
             kinds = LinkKinds(self._wires, self._wires.bandwidth_bytes_per_s)
             if quotient(plan, siblings, self._across_hosts.cut_for(devices), self._wires, kinds) is not None:
@@ -223,9 +228,10 @@ class CollapsedLinks:
                 raise UserError("collapse: an exchange treats the ranks of a host differently")
 
     def _prepare_all_siblings(self, plan: Plan, siblings: np.ndarray, everyone: np.ndarray) -> _Prepared:
-        """Prepare a plan by solving those of all siblings beforehand, transfer by transfer."""
+        """Solve the plans of all siblings beforehand. `everyone` has the ranks of the group's classes, one row each."""
 
         def find_links(ranks: np.ndarray) -> np.ndarray:
+            """Return the links that are used by the siblings whose first rank is among these."""
             groups = siblings[np.isin(siblings[:, 0], ranks)]
             used = [np.zeros(0, np.int64)]
             for step, _ in plan.rounds:
@@ -235,15 +241,15 @@ class CollapsedLinks:
             return np.unique(self._kinds.first[links[links >= 0]])
 
         order = np.argsort(siblings.ravel())
-        ends = order[np.searchsorted(siblings.ravel(), everyone, sorter=order)]
+        ends = order[np.searchsorted(siblings.ravel(), everyone, sorter=order)]  # each rank's index among all siblings
         colours = self._find_colours(siblings, everyone[0], find_links)
         return _Prepared(ends, find_links(siblings.ravel()), colours, None, *self._solve_siblings(plan, siblings))
 
     def _find_colours(
         self, siblings: np.ndarray, class_ranks: np.ndarray, find_links: Callable[[np.ndarray], np.ndarray]
     ) -> list[tuple[bytes, np.ndarray]]:
-        """Return, for each kind of sibling, the translations that lead into it, and the links it uses."""
-        kinds: dict[bytes, list[int]] = {}
+        """Return each colour with its links. `class_ranks` has the ranks of one of the classes, by translation."""
+        kinds: dict[bytes, list[int]] = {}  # the rows of `siblings`, by the set of their classes under `_fine`
         for number, row in enumerate(np.sort(self._fine.classes[siblings], axis=1)):
             kinds.setdefault(np.unique(row).tobytes(), []).append(number)
         colours = []
@@ -266,6 +272,7 @@ class CollapsedLinks:
         return taken_s, links.carried()
 
     def _check_links_free(self, prepared: _Prepared) -> None:
+        """Refuse a plan that shares a link with one in flight, if either of the two was solved beforehand."""
         for other in self._active.values():
             if prepared.program is not None and other.program is not None:
                 continue
@@ -276,7 +283,7 @@ class CollapsedLinks:
                 )
 
     def _judge(self, number: int, ends_s: np.ndarray) -> None:
-        """Record which ranks set the pace in a plan that has ended."""
+        """Record the spread of a plan that has ended, and keep only those leaders that have ended last in it."""
         prepared = self._active.pop(number)
         if max(prepared.counts) == 1:  # one end stands for a whole class
             return
@@ -293,11 +300,9 @@ class _Gathered:
     """Waits for the ends of all ranks that the simulated ones represent.
 
     Args:
-        prepared: the plan.
-        env: the clock.
-        ended: called with those simulated ranks for which all the ranks they represent have ended.
-        judge: called with the number and with how long each rank took, when all have ended.
-        number: the number of the plan.
+        ended: is called with each simulated rank once all the ranks that it represents have ended.
+        judge: is called with `number` and with how long each rank took, once all ranks have ended.
+        number: identifies the plan among those in flight.
     """
 
     def __init__(
@@ -314,11 +319,11 @@ class _Gathered:
         self._number = number
         self._begin_s = env.now
         self._owners = prepared.owners
-        self._left = list(prepared.counts)
+        self._left = list(prepared.counts)  # for each simulated rank, how many ends it still waits for
         self._taken_s = np.zeros(len(self._owners))
 
     def over(self, indices: np.ndarray, _: object = None) -> None:
-        """Record that these ranks of the program end now."""
+        """Record that the ranks with these indices end now. As a callback of SimPy it also gets the event."""
         self._taken_s[indices] = self._env.now - self._begin_s
         owners = [self._owners[index] for index in indices.tolist()]
         for owner in owners:
@@ -355,7 +360,7 @@ def _put_side_by_side(plan: Plan, times: int) -> Plan:
 
 
 def _find_used_links(program: Program, sources: np.ndarray) -> np.ndarray:
-    """Return the links over which these ranks of a program send."""
+    """Return the links over which some ranks of a program send. `sources` is a mask of these ranks."""
     routes = [np.zeros(0, np.int64)]
     for offsets in program.offsets:
         for rank in np.flatnonzero(sources):
