@@ -302,7 +302,10 @@ class SimulatedPlace(MemoryPlace):
     @override
     def settle_model(self) -> None:
         device = self.timelines
-        device.synchronize(collectives=False) if isinstance(device, StreamDevice) else device.synchronize()
+        if isinstance(device, StreamDevice):
+            device.synchronize(collectives=False)
+        else:
+            device.synchronize()
 
     @override
     def report(self, observation: Observation) -> None:

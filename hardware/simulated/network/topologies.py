@@ -367,8 +367,8 @@ class Edges(Network):
             ports = ("out", self.inside_latency_s), ("in", 0.0)
             inside = {f"device{i}.{port}": port_s for port, port_s in ports for i in range(num_devices)}
         names = list(inside) + [f"{a}-{b}" for a, b, _, _ in directed]
-        latency_s = list(inside.values()) + [edge[2] for edge in directed]
-        bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [edge[3] for edge in directed]
+        latency_s = list(inside.values()) + [edge_s for _, _, edge_s, _ in directed]
+        bandwidth = [self.inside_bandwidth_bytes_per_s] * len(inside) + [rate for _, _, _, rate in directed]
         index = {(a, b): len(inside) + i for i, (a, b, _, _) in enumerate(directed)}  # each link's number, by its ends
         paths = {f"host{host}": find_shortest_paths(f"host{host}", directed) for host in range(num_hosts)}
 

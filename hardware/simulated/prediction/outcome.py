@@ -13,8 +13,8 @@ def add_prediction(simulation: PredictedSimulation, network: Network, program: P
     """Add the prediction to an execution with fake tensors, which fails if a worker lacks memory."""
     machine = simulation.machine
     num_workers = program.workers(simulation.machine.num_ranks)
-    batches = program.preflight.batch_of(0, num_workers)[1]
-    samples: float = program.algorithm.count_batch_samples(program.problem) * batches
+    _, batches_per_step = program.preflight.batch_of(0, num_workers)
+    samples: float = program.algorithm.count_batch_samples(program.problem) * batches_per_step
     if program.algorithm.synchronous and program.preflight.period is None:  # a small budget may cut the last batch
         samples = machine.counters["samples"] / max(1, machine.counters["updates"])
     workers = [place for place in simulation.places if place.rank < num_workers]

@@ -150,7 +150,8 @@ class Predicted:
         count = (len(ends) - 1) * period / rounds.reports
         span_s = last.reached.at_s - first.reached.at_s
         steps = (last.samples - first.samples) / self.samples
-        return [Window(first.reached.at_s, last.reached.at_s, round(steps))] * len(self.steps), {
+        window = Window(first.reached.at_s, last.reached.at_s, round(steps))  # it is the same for all workers
+        return [window] * len(self.steps), {
             "predicted/step_s": span_s / steps,
             "predicted/steps": round(steps),
             "predicted/period": steps / count,
@@ -195,7 +196,8 @@ class Predicted:
         memory = self.steps[self._fullest].device.memory
         capacity_bytes = self.device_of(self._fullest).memory_bytes
         kinds = getattr(memory, "kinds", {})
-        kinds = kinds and kinds | {"activations": memory.peak_bytes - sum(kinds.values())}
+        if kinds:
+            kinds = kinds | {"activations": memory.peak_bytes - sum(kinds.values())}
         metrics = {f"predicted/memory/{kind}_bytes": nbytes for kind, nbytes in kinds.items()}
         peaks_bytes = [steps.device.memory.peak_bytes for steps in self.steps.values()]
         metrics["predicted/peak_memory_bytes_max"] = max(peaks_bytes)

@@ -130,8 +130,8 @@ def longer(program: Program, metrics: dict[str, Any], num_ranks: int) -> Program
     """Return the program with more steps if its run was too short for a prediction and more are cheap; else None."""
     if "predicted/unknown" not in metrics or program.budget_samples >= program.most_samples:
         return None
-    batches = program.preflight.batch_of(0, program.workers(num_ranks))[1]
-    step_samples = program.algorithm.count_batch_samples(program.problem) * batches
+    _, batches_per_step = program.preflight.batch_of(0, program.workers(num_ranks))
+    step_samples = program.algorithm.count_batch_samples(program.problem) * batches_per_step
     steps = program.budget_samples // step_samples
     more_steps = max(GROWTH * steps, 18)  # 18 steps show a period of 8 twice
     simulated_ranks = metrics["predicted/simulated_ranks"]

@@ -371,4 +371,5 @@ def _find_used_links(program: Program, sources: np.ndarray) -> np.ndarray:
 
 def _find_first_on_host(hosts: np.ndarray) -> np.ndarray:
     """Return, for each rank of each group, the index of the first rank on its host."""
-    return np.stack([np.unique(row, return_index=True)[1][np.unique(row, return_inverse=True)[1]] for row in hosts])
+    by_group = (np.unique(row, return_index=True, return_inverse=True) for row in hosts)
+    return np.stack([first_of_host[host_of_rank] for _, first_of_host, host_of_rank in by_group])
