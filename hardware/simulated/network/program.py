@@ -103,15 +103,15 @@ def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[flo
     sends = program.sends[offsets[0] : offsets[-1]]
     if len(sends) != num_ranks or (np.diff(offsets) != 1).any() or (program.expect[index] != 2).any():
         return None  # some rank does not send exactly once and receive exactly once
-    first = sends["wire_bytes"][0]
+    wire_bytes = sends["wire_bytes"][0]
     latency_s = sends["latency_s"][0]
-    if (sends["wire_bytes"] != first).any() or (sends["latency_s"] != latency_s).any():
+    if (sends["wire_bytes"] != wire_bytes).any() or (sends["latency_s"] != latency_s).any():
         return None
     begin = int(sends["route"][0])
     end = int(sends["route"][-1] + sends["hops"][-1])
     if (capacity[program.routes[begin:end]] <= 0).any():
         return None  # a link is broken
-    if first == 0 or sends["hops"].max() == 0:
+    if wire_bytes == 0 or sends["hops"].max() == 0:
         return 0.0, float(latency_s)
     links = program.routes[begin:end]
     hops = sends["hops"]
@@ -120,7 +120,7 @@ def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[flo
     rate = np.minimum(np.minimum.reduceat(capacity[links], sends["route"] - begin), sends["most"])
     if (rate != rate[0]).any():
         return None
-    return float(first / rate[0]), float(latency_s)
+    return float(wire_bytes / rate[0]), float(latency_s)
 
 
 def _tabulate_sends(

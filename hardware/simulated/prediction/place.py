@@ -30,11 +30,11 @@ class PredictedPlace(SimulatedPlace):
 
     @override
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        before = super().count(samples, updates, alone)
+        counts_before = super().count(samples, updates, alone)
         if self._has_rounds:
             sent_bytes = sum(self._machine.fabric.sent_bytes)
-            self.steps.reports.append(Report(self.timelines.mark(), before[0] + samples, sent_bytes))
-        return before
+            self.steps.reports.append(Report(self.timelines.mark(), counts_before[0] + samples, sent_bytes))
+        return counts_before
 
     @override
     def dealt(self, num_samples: int) -> None:

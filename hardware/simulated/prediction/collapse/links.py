@@ -206,18 +206,20 @@ class CollapsedLinks:
         """Reduce a plan so that one transfer stands for all symmetric ones. If that fails, solve all its siblings."""
         classes = self._symmetry.classes[devices]
         simulated = devices[classes == devices]
-        everyone = self._symmetry.translated(simulated[:, None], np.arange(self._symmetry.size)[None, :])
+        ranks_by_class = self._symmetry.translated(simulated[:, None], np.arange(self._symmetry.size)[None, :])
         reduced = quotient(plan, siblings, self._fine.cut_for(devices), self._wires, self._kinds)
         if reduced is None:
             self._check_rotation(plan, devices, siblings)
-            return self._prepare_all_siblings(plan, siblings, everyone)
+            return self._prepare_all_siblings(plan, siblings, ranks_by_class)
 
         def find_links(ranks: np.ndarray) -> np.ndarray:
             """Return the links over which these global ranks send."""
             return _find_used_links(reduced.program, np.isin(reduced.ranks, self._fine.classes[ranks]))
 
-        ends = np.searchsorted(reduced.ranks, self._fine.classes[everyone])
-        return _Prepared(ends, reduced.links, self._find_colours(siblings, everyone[0], find_links), reduced.program)
+        ends = np.searchsorted(reduced.ranks, self._fine.classes[ranks_by_class])
+        return _Prepared(
+            ends, reduced.links, self._find_colours(siblings, ranks_by_class[0], find_links), reduced.program
+        )
 
     def _check_rotation(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> None:
         """End the run if `rotate` is the reason why a plan cannot be reduced."""
@@ -235,8 +237,8 @@ class CollapsedLinks:
             groups = siblings[np.isin(siblings[:, 0], ranks)]
             used = [np.zeros(0, np.int64)]
             for step, _ in plan.rounds:
-                ends = groups[:, step.sources].ravel(), groups[:, step.destinations].ravel()
-                used.append(self._wires.route(*ends).ravel())
+                endpoints = groups[:, step.sources].ravel(), groups[:, step.destinations].ravel()
+                used.append(self._wires.route(*endpoints).ravel())
             links = np.unique(np.concatenate(used))
             return np.unique(self._kinds.first[links[links >= 0]])
 
@@ -249,11 +251,13 @@ class CollapsedLinks:
         self, siblings: np.ndarray, class_ranks: np.ndarray, find_links: Callable[[np.ndarray], np.ndarray]
     ) -> list[tuple[bytes, np.ndarray]]:
         """Return each colour with its links. `class_ranks` has the ranks of one of the classes, by translation."""
-        kinds: dict[bytes, list[int]] = {}  # the rows of `siblings`, by the set of their classes under `_fine`
+        rows_by_classes: dict[
+            bytes, list[int]
+        ] = {}  # the rows of `siblings`, by the set of their classes under `_fine`
         for number, row in enumerate(np.sort(self._fine.classes[siblings], axis=1)):
-            kinds.setdefault(np.unique(row).tobytes(), []).append(number)
+            rows_by_classes.setdefault(np.unique(row).tobytes(), []).append(number)
         colours = []
-        for rows in kinds.values():
+        for rows in rows_by_classes.values():
             ranks = siblings[rows].ravel()
             colours.append((np.isin(class_ranks, ranks).tobytes(), find_links(ranks)))
         return colours
