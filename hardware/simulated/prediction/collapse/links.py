@@ -229,8 +229,8 @@ class CollapsedLinks:
                 self.cannot_rotate = True
                 raise UserError("collapse: an exchange treats the ranks of a host differently")
 
-    def _prepare_all_siblings(self, plan: Plan, siblings: np.ndarray, everyone: np.ndarray) -> _Prepared:
-        """Solve the plans of all siblings beforehand. `everyone` has the ranks of the group's classes, one row each."""
+    def _prepare_all_siblings(self, plan: Plan, siblings: np.ndarray, ranks_by_class: np.ndarray) -> _Prepared:
+        """Solve the plans of all siblings beforehand. `ranks_by_class` has the ranks of the group's classes, one row each."""
 
         def find_links(ranks: np.ndarray) -> np.ndarray:
             """Return the links that are used by the siblings whose first rank is among these."""
@@ -243,8 +243,10 @@ class CollapsedLinks:
             return np.unique(self._kinds.first[links[links >= 0]])
 
         order = np.argsort(siblings.ravel())
-        ends = order[np.searchsorted(siblings.ravel(), everyone, sorter=order)]  # each rank's index among all siblings
-        colours = self._find_colours(siblings, everyone[0], find_links)
+        ends = order[
+            np.searchsorted(siblings.ravel(), ranks_by_class, sorter=order)
+        ]  # each rank's index among all siblings
+        colours = self._find_colours(siblings, ranks_by_class[0], find_links)
         return _Prepared(ends, find_links(siblings.ravel()), colours, None, *self._solve_siblings(plan, siblings))
 
     def _find_colours(
@@ -363,11 +365,11 @@ def _put_side_by_side(plan: Plan, times: int) -> Plan:
     return replace(plan, num_ranks=times * plan.num_ranks, rounds=rounds, hosts=hosts)
 
 
-def _find_used_links(program: Program, sources: np.ndarray) -> np.ndarray:
-    """Return the links over which some ranks of a program send. `sources` is a mask of these ranks."""
+def _find_used_links(program: Program, is_sender: np.ndarray) -> np.ndarray:
+    """Return the links over which some ranks of a program send. `is_sender` is a mask of these ranks."""
     routes = [np.zeros(0, np.int64)]
     for offsets in program.offsets:
-        for rank in np.flatnonzero(sources):
+        for rank in np.flatnonzero(is_sender):
             for send in program.sends[offsets[rank] : offsets[rank + 1]]:
                 routes.append(program.routes[send["route"] : send["route"] + send["hops"]])
     return np.unique(np.concatenate(routes))
