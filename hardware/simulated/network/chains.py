@@ -16,8 +16,7 @@ def broadcast(hosts: np.ndarray, payload_bytes: float, root: int, slices: int, i
 
     Args:
         hosts: the host of each rank, shape (ranks,).
-        payload_bytes: the size of the tensor that is sent.
-        root: the rank that sends it.
+        payload_bytes: the size of the tensor that the rank `root` sends.
         slices: the number of slices into which each ring's part is cut.
         in_flight: the number of slices that a rank may have in flight at the same time.
 

@@ -217,9 +217,8 @@ class CollapsedLinks:
             return _find_used_links(reduced.program, np.isin(reduced.ranks, self._fine.classes[ranks]))
 
         ends = np.searchsorted(reduced.ranks, self._fine.classes[ranks_by_class])
-        return _Prepared(
-            ends, reduced.links, self._find_colours(siblings, ranks_by_class[0], find_links), reduced.program
-        )
+        colours = self._find_colours(siblings, ranks_by_class[0], find_links)
+        return _Prepared(ends, reduced.links, colours, reduced.program)
 
     def _check_rotation(self, plan: Plan, devices: np.ndarray, siblings: np.ndarray) -> None:
         """End the run if `rotate` is the reason why a plan cannot be reduced."""
@@ -230,7 +229,7 @@ class CollapsedLinks:
                 raise UserError("collapse: an exchange treats the ranks of a host differently")
 
     def _prepare_all_siblings(self, plan: Plan, siblings: np.ndarray, ranks_by_class: np.ndarray) -> _Prepared:
-        """Solve the plans of all siblings beforehand. `ranks_by_class` has the ranks of the group's classes, one row each."""
+        """Solve the plans of all siblings beforehand. `ranks_by_class` has a row for each class of the group."""
 
         def find_links(ranks: np.ndarray) -> np.ndarray:
             """Return the links that are used by the siblings whose first rank is among these."""
@@ -243,9 +242,7 @@ class CollapsedLinks:
             return np.unique(self._kinds.first[links[links >= 0]])
 
         order = np.argsort(siblings.ravel())
-        ends = order[
-            np.searchsorted(siblings.ravel(), ranks_by_class, sorter=order)
-        ]  # each rank's index among all siblings
+        ends = order[np.searchsorted(siblings.ravel(), ranks_by_class, sorter=order)]  # indices among all siblings
         colours = self._find_colours(siblings, ranks_by_class[0], find_links)
         return _Prepared(ends, find_links(siblings.ravel()), colours, None, *self._solve_siblings(plan, siblings))
 
@@ -253,9 +250,7 @@ class CollapsedLinks:
         self, siblings: np.ndarray, class_ranks: np.ndarray, find_links: Callable[[np.ndarray], np.ndarray]
     ) -> list[tuple[bytes, np.ndarray]]:
         """Return each colour with its links. `class_ranks` has the ranks of one of the classes, by translation."""
-        rows_by_classes: dict[
-            bytes, list[int]
-        ] = {}  # the rows of `siblings`, by the set of their classes under `_fine`
+        rows_by_classes: dict[bytes, list[int]] = {}  # the rows of `siblings`, by their classes under `_fine`
         for number, row in enumerate(np.sort(self._fine.classes[siblings], axis=1)):
             rows_by_classes.setdefault(np.unique(row).tobytes(), []).append(number)
         colours = []
