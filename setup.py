@@ -44,21 +44,21 @@ class Build(build_py):
     def run(self) -> None:
         """Copy the files."""
         built = Path(self.build_lib)
-        line = AT_START  # the code of `twinclock.pth`, which Python runs at its start if `needed` holds
-        needed = "'twinclock_imports' not in repr(sys.meta_path)"  # a virtual environment executes .pth files twice
+        line = AT_START  # the code of `twinclock.pth`, which Python runs at its start if `condition` holds
+        condition = "'twinclock_imports' not in repr(sys.meta_path)"  # a virtual environment executes .pth files twice
         shutil.rmtree(built, ignore_errors=True)  # it may have files of an earlier version
         if self.refers_to_clone:
             shutil.copytree("hydra_plugins", built / "hydra_plugins", ignore=shutil.ignore_patterns("__pycache__"))
             (built / "twinclock.py").write_text(EDITABLE_MODULE.format(home=str(HERE)))
             line = f"import sys; sys.path.insert(0, {str(HERE)!a}); {AT_START}; del sys.path[0]"
-            needed += f" and os.path.isdir({str(HERE / 'twinclock_imports')!a})"
+            condition += f" and os.path.isdir({str(HERE / 'twinclock_imports')!a})"
         else:
             super().run()
             for file in self._list_hidden_files():
                 (built / "twinclock_source" / file).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, built / "twinclock_source" / file)
         runpy.run_path(str(HERE / "twinclock_imports/stubs.py"))["write_stubs"](HERE, built / "twinclock-stubs")
-        (built / "twinclock.pth").write_text(f"import os, sys; {needed} and exec({line!r})\n")
+        (built / "twinclock.pth").write_text(f"import os, sys; {condition} and exec({line!r})\n")
 
     def get_source_files(self) -> list[str]:
         """Return the files of a source distribution."""

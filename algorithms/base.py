@@ -197,7 +197,7 @@ class Algorithm(Component, ABC):
         """Repeat the checks of `preflight` on a split model as it is after the run; see `after_run.py`."""
         from algorithms.parts.split_models.after_run import check_after_run  # noqa: PLC0415 - few runs need it
 
-        check_after_run(lambda later: self.preflight(later, num_workers, epochs), problem, buffers, counters)
+        check_after_run(lambda trained: self.preflight(trained, num_workers, epochs), problem, buffers, counters)
 
     @abstractmethod
     def train(self, worker: Worker, problem: Problem) -> None:

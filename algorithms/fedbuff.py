@@ -157,10 +157,10 @@ class Server(Stateful):
 
     def _assign_client(self, rank: int) -> bool:
         """Send a worker a client and the model, or tell it to stop. Return False if it has to wait."""
-        begun, pending = divmod(self._buffered + len(self._training), self._algorithm.buffer_size)
+        full_buffers, surplus = divmod(self._buffered + len(self._training), self._algorithm.buffer_size)
         handed_out = self._worker.sampler.budget - self._left
-        left = self._worker.program.count_samples_left(handed_out, self._version + begun)
-        if not (left or pending) or self._worker.state.is_due():
+        left = self._worker.program.count_samples_left(handed_out, self._version + full_buffers)
+        if not (left or surplus) or self._worker.state.is_due():
             if any(map(self._workers.may_die, self._training)):
                 return False
             self._workers.send(rank, make_message(self._model_buffers.attach(self._weights), GOODBYE))

@@ -129,9 +129,9 @@ class Federated(WithClients):
             client_control = controls.get(task.client)
             if client_control is None:
                 client_control = torch.zeros_like(control)
-            change, distance = trainer.train(common, task, drift=control - client_control)
+            change, rate_sum = trainer.train(common, task, drift=control - client_control)
             # with a learning rate of 0 a client has not moved, so its gradient cannot be estimated
-            correction = (common - trainer.weights) / distance - control if distance else torch.zeros_like(control)
+            correction = (common - trainer.weights) / rate_sum - control if rate_sum else torch.zeros_like(control)
             controls.put(task.client, client_control + correction)
             return join_bytes(change, correction)
 

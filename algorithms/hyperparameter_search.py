@@ -108,8 +108,8 @@ class HyperparameterSearch(GradientAlgorithm):
         self._check_space()
         if self.strategy == "grid":
             ranges = self._parse_ranges()
-            sides = (len(values.numbers) if values.kind == "one_of" else self.grid_points for _, values in ranges)
-            MODELS.check(math.prod(sides), "algorithm.grid_points")
+            num_values = (len(values.numbers) if values.kind == "one_of" else self.grid_points for _, values in ranges)
+            MODELS.check(math.prod(num_values), "algorithm.grid_points")
         self.jobs(max(1, round(epochs * problem.num_samples)), problem.num_samples)  # this refuses too small a budget
         strategy = f"algorithm.strategy={self.strategy}"
         unused = {name: strategy for name, strategies in USED_BY.items() if self.strategy not in strategies}
@@ -218,8 +218,8 @@ class HyperparameterSearch(GradientAlgorithm):
 
     def grid(self) -> list[dict[str, float]]:
         """Return every combination of the values in a grid."""
-        sides = {name: values.grid(self.grid_points) for name, values in self._parse_ranges()}
-        return [dict(zip(sides, combination, strict=True)) for combination in product(*sides.values())]
+        axes = {name: values.grid(self.grid_points) for name, values in self._parse_ranges()}
+        return [dict(zip(axes, combination, strict=True)) for combination in product(*axes.values())]
 
     def of(self, settings: dict[str, Any]) -> tuple[Optimizer, float, int]:
         """Return the optimizer, learning rate and batch size of a trial."""

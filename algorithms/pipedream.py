@@ -94,10 +94,10 @@ class PipeDream(SplitAlgorithm):
         local = FlatParameters(self, worker, mesh, own_stages.parameters)
         stage = StashingStage(problem, own_stages, local.gradient, worker, partial(self.autocasting, worker.device))
         steps = 0
-        dropped = list[int]()
+        dropped_sizes = list[int]()
         worker.state.track_model(local.named, stage=local)
         for _ in worker.state.intervals():  # the pipeline drains before each checkpoint
-            for forward, batch in one_f_one_b(self._expect_batches(worker, problem, stage, dropped), stage.depth):
+            for forward, batch in one_f_one_b(self._expect_batches(worker, problem, stage, dropped_sizes), stage.depth):
                 if forward:
                     stage.forward(batch, local.weights, steps)  # uses the newest weights, and stashes them
                     continue
@@ -108,7 +108,7 @@ class PipeDream(SplitAlgorithm):
                 steps += 1
                 worker.observe(local.weights, samples=len(batch.samples), part=own_stages.part)
             stage.close()
-        for samples in dropped:
+        for samples in dropped_sizes:
             worker.observe(local.weights, samples=samples, part=own_stages.part)
 
     def _build_stage(self, worker: Worker, problem: Layered) -> HeldStages:

@@ -139,9 +139,9 @@ class BlockTopK(PerTensor):
         """Return (blocks down the tensor, rows per block, blocks across the tensor, columns per block)."""
         height = len(piece) if piece.shape[1:].numel() > 1 else 1  # a single column is a vector too
         width = piece.numel() // height
-        is_long = height == 1 and not (self.dct or self.same_fraction)
+        has_long_blocks = height == 1 and not (self.dct or self.same_fraction)
         rows = _find_block_side(height, self.block_size)
-        columns = _find_block_side(width, self.block_size ** (2 if is_long else 1))
+        columns = _find_block_side(width, self.block_size ** (2 if has_long_blocks else 1))
         return height // rows, rows, width // columns, columns
 
     def _view_blocks(self, piece: torch.Tensor) -> torch.Tensor:

@@ -112,10 +112,10 @@ class QSGD(Piecewise):
     def _encode(self, piece: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         """Return a message: the norm, then the levels, shifted to be positive."""
         norm = piece.norm()
-        chance = self._draw_uniform(piece, generator)
+        noise = self._draw_uniform(piece, generator)
         exact = piece.abs() * (self._levels / norm.clamp_min(torch.finfo(piece.dtype).tiny))
         # Rounding errors could push a value past the last level.
-        level = (exact + chance).floor().clamp_max(self._levels)
+        level = (exact + noise).floor().clamp_max(self._levels)
         return join_bytes(norm.view(1), pack_bits(level * piece.sign() + self._levels, self.bits))
 
     @override
