@@ -54,7 +54,7 @@ class Build(build_py):
             condition += f" and os.path.isdir({str(HERE / 'twinclock_imports')!a})"
         else:
             super().run()
-            for file in self._list_hidden_files():
+            for file in self._list_nested_sources():
                 (built / "twinclock_source" / file).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, built / "twinclock_source" / file)
         runpy.run_path(str(HERE / "twinclock_imports/stubs.py"))["write_stubs"](HERE, built / "twinclock-stubs")
@@ -62,9 +62,9 @@ class Build(build_py):
 
     def get_source_files(self) -> list[str]:
         """Return the files of a source distribution."""
-        return [*super().get_source_files(), *self._list_hidden_files()]
+        return [*super().get_source_files(), *self._list_nested_sources()]
 
-    def _list_hidden_files(self) -> list[str]:
+    def _list_nested_sources(self) -> list[str]:
         files = chain.from_iterable(Path(folder).rglob("*") for folder in FOLDERS)
         return ["run.py", *(str(file) for file in files if file.suffix in SUFFIXES)]
 

@@ -126,14 +126,14 @@ class PipeDream(SplitAlgorithm):
             return cut.fill_stages_(plain_sgd=self.optimizer.is_plain, part=observed_part(cut.parameters, worker))
 
     def _expect_batches(
-        self, worker: Worker, problem: Layered, stage: StashingStage, dropped: list[int]
+        self, worker: Worker, problem: Layered, stage: StashingStage, dropped_sizes: list[int]
     ) -> Iterator[InFlight]:
         """Yield the batches, each after the stage has started to receive its inputs."""
         for samples in worker.batches(problem, self.batch_size):
             if self.micro_batches_of(problem, samples):
                 yield stage.expect(samples, self.learning_rate * self.schedule.at(worker))
             else:  # a final single sample, which BatchNorm refuses
-                dropped.append(len(samples))
+                dropped_sizes.append(len(samples))
 
 
 def one_f_one_b(batches: Iterable[Batch], depth: int) -> Iterator[tuple[bool, Batch]]:

@@ -88,7 +88,7 @@ class Piecewise(LossyCompressor):
 
     @override
     def _encode_as_declared(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        if _has_own_messages(self):
+        if _overrides_public_method(self):
             return super()._encode_as_declared(vector, generator)
         return self.encode(vector, generator)  # counting would cut the vector again, which a simulated clock charges
 
@@ -117,13 +117,13 @@ class Piecewise(LossyCompressor):
         self, shapes: Sequence[torch.Size], generator: torch.Generator, group: dist.ProcessGroup | None
     ) -> Sender:
         size = count_elements(shapes)
-        if self._is_whole(size, group) or _has_own_messages(self):
+        if self._is_whole(size, group) or _overrides_public_method(self):
             return self.sender(generator)
         return PieceSender(self, generator, self._list_pieces(size, shapes))
 
     @override
     def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
-        if self._is_whole(count_elements(shapes), group) or _has_own_messages(self):
+        if self._is_whole(count_elements(shapes), group) or _overrides_public_method(self):
             return super()._build_mean(shapes, worker, group)
         gathered_bytes = self.num_bytes(torch.empty(SAMPLE, device="meta")) * dist.get_world_size(group)
         size = GATHERED_BYTES * SAMPLE // gathered_bytes
@@ -174,7 +174,7 @@ class PieceSender(Sender):
     def encode(self, vector: torch.Tensor) -> torch.Tensor:
         compressor = self._compressor
         shapes = self._pieces
-        if shapes is None and (compressor._is_whole(len(vector)) or _has_own_messages(compressor)):
+        if shapes is None and (compressor._is_whole(len(vector)) or _overrides_public_method(compressor)):
             return super().encode(vector)
         corrected = vector if self.feedback is None else self.feedback.add_(vector)
         messages = []
@@ -222,7 +222,7 @@ class MeanOfPieces(CollectiveAveraging):
             piece.copy_(self._compressor._decode_mean(part, piece))
 
 
-def _has_own_messages(compressor: Piecewise) -> bool:
+def _overrides_public_method(compressor: Piecewise) -> bool:
     """Return whether a user's subclass overrides a public method, which must then get whole vectors."""
     names = "num_bytes", "encode", "decode", "sender"
     return any(getattr(type(compressor), name) is not getattr(Piecewise, name) for name in names)
