@@ -23,5 +23,5 @@ def main(config: DictConfig) -> float:
 
 
 if __name__ == "__main__":
-    Report.owns_process = True  # remove this from a copy whose own code needs a GPU
+    Report.owns_process = True  # lets runs hide GPUs that they do not need; remove it if your own code here needs one
     command_line(main)

@@ -15,7 +15,7 @@ from setuptools.command.build_py import build_py
 HERE = Path(__file__).parent.absolute()
 FOLDERS = ("algorithms", "conf", "experiments", "hardware", "harness")
 SUFFIXES = (".py", ".yaml", ".cpp", ".h")  # the C++ files are compiled where they are first needed
-AT_START = "import sys, twinclock_imports; del sys.modules['twinclock_imports']"
+AT_START = "import sys, twinclock_imports; del sys.modules['twinclock_imports']"  # the import installs a module finder
 EDITABLE_MODULE = '''"""Loads `twinclock` from the clone. Without this file, Pyright finds no source for the stubs."""
 
 import sys
@@ -39,7 +39,7 @@ spec.loader.exec_module(sys.modules[__name__])
 class Build(build_py):
     """Adds the folders `twinclock_source` and `twinclock-stubs` and the file `twinclock.pth` to a wheel."""
 
-    refers_to_clone = False
+    refers_to_clone = False  # True for `pip install -e`, whose wheel points to this folder and copies no packages
 
     def run(self) -> None:
         """Copy the files."""

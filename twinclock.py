@@ -117,7 +117,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'twinclock' has no attribute {name!r}")
     state = random.getstate()  # importing rich draws a number
     try:
-        claim(_MODULES[name].partition(".")[0])
+        claim(_MODULES[name].partition(".")[0])  # a user may have a package of the same name, such as `algorithms`
         return getattr(import_module(_MODULES[name]), _DEFINED_AS.get(name, name))
     finally:
         random.setstate(state)

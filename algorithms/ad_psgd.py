@@ -66,7 +66,7 @@ class ADPSGD(OuterAlgorithm):
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
     updates_a_copy: ClassVar[bool] = True
-    saves_replica_as: ClassVar[str] = "known"
+    saves_replica_as: ClassVar[str] = "known"  # the key of `current` in checkpoints; "weights" is that of the average
 
     mixing: Mixing
     optimizer: Optimizer
@@ -103,6 +103,8 @@ class ADPSGD(OuterAlgorithm):
 class Averager:
     """Holds one worker's weights, and averages them with its neighbours: active workers ask, passive ones answer.
 
+    Call `ask`, `wait` and `move` in each step, and `leave` at the end. A passive worker answers in the background.
+
     Args:
         weights: this worker's weights, shape (parameters,).
         mixing: a symmetric graph.
@@ -121,7 +123,7 @@ class Averager:
         if worker.rank in ranks:
             self._find_neighbours(mixing, ranks)
         self._answer = torch.empty_like(weights)
-        self._works: list[dist.Work | None] = []
+        self._works: list[dist.Work | None] = []  # this step's request and its answer; empty if there is no exchange
         if self._asking:
             worker.asynchronous.background(self._answer_requests)
 
@@ -138,7 +140,7 @@ class Averager:
             self._chances = torch.from_numpy(matrix[own_node, partners])
 
     def ask(self, known: torch.Tensor) -> None:
-        """Send the weights to a random neighbour and start receiving its weights, if this worker is active."""
+        """Send the weights `known` to a random neighbour and start receiving its weights, if this worker is active."""
         self._works = []
         are_present = list(map(self._worker.presence.is_present, self._asked))
         if any(are_present):
@@ -163,7 +165,7 @@ class Averager:
                 self._chances = self._chances[living]
 
     def move(self, known: torch.Tensor) -> None:
-        """Finish the average: add half the difference between the neighbour's weights and the weights sent to it."""
+        """Finish the average: add half the difference between the neighbour's weights and `known`, which `ask` sent."""
         if self._works:
             self.weights.add_(self._answer - known, alpha=0.5)
 
@@ -176,7 +178,7 @@ class Averager:
 
     def _answer_requests(self) -> None:
         """Answer requests until all active neighbours have finished or died."""
-        request = self.weights.new_empty(len(self.weights) + 1)
+        request = self.weights.new_empty(len(self.weights) + 1)  # the sender's weights, then 1, or 0 for a goodbye
         present = set(self._asking)
         while present:
             try:

@@ -77,14 +77,14 @@ class AsyncDiLoCo(OuterAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:  # noqa: C901 - its two local functions are counted too
         replica = self.replica(worker, problem)
         compressor = require_compressor(self.compression, "async_diloco")
-        buffers = replica.sent_buffers()
-        common = replica.gather(replica.weights.read()).clone()
+        buffers = replica.sent_buffers()  # the model's buffers, such as BatchNorm's, travel with each message
+        common = replica.gather(replica.weights.read()).clone()  # x, as the server has last sent it
         sender = compressor.sender(worker.generator)
         worker.state.track(sender=sender)
 
         def exchange_with_server(weights: torch.Tensor, samples: int, leaves: bool) -> None:
-            """Send x - w, and receive the new x into `common`. Without samples, only pull x or say goodbye."""
-            server = worker.num_workers
+            """Send x - w, and receive the new x into `common`. Without samples, only pull x, or announce leaving."""
+            server = worker.num_workers  # the server's rank follows those of the workers
             if samples:
                 payload = sender.encode(common - weights)
             else:
@@ -98,13 +98,14 @@ class AsyncDiLoCo(OuterAlgorithm):
                 answer.wait()
 
         def end_period(samples: int, leaves: bool) -> None:
+            """Let the leader exchange with the server, and set w <- x. `leaves` marks an interval's last message."""
             weights = replica.gather(replica.weights.read())
             if replica.is_leader:
                 exchange_with_server(weights, samples, leaves)
             if samples or not leaves:
                 replica.weights.write(replica.scatter(common))
 
-        for _ in worker.state.intervals():
+        for _ in worker.state.intervals():  # checkpoints lie between intervals, when no message is in flight
             steps = samples = 0
             for batch in replica.batches():
                 if worker.presence.has_returned:
@@ -122,14 +123,14 @@ class AsyncDiLoCo(OuterAlgorithm):
     def serve(self, worker: Worker, problem: Problem) -> None:
         model = problem.build_model(worker.device, worker.seed)
         leaders = self.leaders(worker.num_workers)
-        common = flat_parameters(model)
+        common = flat_parameters(model)  # x, in the model's dtype
         buffers = self.buffers_at_server(model, worker.num_workers)
-        total = upcast_for_sum(common)  # float32 at least, since each replica's update is small
+        total = upcast_for_sum(common)  # x in float32 at least, since each replica's update is small
         momentum = torch.zeros_like(total)
         mean = torch.zeros_like(total)
         size = self.buffer_size or len(leaders)
         compressor = require_compressor(self.compression, "async_diloco")
-        done = {"updates": 0}
+        done = {"updates": 0}  # a dict, so that a checkpoint can restore the count in place
         pulled = dict.fromkeys(leaders, 0)  # the number of updates in the x that each replica has
         num_bytes = HEADER_BYTES + compressor.num_bytes(common) + buffers.nbytes
         replicas = Correspondence(worker, common.new_empty(num_bytes, dtype=torch.uint8))
@@ -147,7 +148,7 @@ class AsyncDiLoCo(OuterAlgorithm):
 
         for _ in worker.state.intervals():
             for _ in leaders:
-                replicas.expect()
+                replicas.expect()  # posts one receive, which any replica may fill
             while replicas.expected:
                 source, message = replicas.receive()
                 samples, leaves = replicas.read(message[:HEADER_BYTES].view(torch.int64))

@@ -114,7 +114,7 @@ class Algorithm(Component, ABC):
     max_workers: ClassVar[int | None] = None  # the most workers to start, if further ones would idle
     tracks_state: ClassVar[bool] = False  # whether all state is registered with `worker.state.track`; not inherited
     reshards: ClassVar[bool] = False
-    """Whether a resume may change the layout.
+    """Whether a resumed run may divide the model and the batch among its workers in another way.
 
     By default it follows from `synchronous`, `tracks_state`, `uses_standard_step` and `observes_optimizer`.
     """
@@ -144,14 +144,15 @@ class Algorithm(Component, ABC):
     batch_size: Count
 
     def __init_subclass__(cls, **options: Any) -> None:
+        """Reset or derive the class attributes that a subclass must not simply inherit, unless it sets them itself."""
         super().__init_subclass__(**options)
         declared = vars(cls)
         cls.tracks_state = declared.get("tracks_state", False)  # a subclass may have more state
         cls.supports_sparse_gradients = declared.get("supports_sparse_gradients", False)
         nearest = next(base for base in cls.__mro__ if vars(base).keys() & {"train", "uses_standard_step"})
-        if "uses_standard_step" not in vars(nearest):
+        if "uses_standard_step" not in vars(nearest):  # `train` was overridden after this attribute was last set
             cls.uses_standard_step = False
-        # If only the optimizer changes one model in lockstep, its weights and that state fit any layout.
+        # If only the optimizer changes one model in lockstep, the weights and the optimizer's state fit any layout.
         has_plain_steps = getattr(cls, "synchronous", False) and cls.uses_standard_step and cls.observes_optimizer
         cls.reshards = declared.get("reshards", bool(has_plain_steps and cls.tracks_state and not cls.decentralised))
         if cls.compared_with != "sgd":
@@ -216,7 +217,7 @@ class Algorithm(Component, ABC):
         return Preflight()
 
     def count_batch_samples(self, problem: Problem) -> int:
-        """Return the samples in a worker's batch. Where `batch_size` may be 0, that stands for all of its samples."""
+        """Return the number of samples in a worker's batch. A `batch_size` of 0, if allowed, stands for all samples."""
         return self.batch_size or problem.num_samples
 
     def count_stale_updates(self, num_workers: int) -> int:

@@ -45,8 +45,8 @@ class DualCoordinateDescent(SharedModelAlgorithm):
     is_sgd: ClassVar[bool] = False
     starts_from_zeros: ClassVar[bool] = True
     instead_on_gpus: ClassVar[str] = "svrg"
-    why_full: ClassVar[str] = "errors of rounding would never be corrected"
-    why_summed: ClassVar[str] = "dual variables are not averaged"
+    why_full: ClassVar[str] = "errors of rounding would never be corrected"  # why `precision` must be "full"
+    why_summed: ClassVar[str] = "dual variables are not averaged"  # why `merge` must not be "average"
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
 
@@ -60,7 +60,7 @@ class DualCoordinateDescent(SharedModelAlgorithm):
         worker.state.track(replica=replica)
         if worker.rank == 0:
             worker.state.track(dual=dual)
-        run_kernel(kernel, worker, replica, partial(self.step, worker))
+        run_kernel(kernel, worker, replica, partial(self.step, worker))  # `step` returns the current learning rate
 
     @override
     def warm_up(self, problem: Problem) -> None:
@@ -104,10 +104,10 @@ class CoordinateDescent(SharedModelAlgorithm):
         weights = worker.memory.shared("weights", start)
         margins = worker.memory.shared("margins", torch.zeros_like(linear.labels))
         kernel = PrimalKernel(linear, weights)
-        access = self.access(worker, kernel)
+        access = self.access(worker, kernel)  # how the kernel locks and writes shared values
         if worker.rank == 0:
             worker.state.track(weights=weights, margins=margins)
-        if can_compile_loop(kernel, worker, Alone(worker, weights), self.step):
+        if can_compile_loop(kernel, worker, Alone(worker, weights), self.step):  # the loop below, in native code
             with worker.kernels.timing_only_kernels():
                 for _ in worker.state.intervals():
                     worker.kernels.run_all(kernel, margins, self._draw_features(worker, problem), access, weights)
@@ -117,6 +117,7 @@ class CoordinateDescent(SharedModelAlgorithm):
             worker.observe(weights, chunk.samples, chunk.updates)
 
     def _draw_features(self, worker: Worker, problem: Problem) -> Iterator[Chunk]:
+        """Yield, for each chunk of samples that this worker draws, the features that those samples stand for."""
         num_features = linear_kernel(problem).num_coordinates
         for samples in worker.batches(problem, worker.kernels.chunk_size):
             assert isinstance(samples, torch.Tensor)  # workers share memory, so no rows are sent
@@ -150,15 +151,15 @@ def features_of(samples: torch.Tensor, num_samples: int, num_features: int) -> t
     tensor([4, 5, 6, 0, 1, 2, 3], dtype=torch.int32)
     """
     numbers = samples.numpy().astype(np.int64)
-    starts = numbers * num_features // num_samples
+    starts = numbers * num_features // num_samples  # the first feature of each sample
     counts = (numbers + 1) * num_features // num_samples - starts
-    offsets = counts.cumsum() - counts
+    offsets = counts.cumsum() - counts  # where each sample's features begin in the result
     features = np.repeat(starts - offsets, counts) + np.arange(counts.sum())
     return torch.from_numpy(features.astype(np.int32))
 
 
 def _check_settings(algorithm: SharedModelAlgorithm, problem: Problem, svm: str = "problem=svm") -> None:
-    """Refuse problems and settings that neither dual nor primal coordinate descent supports."""
+    """Refuse what neither dual nor primal coordinate descent supports. The message suggests `svm` for an SVM."""
     if not isinstance(problem.kernel, SparseLinearKernel):
         raise UserError(
             "coordinate descent needs a linear model on rows: use problem=logistic_regression, problem=least_squares "

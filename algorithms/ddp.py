@@ -103,7 +103,7 @@ class DDP(DataParallel, Float8Settings):
         average = passes_through(parallel, gradient, self, worker, problem, first_forward)
         worker.state.track(**hook_state)
         start = worker.program.attempt.start
-        if start is not None and start.updates > 1:
+        if start is not None and start.updates > 1:  # the run resumes from a checkpoint after its second step
             _agree_on_buckets_again(parallel, worker)
         return average
 
@@ -118,7 +118,7 @@ class DDPReplica(DataParallelReplica):
 
     @override
     def backward(self, batch: Samples) -> None:
-        self._model.marked = self._run_passes(batch) or ()
+        self._model.marked = self._run_passes(batch) or ()  # the parameters that this worker's batch did not use
         if self._model.sparse is not None:  # the rows of sparse tables are in no bucket
             self._model.sparse.average_rows_()
 

@@ -45,7 +45,7 @@ from twinclock import (
     announce,
 )
 
-ABSENT = 2  # in place of `leaves`: the worker is absent, so its old model must not pull the centre
+ABSENT = 2  # a third value of a message's flag `leaves`: the worker is absent, and its old model must not pull c
 
 
 @dataclass(frozen=True)
@@ -93,16 +93,17 @@ class ElasticAveraging(OuterAlgorithm):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem)
-        centre = worker.num_workers
+        centre = worker.num_workers  # the rank of the server
         weights = replica.weights
         buffers = replica.sent_buffers()
         done = {"steps": 0}
         compressor = self.compression.require_contraction("elastic_averaging")
-        sent = make_estimate(compressor, replica.gather(weights.read()))
-        pull = torch.zeros_like(sent.vector)
+        sent = make_estimate(compressor, replica.gather(weights.read()))  # u_i, the server's estimate of x_i
+        pull = torch.zeros_like(sent.vector)  # alpha (x - c), the server's answer
         worker.state.track(known=sent, done=done)
 
         def send_weights(samples: int, leaves: int) -> None:
+            """Send x_i and the samples since the last message. The server answers with the pull, unless `leaves`."""
             whole = replica.gather(weights.read())
             if replica.is_leader:
                 payload = sent.encode(whole, worker.generator)
@@ -123,7 +124,7 @@ class ElasticAveraging(OuterAlgorithm):
                     if answer is not None:
                         answer.wait()
                     weights.write(weights.read().sub_(replica.scatter(pull)))  # x_i <- x_i - alpha (x - c)
-                    sent.pulled(pull)
+                    sent.pulled(pull)  # u_i moves too
                     replica.step()
                     samples = 0
                 done["steps"] += 1
@@ -138,11 +139,11 @@ class ElasticAveraging(OuterAlgorithm):
         buffers = self.buffers_at_server(model, worker.num_workers)
         compressor = self.compression.require_contraction("elastic_averaging")
         alpha = self.elasticity / len(leaders)
-        received = {rank: make_estimate(compressor, centre) for rank in leaders}
+        received = {rank: make_estimate(compressor, centre) for rank in leaders}  # u_i of each worker
         header_bytes = 2 * find_sum_dtype(centre.dtype).itemsize
         message_bytes = header_bytes + compressor.num_bytes(centre) + buffers.nbytes
         workers = Correspondence(worker, centre.new_empty(message_bytes, dtype=torch.uint8))
-        total = upcast_for_sum(centre)  # float32 at least, since each worker's update is small
+        total = upcast_for_sum(centre)  # c in float32 at least, since each worker's update is small
         estimates = {f"known{rank}": estimate for rank, estimate in received.items()}
         worker.state.track(center=total, buffers=buffers, **estimates)
         for _ in worker.state.intervals():
@@ -152,8 +153,8 @@ class ElasticAveraging(OuterAlgorithm):
             while workers.expected:
                 source, message = workers.receive()
                 strength = alpha
-                if worker.program.timetable is not None:  # otherwise a GPU is not synchronized before the update
-                    header = message[:header_bytes].view(find_sum_dtype(centre.dtype))
+                if worker.program.timetable is not None:  # workers can be absent; an early read makes a GPU wait
+                    header = message[:header_bytes].view(find_sum_dtype(centre.dtype))  # (samples, leaves)
                     strength = 0.0 if workers.read(header)[1] == ABSENT else alpha
                 message = buffers.blend(message, strength)
                 buffers.commit()

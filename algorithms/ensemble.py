@@ -104,9 +104,9 @@ class Member(Stateful):
         self.model = problem.build_model(worker.device, ensemble.seeds(worker.seed)[member])
         first = worker.sampler.budget * member // ensemble.members
         end = worker.sampler.budget * (member + 1) // ensemble.members
-        self._samples = end - first
-        self._done = 0
-        self._random = RandomStream(worker.seed, _ORDER, member)
+        self._samples = end - first  # this member's part of the run's budget
+        self._done = 0  # the number of samples that it has trained on
+        self._random = RandomStream(worker.seed, _ORDER, member)  # for random layers, such as dropout
 
     def bind_weights(self, weights: torch.Tensor) -> None:
         """Make the model's parameters views of `weights`, which already holds their initial values."""

@@ -110,10 +110,10 @@ class Server(Stateful):
         self._worker = worker
         self._weights = weights
         self._clients = clients
-        self._mean = torch.zeros_like(weights)
-        self._buffer = upcast_for_sum(self._mean)
-        self._buffered = 0
-        self._model_buffers = SentBuffers(nn.Module() if module is None else module)
+        self._mean = torch.zeros_like(weights)  # buffer / K, which the optimizer takes as its gradient
+        self._buffer = upcast_for_sum(self._mean)  # the weighted sum of the changes since the last step
+        self._buffered = 0  # the number of changes in that sum
+        self._model_buffers = SentBuffers(nn.Module() if module is None else module)  # torch's, such as BatchNorm's
         layout = None if module is None else layout_of(module)
         self._flat_optimizer = FlatOptimizer(
             algorithm.server, weights, self._mean, algorithm.server_learning_rate, layout
@@ -133,7 +133,7 @@ class Server(Stateful):
 
     @override
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        super().load_state_dict(state)
+        super().load_state_dict(state)  # the resumed run may have another budget, which the next line accounts for
         self._left += self._worker.sampler.budget - state.get("budget", self._worker.sampler.budget)
 
     def run(self) -> None:
@@ -157,11 +157,12 @@ class Server(Stateful):
 
     def _assign_client(self, rank: int) -> bool:
         """Send a worker a client and the model, or tell it to stop. Return False if it has to wait."""
+        # Count the clients in training as if their changes had arrived. A `surplus` is a buffer that must be filled up.
         full_buffers, surplus = divmod(self._buffered + len(self._training), self._algorithm.buffer_size)
         handed_out = self._worker.sampler.budget - self._left
         left = self._worker.program.count_samples_left(handed_out, self._version + full_buffers)
         if not (left or surplus) or self._worker.state.is_due():
-            if any(map(self._workers.may_die, self._training)):
+            if any(map(self._workers.may_die, self._training)):  # this worker may have to replace a dead one
                 return False
             self._workers.send(rank, make_message(self._model_buffers.attach(self._weights), GOODBYE))
             return True
@@ -190,7 +191,7 @@ class Server(Stateful):
         """Add a received change to the buffer, and take a step if the buffer is full."""
         staleness = self._version - version
         self._worker.measure("async/staleness", staleness)
-        payload = self._model_buffers.blend(payload, 1 / (self._buffered + 1))
+        payload = self._model_buffers.blend(payload, 1 / (self._buffered + 1))  # takes them off, into a running mean
         change = self._algorithm.compressor.decode(payload, self._weights)
         self._buffer.add_(change, alpha=(1 + staleness) ** -self._algorithm.staleness_exponent)
         self._buffered += 1

@@ -125,8 +125,8 @@ class Federated(WithClients):
             if not self.control_variates:
                 change, _ = trainer.train(sent, task)
                 return change
-            common, control = sent.chunk(2)
-            client_control = controls.get(task.client)
+            common, control = sent.chunk(2)  # x and c
+            client_control = controls.get(task.client)  # c_k; None until the client has taken part
             if client_control is None:
                 client_control = torch.zeros_like(control)
             change, rate_sum = trainer.train(common, task, drift=control - client_control)
@@ -136,7 +136,7 @@ class Federated(WithClients):
             return join_bytes(change, correction)
 
         worker.state.track(controls=controls)
-        trainer.serve_tasks(trainer.weights.repeat(1 + self.control_variates), train_client)
+        trainer.serve_tasks(trainer.weights.repeat(1 + self.control_variates), train_client)  # room for x, and for c
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -174,9 +174,9 @@ class Server(Stateful):
         self._buffers = SentBuffers(module)
         self.model = weights.new_zeros(1 + algorithm.control_variates, len(weights))
         self.model[0] = weights
-        self._means = torch.zeros_like(self.model)  # row 0 has the updates, row 1 the corrections
-        self._sums = upcast_for_sum(self._means)
-        self._control = upcast_for_sum(self.model[1:])
+        self._means = torch.zeros_like(self.model)  # row 0 has the mean of x - y_k, row 1 that of the corrections d_k
+        self._sums = upcast_for_sum(self._means)  # accumulates `_means` in float32 at least
+        self._control = upcast_for_sum(self.model[1:])  # c; without SCAFFOLD, each slice `[1:]` is empty
         self._flat_optimizer = FlatOptimizer(
             algorithm.server, self.model[0], self._means[0], algorithm.server_learning_rate, layout
         )
@@ -250,8 +250,8 @@ class Server(Stateful):
         """Send the tasks to workers, wait for all answers, and return them in the order of tasks."""
         costs = [task.samples * self._algorithm.devices.slowdown(task.client, self._worker.seed) for task in tasks]
         num_workers = min(self._worker.num_workers, self._algorithm.sampled)
-        # Workers take turns at the longest task, so that no rank's speed or link matters more than another's.
-        ranks = assign_tasks(costs, num_workers, first_rank=tasks[0].number)
+        # The longest task goes to another worker in each round, so that no rank's speed or link matters more.
+        ranks = assign_tasks(costs, num_workers, first_rank=tasks[0].number)  # by the index of each task
         if not self._worker.memory.shares_values:  # on such hardware a client's state cannot follow it
             ranks = {index: task.client % self._worker.num_workers for index, task in enumerate(tasks)}
         received = collect_answers(

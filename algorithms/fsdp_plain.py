@@ -68,16 +68,17 @@ class PlainFSDP(SplitAlgorithm):
     def _compute_gradient(self, model: "ShardedModel[Layer]", batch: Samples, weighted: Weighted) -> None:
         """Set the gradient of this worker's shards to its sum over all workers."""
         model.root.gather(with_gradient=True)
-        outputs: list[torch.Tensor] = []
+        outputs: list[torch.Tensor] = []  # `_run_forward` fills it, since `weighted` hands back only the loss
         with self.autocasting(model.gradient.device):
             loss = weighted(partial(_run_forward, model, batch, outputs))
-        loss.backward()
+        loss.backward()  # stops at the detached outputs; the loop below continues through the layers
         gradient = outputs[0].grad if outputs else None
         for layer in reversed(model.layers):
             gradient = layer.backward(gradient)
         model.root.reduce()
 
     def _compute_loss(self, model: "ShardedModel[Layer]", batch: Samples) -> torch.Tensor:
+        """Run only the forward pass. `accumulating` needs that if it has no other way to count a batch's labels."""
         model.root.gather()
         with self.autocasting(model.gradient.device):
             return _run_forward(model, batch, [])

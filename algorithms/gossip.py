@@ -125,7 +125,7 @@ class StochasticGradientPush(OuterAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         replica = self.replica(worker, problem, steps=False)
         ratio = replica.weights.read()  # z_i
-        pushed = torch.cat([ratio, ratio.new_ones(1)])
+        pushed = torch.cat([ratio, ratio.new_ones(1)])  # (x_i, p_i) in one vector, of which the next two are views
         total = pushed[:-1]  # x_i
         weight = pushed[-1]  # p_i
         optimizer = replica.optimizer_of(total)
@@ -146,7 +146,7 @@ class StochasticGradientPush(OuterAlgorithm):
             replica.observe(batch)
 
     def _prepare_averages(self, pushed: torch.Tensor, neighbours: Neighbours, worker: Worker) -> Callable[[], Any]:
-        """Return a function that begins the next average of (x_i, p_i)."""
+        """Return a function that begins the next average of `pushed`, (x_i, p_i). Call `finish()` on its result."""
         if self.compression.is_exact:
             worker.state.track(rows=neighbours)
             return partial(neighbours.begin_average, pushed)

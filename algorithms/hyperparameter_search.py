@@ -109,7 +109,7 @@ class HyperparameterSearch(GradientAlgorithm):
         if self.strategy == "grid":
             ranges = self._parse_ranges()
             num_values = (len(values.numbers) if values.kind == "one_of" else self.grid_points for _, values in ranges)
-            MODELS.check(math.prod(num_values), "algorithm.grid_points")
+            MODELS.check(math.prod(num_values), "algorithm.grid_points")  # refuses a grid with too many trials
         self.jobs(max(1, round(epochs * problem.num_samples)), problem.num_samples)  # this refuses too small a budget
         strategy = f"algorithm.strategy={self.strategy}"
         unused = {name: strategy for name, strategies in USED_BY.items() if self.strategy not in strategies}
@@ -143,7 +143,7 @@ class HyperparameterSearch(GradientAlgorithm):
             else:
                 try:
                     for number in values.extremes(drawn=self.strategy != "grid"):
-                        self.of({name: number})
+                        self.of({name: number})  # building the optimizer validates the value
                 except UserError as error:
                     refused = f"{field}={text} has a value that the optimizer refuses ({error})"
                     raise UserError(f"{refused}: set {field}=null, or another range", field) from error
@@ -156,8 +156,8 @@ class HyperparameterSearch(GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         trainer = Trainer(self, worker, problem)
         server = worker.num_workers
-        result = torch.tensor([0.0, 0.0], dtype=torch.float64)
-        job = torch.zeros(3, dtype=torch.int64)
+        result = torch.tensor([0.0, 0.0], dtype=torch.float64)  # the validation loss, and the number of steps
+        job = torch.zeros(3, dtype=torch.int64)  # a trial's number, and the samples at which the job begins and ends
         for _ in worker.state.intervals():
             dist.send(result, server)  # this asks for the first job
             while True:
@@ -192,7 +192,7 @@ class HyperparameterSearch(GradientAlgorithm):
         return [f"smaller learning rates in algorithm.space.learning_rate='{searched}'"]
 
     def jobs(self, budget: int, num_samples: int) -> Jobs:
-        """Return the jobs of a search.
+        """Return the plan that hands out jobs. A rung is a stage of it, after which only the best trials continue.
 
         Raises:
             UserError: if a trial of the first rung would get no samples.
@@ -222,7 +222,7 @@ class HyperparameterSearch(GradientAlgorithm):
         return [dict(zip(axes, combination, strict=True)) for combination in product(*axes.values())]
 
     def of(self, settings: dict[str, Any]) -> tuple[Optimizer, float, int]:
-        """Return the optimizer, learning rate and batch size of a trial."""
+        """Return the optimizer, learning rate and batch size of a trial that has these searched settings."""
         optimizer_settings = {name: settings[name] for name in settings if name not in OWN}
         learning_rate = settings.get("learning_rate", self.learning_rate)
         batch_size = settings.get("batch_size", self.batch_size)

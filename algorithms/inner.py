@@ -92,10 +92,10 @@ class Group(Inner, SplitSettings):
 
 
 def _require_settings(*names: str) -> Callable[[_Class], _Class]:
-    """Return a decorator that makes inherited optional settings required, and so a part of every run's `pair_id`."""
+    """Return a decorator that makes inherited optional settings required, so that every run's `pair_id` hashes them."""
 
     def remove_defaults(cls: _Class) -> _Class:
-        cls.__annotations__ = {name: hints_of(cls)[name] for name in names}
+        cls.__annotations__ = {name: hints_of(cls)[name] for name in names}  # `dataclass` then declares them anew
         return cls
 
     return remove_defaults

@@ -116,7 +116,7 @@ class LocalSGD(OuterAlgorithm):
         pseudogradient = torch.zeros_like(common)
         outer = FlatOptimizer(self.outer, common, pseudogradient, self.outer_learning_rate, weights.layout)
         averaging = replica.averaging(self.compression, self.combining)
-        done = {"rounds": 0, "local_steps": 0}
+        done = {"rounds": 0, "local_steps": 0}  # a dict, so that a checkpoint can restore the counts in place
         worker.state.track(common=common, outer=outer, averaging=averaging, done=done)
         for batch in replica.batches():
             replica.train(batch)
@@ -127,17 +127,17 @@ class LocalSGD(OuterAlgorithm):
                     done["rounds"] += 1
                 if group is None or done["rounds"] % self.group_rounds == 0:
                     torch.sub(common, weights.read(), out=pseudogradient)
-                    averaging.average_(pseudogradient)  # an all-reduce, unless it compresses or has a rule
+                    averaging.average_(pseudogradient)  # an all-reduce, unless `compression` or `combining` is set
                     outer.step()
                     weights.write(common)
-                else:
+                else:  # only the replica's group averages
                     total = weights.read()
                     dist.all_reduce(total, group=group)
                     weights.write(total.div_(group.size()))
             replica.observe(batch, common if self.evaluate == "outer" else None)
 
     def _join_group(self, replica: Replica) -> dist.ProcessGroup | None:
-        """Return the process group of this shard's holders in the replica's group; None if `group_size` is 1."""
+        """Return the process group of the workers with this shard in this group of replicas; None without groups."""
         if self.group_size == 1:
             return None
         first = replica.index - replica.index % self.group_size
@@ -167,7 +167,7 @@ class LocalSGD(OuterAlgorithm):
         if self.all_reduce_epochs:
             return 1
         rounds = self._count_first_rounds(num_replicas)
-        return rounds * self.period + self.growth * rounds * (rounds - 1) // 2
+        return rounds * self.period + self.growth * rounds * (rounds - 1) // 2  # the sum of H over these rounds
 
     def _list_warnings(self, problem: Problem, num_workers: int, epochs: float) -> list[str]:
         """Return warnings about the first epochs, uneven groups, and a budget that ends before the first average."""

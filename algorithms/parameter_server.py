@@ -107,12 +107,12 @@ class ParameterServer(ServerAlgorithm):
             for batch in replica.batches():
                 if worker.presence.has_returned:
                     replica.weights.write(replica.scatter(servers.pull_weights()))
-                servers.backward(batch)  # replica.backward, during which complete buckets leave
-                gradient, unused = replica.gradient()
+                servers.backward(batch)  # calls replica.backward, and pushes each of `push_buckets` once it is complete
+                gradient, unused = replica.gradient()  # `unused` names the parameters that got no gradient
                 if not self.by_rounds:
                     self.clip_(gradient)
                 servers.send_gradient(gradient, unused)  # push
-                if self.pull_every > 1:
+                if self.pull_every > 1:  # between pulls, the worker steps along its own gradients
                     replica.step()
                 replica.zero_grad()
                 weights = servers.receive_weights()  # pull, if one is due
@@ -138,7 +138,7 @@ class ParameterServer(ServerAlgorithm):
         is_unbounded = self.consistency == "asynchronous"
         most_lead = self.staleness - (pull_every - 1)  # an answer lets a worker push `pull_every` times
         for sender in server.receive_pushes():
-            if sender is not None:  # otherwise a worker has left, for which others may have waited
+            if sender is not None:  # None means that a worker has left, so those that waited for it may be answered
                 divisor = max(1, server.staleness(sender)) if self.staleness_aware else 1
                 server.apply_push(self.learning_rate / divisor)
             server.answer([rank for rank in server.waiting if is_unbounded or server.lead(rank) <= most_lead])
@@ -157,7 +157,7 @@ class ParameterServer(ServerAlgorithm):
                 else:
                     server.collect_push()
             if server.num_collected >= min(enough, len(server.present)):
-                # Once workers have left, fewer pushes make a step. Each keeps its weight, or their noise would grow.
+                # After workers have left, a round has fewer pushes. Each push keeps its weight, or noise would grow.
                 weight = server.num_collected / enough if has_backups else 1
                 server.apply_mean(self.learning_rate * weight)
                 server.answer(server.waiting)
@@ -182,7 +182,7 @@ class ParameterServer(ServerAlgorithm):
         return Preflight(notes=notes, unused=dict.fromkeys(unused, because), period=self.pull_every)
 
     def _check_exchanges(self) -> None:
-        """Refuse rare pulls and early pushes where the consistency rules them out."""
+        """Refuse `pull_every` > 1 and `push_buckets` > 1 where other settings rule them out."""
         self.require_single_workers("pull_every")
         if self.by_rounds:
             rule = f"must be 1 with algorithm.consistency={self.consistency}, whose rounds take only fresh gradients"
@@ -195,7 +195,7 @@ class ParameterServer(ServerAlgorithm):
             require(self.pull_every <= self.staleness + 1, "algorithm.pull_every", rule, self.pull_every)
 
     def _check_combining(self, num_workers: int) -> list[str]:
-        """Refuse a rule where there are no rounds to combine, and return its warnings."""
+        """Refuse any `combining` but the mean if servers do not work in rounds, and return the rule's warnings."""
         rule = "must be synchronous or backup_workers unless algorithm/combining=mean, as a rule needs several pushes"
         require(self.by_rounds or self.combining.is_mean, "algorithm.consistency", rule, self.consistency)
         pushes = self._count_round_pushes(num_workers)

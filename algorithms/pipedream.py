@@ -94,7 +94,7 @@ class PipeDream(SplitAlgorithm):
         local = FlatParameters(self, worker, mesh, own_stages.parameters)
         stage = StashingStage(problem, own_stages, local.gradient, worker, partial(self.autocasting, worker.device))
         steps = 0
-        dropped_sizes = list[int]()
+        dropped_sizes = list[int]()  # of batches too small to train on, which still count towards the budget
         worker.state.track_model(local.named, stage=local)
         for _ in worker.state.intervals():  # the pipeline drains before each checkpoint
             for forward, batch in one_f_one_b(self._expect_batches(worker, problem, stage, dropped_sizes), stage.depth):
@@ -104,7 +104,7 @@ class PipeDream(SplitAlgorithm):
                 stage.backward(batch)  # uses the weights that were stashed for this batch
                 local.step(batch.learning_rate)  # updates the newest weights
                 stage.await_next()
-                worker.measure("async/staleness", steps - batch.version)
+                worker.measure("async/staleness", steps - batch.version)  # the steps since the batch's forward pass
                 steps += 1
                 worker.observe(local.weights, samples=len(batch.samples), part=own_stages.part)
             stage.close()
@@ -128,7 +128,7 @@ class PipeDream(SplitAlgorithm):
     def _expect_batches(
         self, worker: Worker, problem: Layered, stage: StashingStage, dropped_sizes: list[int]
     ) -> Iterator[InFlight]:
-        """Yield the batches, each after the stage has started to receive its inputs."""
+        """Yield each batch once the stage has begun to receive its inputs. Add skipped ones to `dropped_sizes`."""
         for samples in worker.batches(problem, self.batch_size):
             if self.micro_batches_of(problem, samples):
                 yield stage.expect(samples, self.learning_rate * self.schedule.at(worker))

@@ -40,14 +40,14 @@ class Buffers:
     """
 
     def __init__(self, worker: Worker, size_bytes: int) -> None:
-        length = size_bytes // 4
+        length = size_bytes // 4  # float32 has 4 bytes
         self.others = range(1, worker.num_workers)
         part_length = (length + worker.num_workers - 1) // worker.num_workers
         self.message = torch.zeros(length, device=worker.device)
-        self.part = torch.zeros(part_length, device=worker.device)
-        self.whole = torch.zeros(part_length * worker.num_workers, device=worker.device)
-        self.all = torch.zeros(length * worker.num_workers, device=worker.device)
-        self.questions = torch.zeros(worker.num_workers, device=worker.device)
+        self.part = torch.zeros(part_length, device=worker.device)  # the output of reduce_scatter
+        self.whole = torch.zeros(part_length * worker.num_workers, device=worker.device)  # its input
+        self.all = torch.zeros(length * worker.num_workers, device=worker.device)  # room for every worker's message
+        self.questions = torch.zeros(worker.num_workers, device=worker.device)  # each worker's request in `pull`
 
     def of(self, rank: int) -> torch.Tensor:
         """Return the buffer for the message of worker `rank`."""
@@ -58,7 +58,7 @@ class Buffers:
         return self.questions[rank : rank + 1]
 
 
-Primitive = Callable[[int, Buffers, bool], Works]  # (rank, messages, whether the call blocks)
+Primitive = Callable[[int, Buffers, bool], Works]  # (rank, buffers, whether the call blocks)
 
 
 def push(rank: int, buffers: Buffers, blocks: bool) -> Works:

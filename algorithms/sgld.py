@@ -45,8 +45,8 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
 
     is_sgd: ClassVar[bool] = False
     takes: ClassVar[Takes] = "rows"
-    why_full: ClassVar[str] = "rounding would add noise of its own"
-    why_summed: ClassVar[str] = "an average has less noise than the samples of a posterior"
+    why_full: ClassVar[str] = "rounding would add noise of its own"  # why `precision` must be "full"
+    why_summed: ClassVar[str] = "an average has less noise than the samples of a posterior"  # why `merge` must sum
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
 
@@ -64,7 +64,8 @@ class SGLD(SharedModelAlgorithm, GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         if self.releases_gil(problem):  # the same loop in native code, which touches only the nonzeros of each sample
             return self.train_by_kernel(worker, problem)
-        problem.build_model(worker.device, worker.seed)  # checkpoints have the buffers of a worker's second model
+        # This model is not used. Checkpoints save buffers by the order of building, and expect SGLD's in the second.
+        problem.build_model(worker.device, worker.seed)
         replica = SharedReplica(self, worker, problem)
         gradient, _ = replica.gradient()  # every backward pass fills this vector
         for batch in replica.batches():

@@ -100,7 +100,7 @@ class StreamingDiLoCo(OuterAlgorithm):
                 replica.train(batch)
                 done["steps"] += 1
                 for number, fragment in enumerate(fragments, start=1):
-                    since_due = done["steps"] - number * self.period // len(fragments)
+                    since_due = done["steps"] - number * self.period // len(fragments)  # a multiple of H when it is due
                     if (since_due + self.delay) % self.period == 0:
                         fragment.begin_average()
                     if since_due % self.period == 0 and fragment.has_begun:
@@ -141,15 +141,15 @@ class _Fragment(Stateful):
 
     def __init__(self, algorithm: StreamingDiLoCo, replica: Replica, weights: Weights, worker: Worker) -> None:
         self.weights = weights
-        self.common = weights.read()
-        self.has_begun = False
+        self.common = weights.read()  # x
+        self.has_begun = False  # whether any average has begun; until then the fragment skips its outer step
         self._alpha = algorithm.mixing
         self._pseudogradient = torch.zeros_like(self.common)
         self._outer = FlatOptimizer(
             algorithm.outer, self.common, self._pseudogradient, algorithm.outer_learning_rate, weights.layout
         )
         self._averaging = algorithm.compression.averaging_of(weights.shapes, worker, replica.group)
-        self._finish: Callable[[], None] | None = None
+        self._finish: Callable[[], None] | None = None  # waits for the average in flight, if there is one
 
     def begin_average(self) -> None:
         torch.sub(self.common, self.weights.read(), out=self._pseudogradient)

@@ -113,13 +113,13 @@ class _ByTorch(Gradients):
         super().__init__(worker, problem, replica, start)
         self.weights = replica.vector(worker)
         self._svrg = svrg
-        self.model = FlatReplica(svrg, worker, problem, weights=self.weights.local)
+        self.model = FlatReplica(svrg, worker, problem, weights=self.weights.local)  # computes gradients at w
         self._statistics = SharedStatistics(worker, self.model.flat_model.module)
-        self.snapshot = FlatReplica(svrg, worker, problem)
+        self.snapshot = FlatReplica(svrg, worker, problem)  # computes gradients at w~
         self._gradient, _ = self.model.gradient()
         self._snapshot_gradient, _ = self.snapshot.gradient()
         self._snapshot_weights = self.snapshot.weights.read()
-        self._local_mean = self.mean.local
+        self._local_mean = self.mean.local  # mu on this worker's device, as an attribute that `stateful` can name
         self.stateful = ("common", "_snapshot_weights", "_local_mean")
 
     @override
@@ -134,7 +134,7 @@ class _ByTorch(Gradients):
     @override
     def gather(self, samples: torch.Tensor) -> None:
         self.snapshot.backward(samples.to(self.worker.device))
-        self.own.add_(self._snapshot_gradient, alpha=len(samples) / self.problem.num_samples)
+        self.own.add_(self._snapshot_gradient, alpha=len(samples) / self.problem.num_samples)  # our terms of mu
         self._snapshot_gradient.zero_()
 
     @override
@@ -142,11 +142,11 @@ class _ByTorch(Gradients):
         with self.replica.locked(self.worker):
             self.weights.pull()
             with forked_generators() if self.problem.traits.is_random else nullcontext(), self._statistics.tracking():
-                self.model.backward(samples)
+                self.model.backward(samples)  # the generators are restored, so the snapshot draws the same numbers
             self.snapshot.backward(samples)
             self._gradient.sub_(self._snapshot_gradient).add_(self.mean.local)  # grad f_i(w) - grad f_i(w~) + mu
             self._svrg.clip_(self._gradient)
             self.weights.add_(self._gradient, -step)
         self._gradient.zero_()
         self._snapshot_gradient.zero_()
-        return 1
+        return 1  # the number of updates

@@ -44,7 +44,7 @@ class Zero1(ShardedOptimizerState):
         if not problem.is_fake and num_workers > 1 and not notes:
             effect = "zero1 keeps only the change of the worker that owns it"
             fix = "if the change depends on the batch, use torch.nn.utils.parametrize"
-            names = problem.traits.constrained[:1]
+            names = problem.traits.constrained[:1]  # the first parameter that the forward pass writes to, if any
             notes = [f"the forward pass changes the parameter {name}, and {effect}: {fix}" for name in names]
         if not problem.is_fake or num_workers == 1 or notes:
             return Preflight(notes=notes)

@@ -25,7 +25,7 @@ def find_common_savings(algorithm: "Algorithm", problem: Problem, num_workers: i
     size = algorithm.batch_size
     if size > least:
         smaller_size = max(least, min(use.samples(size), size - 1))
-        saved_bytes = (1 - smaller_size / size) * use.passing_bytes
+        saved_bytes = (1 - smaller_size / size) * use.passing_bytes  # transient memory, such as activations
         savings.append(Saving(f"algorithm.batch_size={smaller_size}", saved_bytes, saved_bytes))
     if "bfloat16" in problem.dtypes and problem.dtype != "bfloat16":
         activations_too = algorithm.known_settings.param_dtype in (None, problem.dtype)
@@ -46,9 +46,10 @@ def find_common_savings(algorithm: "Algorithm", problem: Problem, num_workers: i
 
 
 def suggest_larger_replicas(num_workers: int, shards: int, use: MemoryUse, option: str = "") -> list[Saving]:
-    """Return a size of replicas above `shards` for FSDP as the inner step, which leaves at least two replicas.
+    """Suggest more workers per replica, with FSDP as the inner step, such that at least two replicas remain.
 
     Args:
+        shards: the number of workers over which a replica is sharded now.
         option: the override that chooses that inner step, unless it is chosen already.
     """
     sizes = [size for size in range(shards + 1, num_workers // 2 + 1) if num_workers % size == 0]

@@ -1,4 +1,4 @@
-"""Calls a rule on a rank that has all updates, and gives it the random numbers that every other rank gives it."""
+"""Applies a rule of `algorithm/combining` on a rank that has all updates, with the same random numbers on all ranks."""
 
 from collections.abc import Sequence
 
@@ -18,8 +18,8 @@ class Combiner(Stateful):
     """Applies a rule once in each step or round.
 
     Args:
-        keeps_marks: whether the result is -0.0 exactly where all updates are, as a sum is. Data parallel workers agree
-            in this way on the parameters that none of them has used (`step/unused.py`).
+        keeps_marks: whether the result is -0.0 exactly where all updates are -0.0, as a sum is. Data parallel workers
+            mark unused gradients with -0.0, and so agree on the parameters that none has used (`step/unused.py`).
     """
 
     stateful = ("_num_calls",)
@@ -40,7 +40,7 @@ class Combiner(Stateful):
         Raises:
             UserError: if the rule returns anything else, or draws random numbers although it is elementwise.
         """
-        if updates.is_complex():
+        if updates.is_complex():  # the rule gets the real and the imaginary part as two columns
             parts = self.combine(torch.view_as_real(updates).flatten(1), sizes)
             return torch.complex(parts[0::2], parts[1::2])
         updates = upcast_for_sum(updates)
@@ -55,11 +55,12 @@ class Combiner(Stateful):
         return combined.masked_fill_(is_marked, -0.0)
 
     def _call_rule(self, updates: torch.Tensor, weights: torch.Tensor) -> torch.Tensor:
+        """Call the rule with a random stream that all ranks share, unless it draws nothing. Check its result."""
         name = f"algorithm/combining: {type(self._rule).__name__}"
         shape = updates.shape[1:]
-        if not self._worker.sees_values or (self._rule.is_elementwise and self._num_calls):  # nothing is drawn
+        if not self._worker.sees_values or (self._rule.is_elementwise and self._num_calls):  # fake, or checked below
             combined = self._rule.combine(updates, weights)
-        elif self._rule.is_elementwise:
+        elif self._rule.is_elementwise:  # its first call checks that it draws no random numbers
             before = GeneratorStates.now()
             combined = self._rule.combine(updates, weights)
             if before.have_advanced():

@@ -64,7 +64,7 @@ def check_gathering(algorithm: object, num_replicas: int) -> list[str]:
 
 
 def _may_read_rule(cls: type) -> bool:
-    """Return False if a class has its own `train`, and none of its methods names the rule or calls its parent's."""
+    """Return False only if a class has its own `train`, and no method names the rule, `super` or `train`."""
     if "train" not in vars(cls):
         return True
     names: set[str] = set()

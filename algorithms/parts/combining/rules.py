@@ -45,7 +45,7 @@ class Combining(Component, ABC):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         nearest = next(base for base in cls.__mro__ if vars(base).keys() & {"combine", "is_elementwise"})
-        if "is_elementwise" not in vars(nearest):
+        if "is_elementwise" not in vars(nearest):  # `combine` was overridden after this attribute was last set
             cls.is_elementwise = False
 
     @abstractmethod

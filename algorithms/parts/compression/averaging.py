@@ -68,14 +68,14 @@ class CollectiveAveraging(Averaging, Stateful):
     @override
     def begin(self, vector: torch.Tensor) -> Callable[[], None]:
         if not vector.numel() or type(self).average_ is not CollectiveAveraging.average_:
-            return super().begin(vector)
+            return super().begin(vector)  # this blocks, and calls a subclass's own `average_`
         steps = self._run(vector, async_op=True)
-        work = next(steps)
+        work = next(steps)  # runs `_run` until it has started its first collective
 
         def finish() -> None:
             if work is not None:
                 work.wait()
-            next(steps, None)
+            next(steps, None)  # runs the rest of `_run`
 
         return finish
 

@@ -10,8 +10,8 @@
     power_sgd  low-rank factors of the mean of all x                           power_sgd.py
 
 To average vectors over workers, an algorithm asks for an `Averaging`, which every compression has. To send a vector
-to one rank it needs a message, which a `Compressor` makes. For many messages it needs a `Sender`, which feeds errors
-back, or `Known`, for a vector that changes.
+to one rank it needs a message, which a `Compressor` makes. For a series of vectors it needs a `Sender`, which feeds
+errors back. One vector that changes is sent as differences, by `Known` (`differences.py`).
 """
 
 from abc import ABC, abstractmethod
@@ -52,7 +52,7 @@ class Compression(Component, ABC):
         Raises:
             UserError: if a group is given, and the subclass overrides only `averaging`, which takes no group.
         """
-        if type(self).averaging is Compression.averaging:
+        if type(self).averaging is Compression.averaging:  # no subclass overrides `averaging`
             return self._build_mean(shapes, worker, group)
         rule = "must override averaging_of(shapes, worker, group), not averaging, to average over some of the workers"
         require(group is None or group is dist.group.WORLD, "algorithm/compression", rule, type(self).__name__)
@@ -147,7 +147,7 @@ class Compressor(Compression):
         """Return the vector in a message, shaped like `like`. It may be a view of the message."""
 
     def _encode_as_declared(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Return the result of `encode`. Every message that is sent is made here.
+        """Call `encode`, and check its result against `num_bytes`. Every message that is sent is made here.
 
         Raises:
             UserError: unless the message consists of `num_bytes` bytes.

@@ -49,7 +49,7 @@ def register_hook(parallel: DistributedDataParallel, compression: Compression, s
     if not isinstance(compression, PowerSGD):
         return {}
     state = powerSGD_hook.PowerSGDState(
-        None,
+        None,  # the process group: all workers
         compression.matrix_rank,
         WHOLE_STEPS,
         min_compression_rate=1,
@@ -70,7 +70,7 @@ class _PowerSGDState:
         self._hook = hook
 
     def state_dict(self) -> dict[str, Any]:
-        kind, key, *rest = self._hook.rng.get_state()
+        kind, key, *rest = self._hook.rng.get_state()  # NumPy's state, in which `key` is an array
         return {"rng": (kind, key.tolist(), *rest)} | {name: getattr(self._hook, name) for name in self._NAMES}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:

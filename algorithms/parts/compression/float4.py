@@ -30,7 +30,7 @@ from harness.core.worker import Worker
 from harness.errors import require
 from harness.rules import Count
 
-_POWERS = 7
+_POWERS = 7  # the number of nonzero magnitudes that three bits hold
 _BIAS = 127  # the bias of a block's exponent, as in float32; 255 decodes to infinity, so divergence stays visible
 
 
@@ -110,7 +110,7 @@ class MeanOfSlices(CollectiveAveraging):
         super().__init__(group)
         self._compressor = compressor
         self._num_workers = dist.get_world_size(group)
-        self._slice = torch.Size([math.ceil(size / self._num_workers)])
+        self._slice = torch.Size([math.ceil(size / self._num_workers)])  # the shape of the part that a worker averages
         self._sender = PieceSender(compressor, worker.generator, [self._slice] * self._num_workers)
         self._mean_sender = PieceSender(compressor, worker.generator, [self._slice])
 

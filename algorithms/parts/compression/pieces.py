@@ -45,7 +45,7 @@ class Piecewise(LossyCompressor):
         """Decode a piece from its message, in the shape of `template`."""
 
     def _add_(self, total: torch.Tensor, message: torch.Tensor, template: torch.Tensor, alpha: int = 1) -> None:
-        """Add `alpha` times the decoded message to `total`, whose dtype may be wider than `like.dtype`."""
+        """Add `alpha` times the decoded message to `total`, whose dtype may be wider than that of `template`."""
         total.add_(self._decode(message, template), alpha=alpha)
 
     def _decode_mean(self, messages: torch.Tensor, template: torch.Tensor) -> torch.Tensor:
@@ -90,7 +90,7 @@ class Piecewise(LossyCompressor):
     def _encode_as_declared(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
         if _overrides_public_method(self):
             return super()._encode_as_declared(vector, generator)
-        return self.encode(vector, generator)  # counting would cut the vector again, which a simulated clock charges
+        return self.encode(vector, generator)  # no size check: it would cut the vector again, and cost simulated time
 
     @override
     def decode(self, message: torch.Tensor, like: torch.Tensor) -> torch.Tensor:
@@ -126,7 +126,7 @@ class Piecewise(LossyCompressor):
         if self._is_whole(count_elements(shapes), group) or _overrides_public_method(self):
             return super()._build_mean(shapes, worker, group)
         gathered_bytes = self.num_bytes(torch.empty(SAMPLE, device="meta")) * dist.get_world_size(group)
-        size = GATHERED_BYTES * SAMPLE // gathered_bytes
+        size = GATHERED_BYTES * SAMPLE // gathered_bytes  # the elements whose gathered messages fill a bucket
         pieces = self._list_pieces(count_elements(shapes), shapes)
         return InBuckets(pieces, size, lambda bucket: MeanOfPieces(self, bucket, worker.generator, group))
 
@@ -181,7 +181,7 @@ class PieceSender(Sender):
         for piece in _view_pieces(corrected, compressor._list_pieces(len(vector)) if shapes is None else shapes):
             messages.append(compressor._of_pieces._encode(piece, self._generator))
             if self.feedback is not None:
-                compressor._of_pieces._add_(piece, messages[-1], piece, alpha=-1)
+                compressor._of_pieces._add_(piece, messages[-1], piece, alpha=-1)  # the residual keeps what is not sent
         return _join_messages(messages, vector)
 
     @override

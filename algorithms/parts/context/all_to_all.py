@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from algorithms.parts.context.attention import Call
 
-_HEADS = 1
+_HEADS = 1  # dimensions of (batch, heads, positions, head size)
 _POSITIONS = 2
 
 
@@ -28,13 +28,14 @@ def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
     size = group.size()
     query, key, value = (_Exchange.apply(_repeat_heads(tensor, size), group, _HEADS, _POSITIONS) for tensor in call[:3])
     mask = call.attn_mask
-    if mask is not None and mask.shape[_HEADS] > 1:
+    if mask is not None and mask.shape[_HEADS] > 1:  # each head has its own mask
         mask = mask.chunk(size, _HEADS)[group.rank()]
     output = call._replace(query=query, key=key, value=value, attn_mask=mask, enable_gqa=True).run()
     return _Exchange.apply(output, group, _POSITIONS, _HEADS)
 
 
 def _repeat_heads(tensor: Tensor, size: int) -> Tensor:
+    """Repeat each head as often as it takes for `size` ranks to divide the heads equally."""
     repeats = lcm(tensor.shape[_HEADS], size) // tensor.shape[_HEADS]
     return tensor.repeat_interleave(repeats, _HEADS) if repeats > 1 else tensor
 
@@ -56,7 +57,7 @@ class _Exchange(torch.autograd.Function):
     @staticmethod
     @override
     def forward(ctx: Any, tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:
-        ctx.back = group, joined, cut
+        ctx.back = group, joined, cut  # the backward pass is the same exchange with the two dimensions swapped
         # Autograd forbids in-place writes to a view that is created here.
         return _exchange(tensor, group, cut, joined).detach()
 

@@ -36,11 +36,11 @@ def cut_arguments(arguments: Arguments, chunks: Chunks, length: int) -> Argument
 
     def cut(tensor: Tensor) -> Tensor:
         is_mask = tensor.dtype == torch.bool or (tensor.dim() == 4 and tensor.shape[2:] in ((1, length), (length,) * 2))
-        is_table = tensor.dim() == 2 and (tensor.is_floating_point() or tensor.is_complex())
+        is_table = tensor.dim() == 2 and (tensor.is_floating_point() or tensor.is_complex())  # such as rotary angles
         dims = [dim for dim, size in enumerate(tensor.shape) if size == length]
         if is_mask or not dims:
             return tensor
-        return chunks.cut(tensor, 1 if 1 in dims and not is_table else dims[0])
+        return chunks.cut(tensor, 1 if 1 in dims and not is_table else dims[0])  # a table has no batch dimension
 
     def cut_keyword(name: str, value: Any) -> Any:
         return value if "mask" in name else tree_map_only(Tensor, cut, value)

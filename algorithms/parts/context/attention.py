@@ -32,7 +32,7 @@ class Call(NamedTuple):
         """Return the call with the dtypes in which autocast would compute it, and a mask of four dimensions."""
         device = self.query.device.type
         mask = self.attn_mask
-        tensors = [*self[:3], None if mask is None else mask[(None,) * (4 - mask.dim())]]
+        tensors = [*self[:3], None if mask is None else mask[(None,) * (4 - mask.dim())]]  # query, key, value, mask
         if torch.is_autocast_enabled(device) and self.query.dtype != torch.float64:
             dtype = torch.get_autocast_dtype(device)
             for index, tensor in enumerate(tensors):
@@ -58,7 +58,7 @@ class _Replaced(TorchFunctionMode):
     def __torch_function__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if func is functional.scaled_dot_product_attention:
             return self._attend(Call(*args, **(kwargs or {})))
-        # this function calls `scaled_dot_product_attention`, which the mode would not see
+        # This function calls `scaled_dot_product_attention`. Torch leaves a mode inside its handler, so enter it again.
         if func is functional.multi_head_attention_forward:
             with self:
                 return redispatch_function(func, types, args, kwargs or {})

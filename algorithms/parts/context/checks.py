@@ -48,9 +48,9 @@ def check_context(
 ) -> list[str]:
     """Refuse a model or a length that the workers along the context axis cannot split, and return warnings."""
     field = f"{names.prefix}.mesh.context"
-    chunks = Chunks(shape.context, shape.context - 1, is_ring)
+    chunks = Chunks(shape.context, shape.context - 1, is_ring)  # those of the last rank, which the dry run tests
     if is_ring:
-        require("ring attention")
+        require("ring attention")  # checks that this torch has the private functions that it uses
     try:
         plan = context_plan(problem)
         if not is_built_in(problem):
@@ -76,7 +76,7 @@ def _read_sizes(problem: Any) -> Sizes:
     config = getattr(shapes_of(problem), "config", None)
     text = config.get_text_config() if config is not None and hasattr(config, "get_text_config") else None
     heads = [problem.heads] if getattr(problem, "heads", None) else list_layer_values(text, "num_attention_heads")
-    return Sizes(problem.tokens_per_sample or 0, frozenset(heads or [0]))
+    return Sizes(problem.tokens_per_sample or 0, frozenset(heads or [0]))  # 0 is unknown, and passes every check
 
 
 def _check_sizes(sizes: Sizes, shape: MeshSizes, chunks: Chunks, names: SettingNames) -> None:
@@ -112,7 +112,7 @@ def _check_trace(problem: Problem, field: str) -> None:
     if any(term.is_injected for term in problem.loss_terms.terms.values()):
         faults["the model"] = "adds the gradient of an auxiliary loss"
     model = shapes_of(problem)
-    owner = blocks[0].rpartition(".")[0]
+    owner = blocks[0].rpartition(".")[0]  # the module whose `forward` calls the blocks; "" for the model itself
     if isinstance(model.get_submodule(owner), nn.ModuleList):
         owner = owner.rpartition(".")[0]
     # in torch's own modules, the only values that Python reads are those of masks

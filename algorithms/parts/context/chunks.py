@@ -79,4 +79,4 @@ class _Join(torch.autograd.Function):
     @staticmethod
     @override
     def backward(ctx: Any, gradient: Tensor) -> tuple[Tensor, None, None]:
-        return ctx.chunks.cut(gradient) * ctx.chunks.size, None, None
+        return ctx.chunks.cut(gradient) * ctx.chunks.size, None, None  # ranks later average gradients, but need the sum

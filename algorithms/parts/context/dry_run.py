@@ -53,7 +53,7 @@ def find_sizes(problem: Problem, chunks: Chunks) -> Sizes | None:
                 # zero-initialised weights would hide what their layer does after training begins
                 if parameter.is_floating_point() and not parameter.any():
                     parameter.data = 0.1 * torch.randn_like(parameter)
-        if problem.loss(model, first_samples(problem)).isnan():
+        if problem.loss(model, first_samples(problem)).isnan():  # a NaN stand-in of `_DryRun` has reached the loss
             refuse_context(f"the outputs of blocks before {names[-1]} to be used by the next block alone")
         return Sizes(dry_run.length, frozenset(dry_run.heads))
     return None
@@ -65,14 +65,15 @@ class _DryRun:
     def __init__(self, names: Sequence[str], chunks: Chunks) -> None:
         self._names = names
         self._chunks = chunks
-        self._name = ""
-        self._recorded = deque[tuple[Call, Tensor]]()
+        self._name = ""  # of the running block, for messages
+        self._recorded = deque[tuple[Call, Tensor]]()  # attention calls and outputs, from `_record` for `_replay`
         # the NaN stand-in that a block has returned to the model, and the block's true output
         self._passed: tuple[Tensor, Tensor] | None = None
         self.length = 0
         self.heads = set[int]()
 
     def block(self, name: str, module: nn.Module, forward: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Replace a block's `forward`: run it on the whole sequence, then on this rank's positions, and compare."""
         hidden = self._resolve_input(name, args[0] if args else None)
         self._name = name
         self.length = hidden.shape[1]
@@ -122,6 +123,7 @@ class _DryRun:
                 vars(child)[POSITIONS] = function
 
     def _record(self, call: Call) -> Tensor:
+        """Compute attention for the unsplit pass, without dropout, and keep the call and its output for `_replay`."""
         if not all(tensor.dim() == 4 and tensor.shape[2] == self.length for tensor in call[:3]):
             shape = f"(batch, heads, {self.length} positions, head size)"
             refuse_context(f"self-attention of the shape {shape}, and {self._name} has keys of {tuple(call.key.shape)}")
@@ -138,7 +140,7 @@ class _DryRun:
         if (mask is None) != (expected is None) or (mask is not None and not torch.equal(mask, expected)):  # type: ignore[arg-type]
             fix = "use is_causal=True, or pass the mask to the block"
             refuse_context(f"the mask of the whole sequence, and {self._name} makes its own", fix)
-        for local, full in zip(call[:3], whole[:3], strict=True):
+        for local, full in zip(call[:3], whole[:3], strict=True):  # query, key and value
             self._compare(local, self._chunks.cut(full, 2), "encodes or mixes positions before attention")
         return self._chunks.cut(output.transpose(1, 2)).transpose(1, 2)
 
