@@ -144,7 +144,8 @@ class Server(Stateful):
             if self._training:
                 dead = self._workers.wait_for_death()
                 if dead is not None:
-                    self._left += self._training.pop(dead)[0].samples  # another client is trained in its place
+                    lost_task, _ = self._training.pop(dead)
+                    self._left += lost_task.samples  # another client is trained in its place
                     continue
                 source, change = self._workers.receive()
                 task, version = self._training.pop(source)

@@ -48,9 +48,8 @@ class PlainFSDP(SplitAlgorithm):
         check_splittable(problem)
         notes = notes_of_gathering(self.optimizer, num_workers)
         if reason := why_no_chain(problem):
-            notes.append(
-                f"the model is gathered all at once, because {reason}; algorithm=fsdp gathers it block by block"
-            )
+            fix = "algorithm=fsdp gathers it block by block"
+            notes.append(f"the model is gathered all at once, because {reason}; {fix}")
         return Preflight([Axis(num_workers, alike=True)], notes=notes)
 
     @override

@@ -82,9 +82,8 @@ class StreamingDiLoCo(OuterAlgorithm):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        rule = (
-            f"must be less than algorithm.period={self.period}, so that an average arrives before the next one begins"
-        )
+        reason = "so that an average arrives before the next one begins"
+        rule = f"must be less than algorithm.period={self.period}, {reason}"
         require(self.delay < self.period, "algorithm.delay", rule, self.delay)
 
     @override

@@ -49,12 +49,9 @@ class Zero1(ShardedOptimizerState):
         if not problem.is_fake or num_workers == 1 or notes:
             return Preflight(notes=notes)
         slow = "this takes minutes for tens of ranks, and hours for hundreds"
-        return Preflight(
-            notes=[
-                f"zero1 is simulated rank by rank, {num_workers} of them, as torch assigns whole tensors: {slow}; "
-                "algorithm=zero1_plain, with equal shards, needs only one simulated rank"
-            ]
-        )
+        cause = f"zero1 is simulated rank by rank, {num_workers} of them, as torch assigns whole tensors"
+        alternative = "algorithm=zero1_plain, with equal shards, needs only one simulated rank"
+        return Preflight(notes=[f"{cause}: {slow}; {alternative}"])
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -118,7 +118,8 @@ class WorkerMesh:
         labels = tuple(axes[0] for axes in dimensions)
         with _disable_current_modes():  # a mesh reads the values of its ranks, which fake tensors lack
             mesh = torch.tensor(ranks, dtype=torch.int).view([group.size() for group in groups])
-            return DeviceMesh.from_group(groups if groups[1:] else groups[0], device.type, mesh, mesh_dim_names=labels)
+            group_or_groups = groups if len(groups) > 1 else groups[0]
+            return DeviceMesh.from_group(group_or_groups, device.type, mesh, mesh_dim_names=labels)
 
 
 def mesh_of(group: dist.ProcessGroup, device: torch.device) -> DeviceMesh:

@@ -55,5 +55,6 @@ def suggest_larger_replicas(num_workers: int, shards: int, use: MemoryUse, optio
     sizes = [size for size in range(shards + 1, num_workers // 2 + 1) if num_workers % size == 0]
     if not sizes:
         return []
-    size = next((size for size in sizes if size >= use.sharers(shards) > 0), sizes[-1])
+    needed = use.sharers(shards)  # the number of shards at which the model fits; 0 if there is nothing to shard
+    size = next((size for size in sizes if size >= needed > 0), sizes[-1])
     return [use.kept_less(f"{option} algorithm.inner.num_workers={size}".lstrip(), size / shards)]

@@ -78,9 +78,9 @@ class Float4(Piecewise):
     def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         if self.collective == "all_gather":
             return super()._build_mean(shapes, worker, group)
-        return InBuckets(
-            cut_shapes(count_elements(shapes), 2**29), 1, lambda bucket: MeanOfSlices(self, bucket[0][0], worker, group)
-        )
+        pieces = cut_shapes(count_elements(shapes), 2**29)
+        bucket_size = 1  # so each bucket is one flat piece, whose length is `bucket[0][0]`
+        return InBuckets(pieces, bucket_size, lambda bucket: MeanOfSlices(self, bucket[0][0], worker, group))
 
     @override
     def require_gathering(self) -> Compressor:

@@ -88,8 +88,9 @@ class _DryRun:
         if name == self._names[-1]:
             self._passed = None
             return output
-        self._passed = torch.full_like(whole, torch.nan), whole
-        return with_hidden(output, self._passed[0])
+        stand_in = torch.full_like(whole, torch.nan)
+        self._passed = stand_in, whole
+        return with_hidden(output, stand_in)
 
     def _resolve_input(self, name: str, argument: Any) -> Tensor:
         """Return a block's true input in place of the NaN that the model passes on. Refuse any other argument."""
