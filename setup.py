@@ -39,7 +39,7 @@ spec.loader.exec_module(sys.modules[__name__])
 class Build(build_py):
     """Adds the folders `twinclock_source` and `twinclock-stubs` and the file `twinclock.pth` to a wheel."""
 
-    refers_to_clone = False  # True for `pip install -e`, whose wheel points to this folder and copies no packages
+    refers_to_clone = False  # True for `pip install -e`, whose wheel points to the sources in this folder
 
     def run(self) -> None:
         """Copy the files."""

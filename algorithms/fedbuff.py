@@ -192,7 +192,7 @@ class Server(Stateful):
         """Add a received change to the buffer, and take a step if the buffer is full."""
         staleness = self._version - version
         self._worker.measure("async/staleness", staleness)
-        payload = self._model_buffers.blend(payload, 1 / (self._buffered + 1))  # takes them off, into a running mean
+        payload = self._model_buffers.blend(payload, 1 / (self._buffered + 1))  # averages and strips these buffers
         change = self._algorithm.compressor.decode(payload, self._weights)
         self._buffer.add_(change, alpha=(1 + staleness) ** -self._algorithm.staleness_exponent)
         self._buffered += 1

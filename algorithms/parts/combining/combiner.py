@@ -58,7 +58,7 @@ class Combiner(Stateful):
         """Call the rule with a random stream that all ranks share, unless it draws nothing. Check its result."""
         name = f"algorithm/combining: {type(self._rule).__name__}"
         shape = updates.shape[1:]
-        if not self._worker.sees_values or (self._rule.is_elementwise and self._num_calls):  # fake, or checked below
+        if not self._worker.sees_values or (self._rule.is_elementwise and self._num_calls):  # it draws nothing
             combined = self._rule.combine(updates, weights)
         elif self._rule.is_elementwise:  # its first call checks that it draws no random numbers
             before = GeneratorStates.now()
