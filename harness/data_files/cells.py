@@ -21,11 +21,11 @@ MISSING = frozenset({"", "?", "na", "n/a", "#n/a", "<na>", "nan", "null", "\\n"}
 # Missing in a column of numbers; in a column of text these may be categories.
 NO_NUMBER = MISSING | {"none", "-", "--", "–", "—", ".", "n.a."}
 _MARKS = {"point": (".", ","), "comma": (",", ".")}  # the separators of decimals and of thousands
-_NUMBERS = {
+_NUMBERS = {  # the pattern of a number in each style, such as 1,234.5 or 1.234,5
     style: re.compile(rf"[-+]?(?=[{mark}]?\d)(\d*|[1-9]\d{{0,2}}([{group}' ]\d{{3}})+)([{mark}]\d*)?(e[-+]?\d+)?")
     for style, (mark, group) in _MARKS.items()
 }
-_SYMBOLS = str.maketrans("−’", "-'", "$€£¥")
+_SYMBOLS = str.maketrans("−’", "-'", "$€£¥")  # makes typographic signs plain, and deletes currencies
 # matches codes such as `B/7 12`, but not `ca. 12` or `12 kg`
 _CODE = re.compile(r"(?![a-z.]+ \d+$|[\d.,]+ \D+$)(?=.*\d)(?=.*[A-Za-z]|\d{3,}[-/]\d{4})")
 _ID_NAME = re.compile(r"(\b|_)(?i:id|no|nr|code|key|sku|ticket|invoice|serial|zip|postcode)\.?$|[a-z](ID|Id|No|Code)$")
@@ -86,12 +86,12 @@ def numeric_columns(
     """Parse the named columns in which most cells are numbers, except columns of codes like `4711` and `B/7 12`.
 
     Args:
-        decimal: "point", "comma", or "auto" for the separator that fits the column or, failing that, the other columns.
+        decimal: the style, "point" or "comma"; or "auto" for the one that fits the column, or else the other columns.
         required: whether all of these columns must have numbers.
-        usual: the decimal separators of a related file, which are used if this file shows none.
+        usual: the styles of a related file, which are used if no column of this file proves a style.
 
     Returns:
-        the columns as float64, with nan for missing cells, and the decimal separators that the file has shown.
+        the columns as float64, with nan for missing cells, and the styles that this file proves, or else `usual`.
 
     Raises:
         UserError: if a column of numbers also has text, or its decimal separator is ambiguous.
@@ -127,7 +127,7 @@ def _parse_in_each_style(table: "Columns", name: str, decimal: str, required: bo
     is_number = ~is_text & ~np.isnan(by_style["point"])
     if not required and (is_text.sum() >= is_number.sum() or _are_codes(name, cells[is_number], cells[is_text])):
         return {}
-    row = min(map(np.isinf, allowed.values()), key=np.sum).argmax()
+    row = min(map(np.isinf, allowed.values()), key=np.sum).argmax()  # the first bad cell in the style that fits best
     fix = "correct it, or list the column in problem.categorical or problem.ignore"
     fix = fix if is_text[row] else f"use one decimal separator, which fits problem.decimal={decimal}"
     raise UserError(f"{table.place(row)} has {cells[row]!r:.40} among the numbers of {name}: {fix}")

@@ -51,7 +51,7 @@ class Columns(NamedTuple):
         return self.names([typed], field)[0]
 
     def names(self, typed: Iterable[str], field: str, by_position: bool = True) -> list[str]:
-        """Return the columns that settings refer to: by name, ignoring case and whitespace, or else by position.
+        """Return the columns that a user has `typed` in the setting `field`: by their folded name, or else by position.
 
         Raises:
             UserError: if there is no such column.

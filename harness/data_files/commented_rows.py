@@ -30,7 +30,7 @@ SPREADSHEET_ERROR = re.compile(
     re.VERBOSE,
 )
 _QUOTE_OR_MARK = re.compile(r'"[^"]*"|[#%]')
-_NUMBERS = re.compile(r"""[-+\d\s.,;|eE"'{}]*""")
+_NUMBERS = re.compile(r"""[-+\d\s.,;|eE"'{}]*""")  # text that has only numbers, separators, quotes and braces
 _ATTRIBUTES = re.compile(r"\{'.*\}")  # networkx writes an edge's attributes as a dictionary, which may have commas
 
 
@@ -105,7 +105,7 @@ def _read_named_file(path: str, field: str) -> list[str]:
 
 
 def _choose_separator(head: list[str]) -> str:
-    """Return the usual separator, but a tab if most lines have equally many, since blanks would hide empty cells."""
+    """Return what `find_separator` finds, but prefer tabs to blanks in a regular table: blanks hide empty cells."""
     separator = find_separator(head)
     with_tabs = [line for line in head if "\t" in line]
     tab_counts = {line.count("\t") for line in with_tabs}
@@ -115,7 +115,7 @@ def _choose_separator(head: list[str]) -> str:
 
 
 def _remove_comment(line: str) -> str:
-    r"""Return a line without its comment. A mark within a name, or within quotes, begins none.
+    r"""Return a line without its comment. A # or % within a name, or within quotes, begins no comment.
 
     >>> [_remove_comment(line) for line in ("0 1#back", "ann,0,5 # night", "shop #12,0,5", "#N/A,1", "#0,1")]
     ['0 1\n', 'ann,0,5 \n', 'shop #12,0,5', '#N/A,1', '\n']
@@ -128,7 +128,7 @@ def _remove_comment(line: str) -> str:
             continue
         if SPREADSHEET_ERROR.match(line, mark.start()):
             return line
-        stands_alone = before[-1:].isspace() and not line[mark.end() : mark.end() + 1].strip()
+        stands_alone = before[-1:].isspace() and not line[mark.end() : mark.end() + 1].strip()  # as in "a # b"
         if stands_alone or _NUMBERS.fullmatch(before) or re.search(r"\d\s+$", before):
             return f"{before}\n"
     return line

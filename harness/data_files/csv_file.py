@@ -52,7 +52,7 @@ def read_cells(path: Path, lines: Iterator[str], start: Start, width: int) -> tu
     cells = np.concatenate(chunks)
     line_numbers = np.concatenate(ends)
     totals = (row for row, cell in enumerate(cells[:, 0].tolist()) if cell.lower().rstrip(":") in _TOTALS)
-    if next(totals, None) == len(cells) - 1:
+    if next(totals, None) == len(cells) - 1:  # the last row, and no other, begins with a word such as "total"
         raise UserError(f"{path} line {line_numbers[-1]} is a total, not a sample: delete it")
     return cells, line_numbers
 
@@ -73,7 +73,7 @@ def _check_rows(
     end = start.skipped
     length = len(start.cells)
     for line in lines:
-        if '"' not in line and line.count(separator) == length - 1:
+        if '"' not in line and line.count(separator) == length - 1:  # a plain row needs no parser
             yield (end := end + 1), line
             continue
         try:
@@ -84,7 +84,7 @@ def _check_rows(
         end += len(taken)
         if len(cells) >= width and not "".join(cells[length:]).strip():
             yield end, "".join(taken)
-        elif "".join(cells).strip():
+        elif "".join(cells).strip():  # an empty row of any length is skipped
             first = "the header" if start.is_header else f"line {start.skipped + 1}"
             fix = "complete or delete the line, and quote cells that contain the separator"
             raise UserError(f"{path} line {end} has {len(cells)} cells, and {first} has {length}: {fix}")
@@ -99,6 +99,7 @@ def read_next_row(lines: Iterator[str], separator: str) -> tuple[list[str], list
     taken: list[str] = []
 
     def trim_line(line: str) -> str:
+        """Record a line that the parser takes, and drop blanks after closing quotes, which a strict parser refuses."""
         taken.append(line)
         return re.sub(rf'" +(?=[{separator}]|$)', '"', line) if '" ' in line else line
 

@@ -62,7 +62,7 @@ def _find_or_fetch(path: str, download: bool, field: str) -> Path:
                 fix = "set problem.download=true to fetch it again"
                 raise UserError(f"{field}={path!r} is cut off in the cache, at {candidate}: {fix}")
     if source and download:
-        members = [member for member in SOURCES if SOURCES[member] == source]
+        members = [member for member in SOURCES if SOURCES[member] == source]  # all files that share this download
         fetch_files(source, cache(), members if source.is_archive else [name], field)
         return cache() / name
     looked = ", ".join(str(place) for place in places)
@@ -84,11 +84,11 @@ def find_folder(path: str, field: str = "problem.path", download: bool = False) 
         UserError: if the folder is not found; the message names every place searched.
     """
     places = _list_places(path)
-    names = [name for name in SOURCES if name.startswith(f"{path}/")]
+    names = [name for name in SOURCES if name.startswith(f"{path}/")]  # the folder's files, if it is a published one
     if names:
-        places.insert(-1, _DEBIAN / path)
+        places.insert(-1, _DEBIAN / path)  # before the cache, which is the last place
     if path in _TORCHVISION:
-        places += _list_places(_TORCHVISION[path])[:-1]
+        places += _list_places(_TORCHVISION[path])[:-1]  # without the cache
     folder = next((place for place in places if place.is_dir()), None)
     if names and folder in (None, cache() / path):  # a download may have ended between two files
         if folder is None and not download:

@@ -25,8 +25,8 @@ class Growing:
 
     def __init__(self, path: Path, dtypes: Mapping[str, type]) -> None:
         self._path = path
-        self._share = 0.0
-        self._checked = 0.0
+        self._share = 0.0  # the fraction of the file that has been read
+        self._checked = 0.0  # the estimate of the needed bytes that was last compared with the free memory
         self._arrays: dict[str, np.ndarray] = {name: np.empty(0, dtype) for name, dtype in dtypes.items()}
         self._filled = dict.fromkeys(dtypes, 0)
 
@@ -53,7 +53,7 @@ class Growing:
             self._filled[name] += count
         self._share = share
         needed = _USES * sum(self._filled[name] * array.itemsize for name, array in self._arrays.items()) / share
-        if needed > 2 * self._checked:
+        if needed > 2 * self._checked:  # check again only when the estimate has doubled
             free = free_bytes()
             self._checked = needed
             if needed > free:

@@ -156,7 +156,7 @@ def _read_idx(file: Path, dimensions: int) -> torch.Tensor:
     The format is described at https://yann.lecun.com/exdb/mnist.
     """
     content = _read_content(file)
-    start = 4 * (1 + dimensions)
+    start = 4 * (1 + dimensions)  # the data follow the first four bytes, and four more for each size
     sizes = np.frombuffer(content[4:start], ">u4") if len(content) >= start else np.zeros(0)
     if content[:4] != bytes((0, 0, _BYTES, dimensions)) or len(content) - start != sizes.prod(dtype=np.int64):
         raise UserError(

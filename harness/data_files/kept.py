@@ -44,7 +44,7 @@ def kept(path: Path, kind: str, parse: Callable[[Path], Arrays]) -> Arrays:
     arrays = parse(path)
     size = sum(array.nbytes for array in arrays.values())
     is_settled = time.time() - path.stat().st_ctime > _SETTLED_S
-    if size >= _LEAST_BYTES and is_settled and _locate_entry(path, kind) == entry:
+    if size >= _LEAST_BYTES and is_settled and _locate_entry(path, kind) == entry:  # unchanged while it was parsed
         with suppress(OSError):  # without disk space or permission, the file is parsed again next time
             _save(entry, arrays, size, _MOST_BYTES)
     return arrays
@@ -89,14 +89,14 @@ def _compute_checksum(files: list[Path]) -> bytes:
 
 
 def _load(entry: Path) -> Arrays:
-    """Copy the arrays into memory, since reading rows from a file's pages would change the speed of the run."""
+    """Check an entry, and load its arrays. They are copied, since mapped files would change the speed of the run."""
     files = [file for file in sorted(entry.iterdir()) if file.suffix == ".npy"]
     if not (entry / _CHECKSUM).is_file() or (entry / _CHECKSUM).read_bytes() != _compute_checksum(files):
         shutil.rmtree(entry, ignore_errors=True)
         raise ValueError(f"{entry} is damaged")
     arrays = {file.stem: np.load(file) for file in files}
     with suppress(OSError):
-        os.utime(entry)
+        os.utime(entry)  # marks the entry as recently used, for `_make_room`
     return arrays
 
 

@@ -20,8 +20,8 @@ from harness.data_files.header import BLANKS, HEAD, is_unnamed
 from harness.errors import UserError
 
 _WHOLE = re.compile(r"\+?\d{1,40}([.,]\d*)?(e\+?\d\d?)?", re.IGNORECASE)
-_THOUSANDS = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
-_ROW_NUMBERS = re.compile(r"index|level 0|row ?(number|name)s?")
+_THOUSANDS = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")  # such as 1,234, whose mark may separate thousands or decimals
+_ROW_NUMBERS = re.compile(r"index|level 0|row ?(number|name)s?")  # the folded names of a column of row numbers
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class KnownColumns:
         field: the setting that names the file.
         rows: the rows of data. Their cells are the known columns in order, and then the others that are filled.
         names: the header's name of each known column; empty if there is no header.
-        is_named: whether a header has told the known columns from all others.
+        is_named: whether a header leaves no doubt about which columns are the known ones.
         count: the whole number that stands alone above the rows; None if there is none.
     """
 
@@ -48,7 +48,7 @@ class KnownColumns:
     def make_error(self, row: Row, rule: str) -> UserError:
         """Return the error for a row that breaks a rule, or for the spreadsheet's error in it."""
         for cell in row.cells:
-            if cell.startswith("#") and SPREADSHEET_ERROR.match(f"{cell},0"):
+            if cell.startswith("#") and SPREADSHEET_ERROR.match(f"{cell},0"):  # some errors match only before a cell
                 rule = f"has the spreadsheet's error {cell}: correct the cell, or delete the line"
         return UserError(f"line {row.line} of {self.field}={self.path} {rule}, got {row.text[:60]!r}", self.field)
 
@@ -107,6 +107,7 @@ def read_known_columns(path: str, field: str, patterns: Sequence[str], has_count
         if longer and positions != list(range(width)):
             sizes = f"has {len(longer.cells)} cells, and the header has {len(names)}"
             raise UserError(f"line {longer.line} of {field}={path} {sizes}: name every column", field)
+    # These columns are not among a row's other cells: the known ones, and those with row numbers.
     left_out = {*positions, *(position for position, name in enumerate(names) if _has_row_numbers(name))}
     rows = [_order_cells(row, positions, left_out) for row in rows]
     known_names = [names[position] for position in positions] if names else []
@@ -130,7 +131,7 @@ def _parse_plain_number(cell: str, style: str) -> float:
 
 
 def _split_again(row: Row, width: int) -> Row:
-    """Return a row of numbers in cells, although it has another separator than the rest of its file."""
+    """Split a row of numbers that is still one cell, because it has another separator than the rest of its file."""
     if len(row.cells) > 1:
         return row
     cells = re.split(r"\s*[,;]\s*|\s+", row.cells[0].rstrip(",;"))
@@ -177,15 +178,15 @@ def _find_data(rows: list[Row], patterns: Sequence[str], has_count: bool) -> int
     width = len(patterns)
     start = 0
     has_header = False
-    for index, row in enumerate(rows[:HEAD]):
+    for index, row in enumerate(rows[:HEAD]):  # first look for a header that has the usual names
         if len(row.cells) >= width and sum(cell[:1].isdigit() for cell in row.cells[:width]) >= 2:
             break  # a header below data has come from joining two files
         if all(_match_columns(row.cells, patterns)):
             start = index + 1
             has_header = True
             break
-    may_count = has_count and not any(_is_count(row) for row in rows[:start])
-    for index in range(start, len(rows)):
+    may_count = has_count and not any(_is_count(row) for row in rows[:start])  # whether the count may still come
+    for index in range(start, len(rows)):  # then skip the count, and a title and a header if none has been found
         row = rows[index]
         is_lone = row.text[-1] not in ",;|"  # below a header, "4," is a row that lacks a cell
         if may_count and _is_count(row) and (is_lone or not has_header):
@@ -210,7 +211,7 @@ def _is_heading(row: Row, width: int) -> bool:
 
 
 def _find_header(above: list[Row], rows: list[Row], separator: str, width: int) -> Row | None:
-    """Return the last row above the data that may name their columns. Blanks also split a title, or a long name."""
+    """Return the last row above the data with enough cells for a header. Blanks may also split a title into cells."""
     headings = [row for row in above if len(row.cells) >= width]
     if not headings:
         return None
@@ -219,7 +220,7 @@ def _find_header(above: list[Row], rows: list[Row], separator: str, width: int) 
 
 
 def _find_commented_header(comments: list[Row], first: list[Row], patterns: Sequence[str]) -> Row | None:
-    """Return the last comment above the first row, if it names that row's columns."""
+    """Return the last comment above the data, if it names their columns. `first` has their first row, if any."""
     above = [comment for comment in comments if first and comment.line < first[0].line]
     if not above:
         return None
@@ -240,8 +241,8 @@ def _match_columns(names: Sequence[str], patterns: Sequence[str]) -> list[list[i
 def _choose_columns(header: Row, patterns: Sequence[str], source: str) -> tuple[list[int], bool]:
     """Return the positions of the known columns, and whether no other choice is possible.
 
-    A column whose name is not a usual one is the first that is left. One with a name such as "index" may be the first
-    known column, unless that has its usual name.
+    A known column that has none of its usual names takes the first column that is left. A column with a name such as
+    "index" is among those that are left, unless the first known column was found by its name.
     """
     matches = _match_columns(header.cells, patterns)
     taken = set[int]().union(*matches)

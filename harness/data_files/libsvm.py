@@ -42,7 +42,7 @@ def read(
     """
     kind = f"libsvm {dtype} {normalize}"
     parsed = [kept(path, kind, partial(_parse, dtype=dtype, normalize=normalize)) for path in paths]
-    base = min(1, *(int(arrays["ends"][0]) for arrays in parsed))
+    base = min(1, *(int(arrays["ends"][0]) for arrays in parsed))  # "ends" has a file's smallest and largest index
     num_features = 1 + max(int(arrays["ends"][1]) for arrays in parsed) - base
     for arrays in parsed:
         arrays["indices"] -= base
@@ -93,11 +93,11 @@ def _parse_text(path: Path) -> Arrays:
     arrays = Growing(path, _ARRAYS)
     rows = nonzeros = 0
     arrays.end("indptr", 1)[0] = 0  # the first row begins at 0
-    arrays.fill(1.0, indptr=1)
+    arrays.fill(share=1.0, indptr=1)
     for block in blocks(path):
         text = np.frombuffer(block.text, np.uint8)
-        by_row = (arrays.end(name, len(text) // 2) for name in ("labels", "indptr"))
-        by_nonzero = (arrays.end(name, len(text) // 4) for name in ("indices", "values"))
+        by_row = (arrays.end(name, len(text) // 2) for name in ("labels", "indptr"))  # a row has 2 bytes or more
+        by_nonzero = (arrays.end(name, len(text) // 4) for name in ("indices", "values"))  # a pair has 4 or more
         new_rows, end, error_at = parse(text, nonzeros, *by_row, *by_nonzero)
         if error_at >= 0:
             raise _explain_bad_line(path, block, error_at)

@@ -23,8 +23,8 @@ from harness.errors import UserError
 _COLUMNS = {"users": np.int64, "items": np.int64, "values": np.float64}
 _KIND = "ratings, notes and names"  # the name of the format in the cache
 _ROW = np.dtype(list(_COLUMNS.items()))
-_THOUSANDS = re.compile(r"\d,\d{3}(?!\d)")
-_DECIMALS = re.compile(r"\d,(\d{1,2}|\d{4,})(?!\d)")
+_THOUSANDS = re.compile(r"\d,\d{3}(?!\d)")  # a comma that may separate thousands, as in 1,234
+_DECIMALS = re.compile(r"\d,(\d{1,2}|\d{4,})(?!\d)")  # a comma that can only be a decimal comma, as in 2,5
 
 
 def read(path: Path) -> Ratings:
@@ -51,6 +51,7 @@ def read_user_names(path: Path) -> list[str]:
 
 
 def _parse(path: Path) -> Arrays:
+    """Return a file's columns for the cache. With text ids, "names" and "notes" hold lines about users as bytes."""
     form = _detect_layout(path, next((block.text.decode() for block in blocks(path)), ""))
     ratings, names, with_commas = _read_integer_ids(path, form) or read_text_ids(path, form)
     if _THOUSANDS.search(with_commas) and not _DECIMALS.search(with_commas):
@@ -65,7 +66,7 @@ def _parse(path: Path) -> Arrays:
 
 
 def _read_integer_ids(path: Path, form: Layout) -> tuple[Ratings, None, str] | None:
-    """Read ratings with integer ids quickly by NumPy, with examples of numbers with commas; None if that fails."""
+    """Return what `read_text_ids` does, but faster and without names; None unless NumPy finds ratings with int ids."""
     arrays = Growing(path, _COLUMNS)
     rows = 0
     with_commas = []

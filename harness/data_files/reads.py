@@ -27,10 +27,10 @@ from twinclock_imports.users_modules import is_ours
 
 OWN = ("algorithms", "harness", "hardware")
 _OWN_FOLDERS = tuple(f"{ROOT}/{package}/" for package in OWN)
-_FINDERS = f"{HOME}/twinclock_imports/"
-VOLATILE = ("/proc/", "/sys/", "/dev/fd/", "/dev/std", "/dev/null")
-_VARIABLE = "TWINCLOCK_READS"
-_KINDS = {
+_FINDERS = f"{HOME}/twinclock_imports/"  # the folder of Twinclock's own import hooks
+VOLATILE = ("/proc/", "/sys/", "/dev/fd/", "/dev/std", "/dev/null")  # paths that begin like this are never recorded
+_VARIABLE = "TWINCLOCK_READS"  # the environment variable that gives a worker the path of `_log`, and the `packages`
+_KINDS = {  # whether each audit event reads a file or lists a folder
     "open": "file",
     "sqlite3.connect": "file",
     "ctypes.dlopen": "file",
@@ -39,7 +39,7 @@ _KINDS = {
 }
 
 packages: set[str] = set()  # the top-level packages that settings have named
-_first: dict[str, str] = {}  # the first stamp of each "kind:name"
+_first: dict[str, str] = {}  # the first stamp (see `stamps.py`) of each entry, which is "file:PATH" or "list:PATH"
 _digests_left = {"file": 16, "list": 4}  # only the first reads are hashed, since later ones may be those of timed steps
 _log = -1  # the descriptor of a file to which this process and its workers append what they read
 _log_name = ""  # only off Linux does that file keep its name, by which workers open it
@@ -73,7 +73,7 @@ def report_to_parent() -> None:
 
 
 def first_stamps() -> dict[str, str]:
-    """Return the stamp that each "kind:name" had when it was first seen. Call this while no worker runs."""
+    """Return the stamp that each "kind:path" had when it was first seen. Call this while no worker runs."""
     if _log >= 0:
         content = os.pread(_log, os.fstat(_log).st_size, 0)
         for entry, stamp in parse_lines(content).entries:
@@ -88,7 +88,7 @@ def has_changed_since(time_s: float) -> bool:
         try:
             has_changed = os.stat(entry.partition(":")[2]).st_ctime >= time_s
         except OSError:
-            has_changed = bool(stamp)
+            has_changed = bool(stamp)  # a path that was missing from the start has an empty stamp
         if has_changed:
             return True
     return False
@@ -131,7 +131,7 @@ def _record_event(event: str, arguments: tuple) -> None:
         return
     with suppress(OSError, TypeError, ValueError):  # for example, a file descriptor in place of a path
         path = os.path.abspath(os.fsdecode(arguments[0] or "."))
-        if event == "open" and arguments[2] & (os.O_WRONLY | os.O_CREAT):
+        if event == "open" and arguments[2] & (os.O_WRONLY | os.O_CREAT):  # the arguments are path, mode and flags
             is_anew = arguments[2] & (os.O_TRUNC | os.O_EXCL)  # a file that is appended to is most often a log
             if is_anew and not path.startswith(VOLATILE) and _is_for_user(sys._getframe(1), path):
                 writes.note_writing(path, _list_calls(sys._getframe(1)))

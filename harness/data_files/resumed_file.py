@@ -1,7 +1,7 @@
 """Writes a file whose parts are slow to compute, so that the next process can continue where a killed one stopped.
 
-The parts must be the same each time. Where locks do not reach other hosts, two writers then put equal bytes in equal
-places.
+The parts must be the same each time. Then it does no harm if locks do not reach other hosts: two writers put equal
+bytes in equal places.
 """
 
 import fcntl
@@ -33,9 +33,9 @@ def complete_file(path: Path, parts: Iterable[Part], most_bytes: int | None = No
         with suppress(OSError):  # some network file systems have no locks
             fcntl.flock(file, fcntl.LOCK_EX)
         try:
-            if not path.is_file():
+            if not path.is_file():  # another writer may have finished while this one waited for the lock
                 _write(file, progress, parts, most_bytes)
-            if not path.is_file():
+            if not path.is_file():  # or, without a lock, while this one wrote
                 partial.replace(path)
         except Exception:  # the next process would fail at the same place; an interrupt keeps the files
             _remove(progress, partial)
@@ -44,7 +44,7 @@ def complete_file(path: Path, parts: Iterable[Part], most_bytes: int | None = No
 
 
 def _write(file: BinaryIO, progress: Path, parts: Iterable[Part], most_bytes: int | None) -> None:
-    count, size = _read_progress(progress, os.fstat(file.fileno()).st_size)
+    count, size = _read_progress(progress, os.fstat(file.fileno()).st_size)  # the parts and bytes written so far
     file.seek(size)
     due_s = time.monotonic() + SAVE_S
     for part in islice(parts, count, None) if size != most_bytes else ():

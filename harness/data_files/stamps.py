@@ -3,7 +3,7 @@
 A stamp is "times|digest#content", and the last two parts may be missing. `has_changed` compares any two stamps.
 
     times     the sizes and time stamps of the files, which all releases have recorded
-    digest    a hash of the names, the sizes and the small files' content, then one of the other files' time stamps
+    digest    two hashes with a | between: of all names, sizes and small files' content; of the other files' time stamps
     content   a hash of data that the command has not written, so that a difference proves an edit
 """
 
@@ -72,7 +72,7 @@ def listing_stamp(folder: str) -> str:
 
 
 def tree_stamp(pattern: str, skipped: str) -> str:
-    """Return a stamp of all files at or below a path or pattern, except in one folder; `UNKNOWN` for too many."""
+    """Return a stamp of all files at or below a path or pattern, except in the folder `skipped`, or else `UNKNOWN`."""
     files = list(islice(_list_tree(pattern, skipped), MOST_FILES + 1))
     if len(files) > MOST_FILES:
         return UNKNOWN
@@ -93,7 +93,7 @@ def add_content(stamp: str, pattern: str, skipped: str) -> str:
 
 
 def add_digest(times: str, entry: str, skipped: str = os.devnull) -> str:
-    """Return the time stamps of a "file:", "list:" or "tree:" with a digest, which saving the same content keeps."""
+    """Append a digest, which saving the same content does not change, to the `times` of a "kind:path" entry."""
     kind, _, path = entry.partition(":")
     is_code = kind == "file" and path.endswith(".py")  # its stamp is a hash already
     if kind not in ("file", "list", "tree") or times in ("", UNKNOWN) or is_code:
@@ -127,7 +127,7 @@ def has_changed(then: str, now: str, has_moved: bool = False) -> bool:
     (False, True)
 
     Args:
-        has_moved: whether the path is another one now, so that no time stamp counts.
+        has_moved: whether the files now lie at another path, so that their time stamps prove nothing.
     """
     times_then, digest_then, content_then = _split_stamp(then)
     times_now, digest_now, content_now = _split_stamp(now)
@@ -136,7 +136,7 @@ def has_changed(then: str, now: str, has_moved: bool = False) -> bool:
             return True
         if not content_now.startswith(_PARTIAL):
             return False
-    if digest_then and digest_now:
+    if digest_then and digest_now:  # a digest is a list of two hashes, of which only the second covers time stamps
         return digest_then[0] != digest_now[0] if has_moved else digest_then != digest_now
     return times_then != times_now and not has_moved
 
@@ -148,7 +148,7 @@ def _split_stamp(stamp: str) -> tuple[str, list[str], str]:
 
 
 def _digest_files(files: list[str], root: str) -> str:
-    """Hash files of rare types first, so that a `stats.json` is read among many pictures. Hidden ones are not read."""
+    """Return the digest of files. Rare types are read first, so that a `stats.json` is read among many pictures."""
     suffixes = {file: os.path.splitext(file)[1] for file in files}
     counts = Counter(suffixes.values())
     base = root if os.path.exists(root) else os.path.commonpath(files or [root])
@@ -162,7 +162,7 @@ def _digest_files(files: list[str], root: str) -> str:
         status = os.stat(file)
         may_be_secret = os.path.basename(file).startswith(".") or file.startswith("/run/secrets/")
         fits = number < MOST_HASHED_FILES and status.st_size <= left_bytes
-        if file.endswith(".py") or (fits and not may_be_secret):
+        if file.endswith(".py") or (fits and not may_be_secret):  # code is always hashed, other hidden files never
             left_bytes -= status.st_size
             contents.append(stamp(Path(file)))
         else:
@@ -173,7 +173,7 @@ def _digest_files(files: list[str], root: str) -> str:
 
 def _hash_content(pattern: str, skipped: str) -> str:
     files = sorted(islice(filter(os.path.isfile, _list_tree(pattern, skipped)), MOST_HASHED_FILES + 1))
-    if len(files) > MOST_HASHED_FILES:
+    if len(files) > MOST_HASHED_FILES:  # the mark alone says that no content was read
         return _PARTIAL
     try:
         if sum(map(os.path.getsize, files)) <= HASHED_BYTES:
@@ -202,7 +202,7 @@ def _walk_files(root: str, skipped: str) -> Iterator[str]:
     yield root
     visited = {os.path.realpath(skipped)}
     for folder, folders, names in os.walk(root, followlinks=True):
-        is_new = (real := os.path.realpath(folder)) not in visited and "pyvenv.cfg" not in names
+        is_new = (real := os.path.realpath(folder)) not in visited and "pyvenv.cfg" not in names  # and not a venv
         visited.add(real)
-        folders[:] = sorted(set(folders) - _SKIPPED) if is_new else []
+        folders[:] = sorted(set(folders) - _SKIPPED) if is_new else []  # `os.walk` enters only these
         yield from (os.path.join(folder, name) for name in names if is_new)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 SEPARATORS = ("::", "\t", ";", "|", ",", None)  # None stands for whitespace
 NOTHING = " \t,;|\"'"  # a line that has only these characters is empty
-_NAMES = (
+_NAMES = (  # the words by which a header names each of the three columns
     ("user", re.compile("user|reviewer|customer|uid")),
     ("item", re.compile("item|movie|film|book|isbn|product|asin|song|track|artist|business|game|joke|iid")),
     ("rating", re.compile("rating|score|stars")),
@@ -55,7 +55,7 @@ def layout(lines: Sequence[str]) -> Layout | None:
                 return _detect_text_id_layout(lines) if has_title else Layout(separator, (0, 1, 2), number)
             if len(fields) >= 3 and not _NUMBER.fullmatch(fields[2]) and (columns := _find_named_columns(fields)):
                 return Layout(separator, columns, number + 1)
-        has_title = True
+        has_title = True  # this line is neither a header nor a rating with numbers as ids
     return _detect_text_id_layout(lines)
 
 

@@ -26,8 +26,8 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
     Raises:
         UserError: if a line is not a rating. The message names the first such line.
     """
-    numberings: tuple[dict[str, int], ...] = {}, {}
-    numbers = (array("q"), array("q"))
+    numberings: tuple[dict[str, int], ...] = {}, {}  # the number of each user's id, and of each item's
+    numbers = (array("q"), array("q"))  # the number of each rating's user, and of its item
     values = array("d")
     with_commas = set()
     for number, line in _read_data_lines(path, form):
@@ -53,7 +53,7 @@ def read_text_ids(path: Path, form: Layout) -> tuple[Ratings, list[list[str]], s
 
 
 def not_a_rating(path: Path, number: int, line: str, instead: str = "") -> UserError:
-    """Return the error for a line, with its likely cause."""
+    """Return the error for a line, with its likely cause. `instead` names what else the line might have been."""
     hint = ": a spreadsheet has rounded long ids, export them as text" if re.search(r"\d[Ee]\+\d", line) else ""
     expected = "user, item and rating, the ids whole numbers or text and the rating a number"
     return UserError(f"{path} line {number}: must be {expected}{instead}, got {line[:60]!r}{hint}")

@@ -73,7 +73,7 @@ def open_shard(path: Path, bits: int | None = None) -> Shard:
     """
     try:
         size = path.stat().st_size
-        header = np.fromfile(path, "<i4", 3).tolist()
+        header = np.fromfile(path, "<i4", 3).tolist()  # in llm.c's format: magic number, version, number of tokens
     except OSError as error:
         raise UserError(f"{path} cannot be read ({error.strerror}): name a readable file") from error
     if np.array(header, "<i4").tobytes().startswith(np.lib.format.MAGIC_PREFIX):
@@ -99,7 +99,7 @@ def _detect_token_bits(path: Path, size: int) -> int:
     Vocabularies have less than 2^20 tokens, so the upper half of a 32-bit id is below 16. It is above 0 only in a large
     vocabulary, whose lower halves are large too. In 16-bit text every second token would have to look like that.
     """
-    last = max(0, size - _LOOKED_AT_BYTES)
+    last = max(0, size - _LOOKED_AT_BYTES)  # look at the start, the middle and the end, in whole groups of 8 bytes
     parts = [np.fromfile(path, "<u2", _LOOKED_AT_BYTES // 2, offset=start // 8 * 8) for start in (0, last // 2, last)]
     halves = np.concatenate([part[: len(part) // 4 * 4] for part in parts])
     halves[halves == 0xFFFF] = 0  # the upper halves of negative ids, which are refused later
@@ -108,7 +108,7 @@ def _detect_token_bits(path: Path, size: int) -> int:
     has_upper_halves = upper == 0 or (upper < 16 and lower >= 4096)
     if not (lower and has_upper_halves):
         return 16
-    return 32 if halves.reshape(-1, 4)[:, 2:].any() else 64
+    return 32 if halves.reshape(-1, 4)[:, 2:].any() else 64  # the upper four bytes of a 64-bit id are zero
 
 
 def _open_numpy_shard(path: Path) -> Shard:
@@ -141,7 +141,7 @@ def cached_shard(key: str, parts: Iterable[Part], most: int | None = None) -> Sh
 
     try:
         if not is_intact(path):
-            if has_seal(path):  # a file without one has just been written, or is of an earlier version
+            if has_seal(path):  # it is damaged; a file without a checksum is brand new, or from an earlier version
                 path.unlink(missing_ok=True)
             complete_file(path, (partial(bytes_of, part) for part in parts), most and most * dtype.itemsize)
             seal_file(path)

@@ -11,7 +11,7 @@ _CURRENCY = (
     r"[A-Z]{0,2}[$¢-¥฿₠-⃀]|Rs\.?|Rp|kr\.?|RM|USD|EUR|GBP|JPY|CNY|RMB|INR|CHF|CAD|AUD|NZD|SEK|NOK|DKK|PLN|CZK|HUF|"
     r"RUB|TRY|BRL|MXN|ZAR|KRW|SGD|HKD|IDR|AED|SAR|PKR|NGN"
 )
-_QUANTITY = re.compile(
+_QUANTITY = re.compile(  # a sign, a currency, a number and a unit; parentheses make the number negative
     rf"(?P<sign>[-+−(]?)(?P<before>{_CURRENCY})? ?(?P<number>[-+−(]?[.,]?\d(?:[\d.,' ]*\d)?(?:[eE][-+]?\d+)?)"
     r"(?P<after> ?(?:[^\W\d_]|[°℃℉‰$¢-¥฿₠-⃀㎀-㏟])(?:[^\d()]{0,15}|[^\d()]{0,6}[23]))?(?P<end>\)?)"
 )
@@ -43,12 +43,12 @@ def quantity(cell: str) -> tuple[str, str] | None:
         return None
     number = match["number"].replace(",", "") if _LAKHS.fullmatch(match["number"]) else match["number"]
     unit = f"{match['before'] or ''} {(match['after'] or '').strip()}".strip()
-    return (match["sign"] + number).replace("(", "-"), unit.removesuffix("s") if len(unit) > 3 else unit
+    return (match["sign"] + number).replace("(", "-"), unit.removesuffix("s") if len(unit) > 3 else unit  # no plural
 
 
 def common_unit(cells: np.ndarray) -> str | None:
     """Return the unit that most cells have, if all others are bare numbers or missing; else None."""
-    units: Counter[str] = Counter()
+    units: Counter[str] = Counter()  # the unit of a bare number is ""
     for cell, count in Counter(cells.tolist()).items():
         if cell.lower() not in NO_NUMBER:
             if (parsed := quantity(cell)) is None:

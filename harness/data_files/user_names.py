@@ -1,4 +1,4 @@
-"""Reads the name of a sample's user as people save it, and finds users that may be one."""
+"""Reads the name of a sample's user as people save it, and finds different names that may mean the same user."""
 
 import re
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ from harness.data_files.cells import NO_NUMBER, cleaned, folded
 _WHOLE = re.compile(r"(-?\d+)[.,](00?|0{4,})")
 _PLAIN_NUMBER = re.compile(r"\d+(\.0+)?")
 _ROUNDED = re.compile(r"\d([.,]\d{1,5})?E\+\d\d")  # a spreadsheet shows long ids with six digits at most
-_GIVEN_NAMES = ("Na", "Nan")
+_GIVEN_NAMES = ("Na", "Nan")  # people's names, although in lower case they would spell a missing value
 
 
 def name_user(value: object) -> str:

@@ -48,11 +48,11 @@ def number_words(pieces: Iterable[str]) -> Words:
     Raises:
         UserError: if the text has a million characters without white space.
     """
-    spellings: dict[str, int] = defaultdict(count().__next__)
+    spellings: dict[str, int] = defaultdict(count().__next__)  # a new spelling gets the next number
     numbers = array("i")
     for part in _end_at_spaces(pieces):
         for index, line in enumerate(part.split("\n")):
-            if index:
+            if index:  # a line feed came before this line
                 numbers.append(END)
             numbers.extend(map(spellings.__getitem__, line.split()))
     return _respell_words(np.asarray(numbers), [normalize("NFC", spelling) for spelling in spellings])
@@ -75,7 +75,7 @@ def simplify_words(text: Words) -> tuple[Words, str]:
     if not changed:
         return simple, ""
     changes = f"{len(words):,} spellings became {len(simple.vocabulary):,} words"
-    for example, _ in Counter(filter(None, changed.values())).most_common(1):
+    for example, _ in Counter(filter(None, changed.values())).most_common(1):  # at most one
         spellings = [repr(spelling[:30]) for spelling, word in changed.items() if word == example]
         changes += f", such as {example[:30]!r} from {', '.join(spellings[:3])}"
     return simple, changes
@@ -86,7 +86,7 @@ def _respell_words(numbers: np.ndarray, spellings: list[str]) -> Words:
     places = {word: place for place, word in enumerate(dict.fromkeys(filter(None, spellings)))}
     if len(places) == len(spellings):
         return Words(numbers, spellings)
-    no_word = END - 1
+    no_word = END - 1  # marks the words to drop. `END` is -1, so it picks the last entry below, and stays `END`
     renumbered = np.array([*(places.get(word, no_word) for word in spellings), END], np.int32)[numbers]
     return Words(renumbered[renumbered != no_word], list(places))
 

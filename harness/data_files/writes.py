@@ -30,8 +30,8 @@ Calls = tuple[tuple[CodeType, int], ...]  # functions and their current lines, f
 _UNFINISHED = "files.jsonl"  # each line has a path and a stamp
 _LIST = "writing"  # the name of a process's list has this word, its host and its id
 
-_last_opened: dict[Calls, tuple[str, str]] = {}  # a path, and its stamp before it was opened
-_open_files: "_OpenFiles | None" = None
+_last_opened: dict[Calls, tuple[str, str]] = {}  # the last path that these calls have opened, and its stamp before that
+_open_files: "_OpenFiles | None" = None  # set only within `watch_writes`
 
 
 class _OpenFiles:
@@ -54,7 +54,7 @@ class _OpenFiles:
             self._save(paths)
 
     def close(self, unfinished: Collection[str]) -> None:
-        """Leave only unfinished files in the list. One that is still open changes again when Python flushes it."""
+        """Keep only unfinished files that are still open in the list, since they change again when Python flushes."""
         still_open = [path for path in unfinished if _find_descriptor(path) is not None]
         if still_open:
             self._save(still_open)
@@ -62,7 +62,7 @@ class _OpenFiles:
             self._file.unlink(missing_ok=True)
 
     def _save(self, paths: Iterable[str]) -> None:
-        """Write the list. A descriptor is not kept, since a user's thread may still use it when the block has ended."""
+        """Write the list. It is opened each time, since a user's thread may call this after `watch_writes` ends."""
         if not self._file.exists():
             self._file.parent.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(self._file, os.O_WRONLY | os.O_CREAT, 0o600)
@@ -105,7 +105,7 @@ def note_reading() -> None:
 def note_failure(error: BaseException) -> set[str]:
     """Remember and return the files whose writing an error or its causes have interrupted."""
     paths = set()
-    causes = [error]
+    causes = [error]  # grows during the loop, along the chain of `__cause__`
     for cause in causes if _last_opened else ():
         failed = [(frame.f_code, line) for frame, line in traceback.walk_tb(cause.__traceback__)]
         for calls, (path, stamp) in list(_last_opened.items()):
@@ -143,7 +143,7 @@ def _remember(paths: Iterable[str]) -> None:
 
 
 def _adopt_lists() -> None:
-    """Remember the files in the lists that ended processes of this host, or earlier runs of this process, have left."""
+    """Remember the files in leftover lists: those of this host's ended processes, and of this one's earlier runs."""
     for file in _locate_folder().glob(f"{_LIST} {os.uname().nodename} *"):
         pid = file.name.rpartition(" ")[2]
         if pid.isdecimal() and (int(pid) == os.getpid() or has_ended(int(pid))):
@@ -171,13 +171,13 @@ def _is_descriptor_for(descriptor: int, status: os.stat_result) -> bool:
 
 def _is_interrupted(path: str, opened: Calls, failed: list[tuple[CodeType, int]]) -> bool:
     """Return whether an error was raised after a file was opened and before it was closed, given the calls of both."""
-    for start in range(len(failed)):
+    for start in range(len(failed)):  # the calls that opened the file may begin at any depth of the traceback
         for (code, opened_line), (failed_code, failed_line) in zip(opened, failed[start:], strict=False):
             if code is not failed_code:
                 break
             if _closes_on_error(code, opened_line, failed_line):
                 return True
-            if opened_line != failed_line:
+            if opened_line != failed_line:  # the function had moved on, so the file counts only if it is still open
                 if _find_descriptor(path) is not None:
                     return True
                 break

@@ -22,7 +22,7 @@ class _Finder:
     def __init__(self, name: str, change: Callable[[ModuleType], object]) -> None:
         self._name = name
         self._change = change
-        self._is_finding = False
+        self._is_finding = False  # True while importlib's `find_spec` asks all finders, this one among them
 
     def find_spec(self, name: str, *_: Any) -> ModuleSpec | None:
         if name != self._name or self._is_finding:

@@ -27,7 +27,7 @@ def share_claims_in(path: Path) -> Iterator[None]:
     global _descriptor
     with path.open("a+", encoding="utf-8") as file:
         with suppress(OSError):
-            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _PROCESS_OFFSET)  # no process has the id 0
+            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, _PROCESS_OFFSET)  # test the locks on pid 0's free byte
             _descriptor = file.fileno()
         try:
             yield

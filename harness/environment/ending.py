@@ -45,10 +45,10 @@ def run_new_exit_handlers() -> Iterator[None]:
     A process of `multiprocessing` would skip both, and so leave a user's temporary folders behind.
     """
     atexit._clear()  # the inherited handlers belong to the parent
-    finalize: Any = weakref.finalize
+    finalize: Any = weakref.finalize  # so do the inherited finalizers, which this class runs at exit
     for inherited in list(finalize._registry):
         inherited.atexit = False
-    finalize._registered_with_atexit = False
+    finalize._registered_with_atexit = False  # the next new finalizer registers the class's exit handler again
     end_quickly()
     yield
     atexit._run_exitfuncs()

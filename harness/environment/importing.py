@@ -16,7 +16,7 @@ def import_without_collecting(module: str) -> None:
         import_module(module)
     finally:
         if not gc.get_freeze_count():  # otherwise `unfreeze` would undo the caller's own `gc.freeze`
-            gc.freeze()
+            gc.freeze()  # freezing and then unfreezing moves the objects, and does not scan them
             gc.unfreeze()
         gc.enable()
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 INDEX = "https://download.pytorch.org/whl"  # has a package index for each build, such as /cpu and /cu126
 RELEASE = "2.13.0"  # the version that constraints.txt pins; the tables below describe its builds
-ON_PYPI = "cu130"
+ON_PYPI = "cu130"  # the build that PyPI has, whose version lacks a suffix such as +cu130
 # The compute capabilities that each build has kernels for, as in `torch.cuda.PYTORCH_RELEASES_CODE_CC`. If several
 # builds fit equally well, the first wins: PyPI's, then the one that runs on most drivers.
 KERNELS = {
@@ -63,7 +63,7 @@ def find_driver(library: str = "libcuda.so.1") -> Driver | None:
     count = ctypes.c_int()
     try:
         cuda = ctypes.CDLL(library)
-        # The CUDA toolkit's stub library fails here.
+        # Each function of the driver returns 0 on success. The CUDA toolkit's stub library fails here.
         if cuda.cuDriverGetVersion(ctypes.byref(version)) or not version.value:
             return None
         has_failed = cuda.cuInit(0) or cuda.cuDeviceGetCount(ctypes.byref(count))

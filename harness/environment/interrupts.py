@@ -22,7 +22,7 @@ def handle_interrupts() -> None:
     """Let Ctrl-C and SIGTERM end this command with status 130. Call it before the imports; a repetition is harmless."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:  # a shell's background jobs ignore Ctrl-C
         signal.signal(signal.SIGINT, interrupt)
-    if signal.signal(signal.SIGTERM, interrupt) is not interrupt:
+    if signal.signal(signal.SIGTERM, interrupt) is not interrupt:  # it returns the old handler: this is the first call
         reset_sigterm_in_forks()
         sys.excepthook = _make_quiet_hook(sys.excepthook)
 
@@ -35,8 +35,8 @@ def interrupt(number: int, frame: FrameType | None) -> None:
         raise KeyboardInterrupt
     # Python has no hook for the end of an import, but it tells a frame's trace function when the frame returns.
     import_frame.f_trace = _raise_on_return
-    sys.settrace(lambda *_: None)
-    if signal.getitimer(signal.ITIMER_REAL)[0] == 0:
+    sys.settrace(lambda *_: None)  # a frame's trace function is called only while the thread has one too
+    if signal.getitimer(signal.ITIMER_REAL)[0] == 0:  # limit the wait, unless a timer is running already
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         signal.setitimer(signal.ITIMER_REAL, PATIENCE_S)
 

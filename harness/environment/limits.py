@@ -97,7 +97,7 @@ def _list_group_folders(controller: str) -> Iterator[Path]:
     """
     for line in _read_lines(PROC / "self/cgroup"):
         _, controllers, path = line.split(":", 2)
-        if controllers and controller not in controllers.split(","):
+        if controllers and controller not in controllers.split(","):  # the line of cgroup v2 names no controllers
             continue
         for top in (GROUPS / controllers, GROUPS / controller) if controllers else (GROUPS, GROUPS / "unified"):
             group = top / path.strip("/")

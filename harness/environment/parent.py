@@ -33,7 +33,7 @@ def die_with_parent(pid: int | None = None) -> None:
 
 
 def terminate_with_caller() -> None:
-    """Send SIGTERM to this process when its caller ends, which holds the other end of standard input.
+    """Send SIGTERM to this process when standard input closes, which it does when the caller that holds it ends.
 
     Unlike `die_with_parent`, this lets a run save its checkpoint first.
     """
@@ -48,7 +48,7 @@ def _watch_start_pipe() -> bool:
     """
     parent = multiprocessing.parent_process()
     assert parent is not None
-    if is_linux():
+    if is_linux():  # ask for signal-driven I/O on the pipe, with SIGKILL in place of SIGIO
         leads_group = os.getpgrp() == os.getpid()
         fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid() if leads_group else os.getpid())
         fcntl.fcntl(parent.sentinel, F_SETSIG, signal.SIGKILL)

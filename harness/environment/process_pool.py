@@ -72,11 +72,11 @@ class ProcessPool(Generic[Job, Result]):
         self._death_message = death_message
         self._environment = {} if needs_devices or keeps_devices() else NO_DEVICES
         self._processes: list[PoolProcess] = []
-        self._numbers = count()
+        self._numbers = count()  # a job's number goes from `_waiting` to a process's `job`, and then to `_answers`
         self._jobs: dict[int, Job] = {}  # by their numbers, until their results are asked for
-        self._waiting: deque[int] = deque()
-        self._answers: dict[int, bytes | ProcessDied] = {}
-        self._has_preempted = False  # since the last job ended
+        self._waiting: deque[int] = deque()  # a preempted job returns to the front
+        self._answers: dict[int, bytes | ProcessDied] = {}  # the pickles of `pool_process._answer_job`, or deaths
+        self._has_preempted = False  # whether a job was preempted since the last one ended; if so, none joins the rest
         self._stack = ExitStack()
         self.peak_bytes = 0
         self.was_short_of_memory = False

@@ -81,6 +81,7 @@ _OF_SETTINGS = {  # the limits, by a setting's group and the last part of its ke
     "data": {"shards": SHARDS, "prefetch": PREFETCHED},
     "loader": {"prefetch_factor": PREFETCHED},
 }
+# For each limit, a pattern of the keys in a configuration of transformers to which it applies.
 _OF_MODELS = {LAYERS: r"(n|num|\w*coder)_(\w+_)?(layers?|blocks)", EXPERTS: r"(\w+_)?(n|num)_(\w+_)?experts"}
 
 

@@ -25,7 +25,7 @@ def as_sigterm() -> Iterator[None]:
 
     def handle(number: int, frame: FrameType | None) -> None:
         received.append(number)
-        if signal.getsignal(signal.SIGTERM) == outer_handler:
+        if signal.getsignal(signal.SIGTERM) == outer_handler:  # the block has no handler of its own yet
             interrupt(number, frame)
         else:
             signal.raise_signal(signal.SIGTERM)
@@ -35,7 +35,7 @@ def as_sigterm() -> Iterator[None]:
         yield
     finally:
         for number, handler in old_handlers.items():
-            signal.signal(number, handler or signal.SIG_DFL)
+            signal.signal(number, handler or signal.SIG_DFL)  # None stands for a handler that Python has not set
         for number, handler in old_handlers.items():
             if number in received and callable(handler):
                 handler(number, None)

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from harness.errors import UserError, find_remedy, unwritable
 
-ASIDE = ".unfinished-"
+ASIDE = ".unfinished-"  # begins the name of a file or folder that is still being written
 _DESCRIPTORS = ("/dev/std", "/dev/fd/", "/proc/")
 
 
@@ -63,7 +63,7 @@ def add_files(folder: Path, write: Callable[[Path], object]) -> None:
     """
     try:
         with TemporaryDirectory(prefix=ASIDE, dir=folder) as name:
-            (probe := Path(name, "usual")).touch()
+            (probe := Path(name, "usual")).touch()  # shows the permissions that a new file usually gets here
             mode = probe.stat().st_mode
             probe.unlink()
             write(Path(name))

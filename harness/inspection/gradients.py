@@ -45,5 +45,6 @@ class Differentiation(DispatchMode):
     was_seen = False
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        # torch has a graph task only during a backward pass, and a level only during forward-mode differentiation.
         self.was_seen |= torch._C._current_graph_task_id() != -1 or torch.autograd.forward_ad._current_level >= 0
         return func(*args, **(kwargs or {}))

@@ -22,7 +22,7 @@ from twinclock_imports.users_modules import is_ours
 
 _KINDS = (torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
 _GLOBAL = (torch.default_generator, *(getattr(module.random, "__self__", None) for module in (np.random, random)))
-_DATA = (str, bytes, int, float, torch.Tensor, np.ndarray, ModuleType, random.SystemRandom)
+_DATA = (str, bytes, int, float, torch.Tensor, np.ndarray, ModuleType, random.SystemRandom)  # types that are skipped
 _MAX_OBJECTS, _MAX_ITEMS = 20_000, 200  # bound the search, since a dataset may list millions of samples
 
 
@@ -51,7 +51,7 @@ def _find_reachable_generators(owner: object) -> list[Any]:
     """Return the generators that a breadth-first search finds, in an order that is the same in every process."""
     generators = []
     queue = deque([owner])
-    visited = {id(generator): generator for generator in _GLOBAL}
+    visited = {id(generator): generator for generator in _GLOBAL}  # so the libraries' global generators are skipped
     while queue and len(visited) < _MAX_OBJECTS:
         value: Any = queue.popleft()
         if id(value) in visited or issubclass(type(value), _DATA):

@@ -70,7 +70,7 @@ class Traits:
         return 1 if self.batch_norm is None and not self.fails_on_one else 2
 
     def refuse_constraints(self, loser: str) -> None:
-        """Refuse a forward pass that writes to a parameter, for an algorithm whose optimizer updates another copy."""
+        """Refuse a forward pass that writes to a parameter. `loser` names an algorithm that updates another copy."""
         for name in self.constrained:
             fix = "use torch.nn.utils.parametrize, or algorithm=ddp"
             raise UserError(f"the forward pass changes the parameter {name}, which {loser} would lose: {fix}")
@@ -153,7 +153,7 @@ def find_traits(model: nn.Module, loss: Callable[[], torch.Tensor]) -> Traits:
 
 @contextmanager
 def _record_layouts(parameters: Mapping[str, nn.Parameter], is_sparse: dict[str, bool]) -> Iterator[Counter[str]]:
-    """Record for each gradient that is computed in the block whether it is sparse by rows. Yield their counts."""
+    """Note in `is_sparse` whether each gradient of the block is sparse by rows. Yield the gradients' count by name."""
     visits = Counter[str]()
 
     def note_layout(name: str, gradient: torch.Tensor | None) -> None:

@@ -2,6 +2,8 @@
 
 Ranks and evaluations share a process, so the receiver is a context variable. wandb is changed only once someone else
 has imported it. A real run that the user has begun keeps all calls, and the receiver gets its numbers too.
+
+Each replacement is a `partial` of a function of this module, so its `func` shows whether a name is already replaced.
 """
 
 import os
@@ -72,14 +74,15 @@ def _watch_import() -> None:
 
 
 def _route(wandb: ModuleType) -> None:
+    """Listen to the user's real run if there is one, and otherwise install the stand-in. Calls may be repeated."""
     names = vars(wandb)
-    if "log" not in names:  # it is a folder of runs
+    if "log" not in names:  # Python has imported a folder of runs that is named wandb, and not the library
         return
     with _lock:
         if names.get("run") is not None:
             _listen_to_run(names)
             return
-        if "run" in names:  # wandb also sets this, and all other names again, when a real run has finished
+        if "run" in names:  # `_replace_names` deletes it; wandb sets all its names again when a real run has finished
             _replace_names(names)
     if receiver := get_receiver():
         receiver.prepare()

@@ -137,6 +137,7 @@ class _Items(MutableMapping[str, Any]):
 
     @override
     def update(self, values: Any = (), allow_val_change: bool | None = None) -> None:  # type: ignore[override]
+        """Add the items of a mapping or of pairs, or the attributes of an object such as argparse's namespace."""
         super().update(getattr(values, "__dict__", values) if not hasattr(values, "keys") else values)
 
 

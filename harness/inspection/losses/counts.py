@@ -10,7 +10,7 @@ from torch import Tensor
 
 from harness.inspection.losses.reductions import Labelled
 
-Rows = Sequence[Tensor]
+Rows = Sequence[Tensor]  # a batch as the problem's `gather` returns it: tensors such as the inputs and the labels
 _PADDING = (-100, -1, 0, 255)  # common values of ignored labels
 TASKS = 8  # a tensor with at most this many columns may hold one task's labels per column
 
@@ -87,7 +87,7 @@ def candidates(rows: Rows, samples: int, labelled: Labelled | None, guess: bool)
 
 
 def fitting(rules: Sequence[Rule], seen: Sequence[tuple[Rows, float]]) -> list[Rule]:
-    """Return the rules that reproduce the denominators of some batches, each with its scale; scale 1 comes first."""
+    """Return the rules that fit all `seen` pairs of rows and denominator, each with its scale; scale 1 comes first."""
     fitted = []
     for rule in (replace(candidate, scale=1.0) for candidate in rules):
         pairs = [(rule.of(rows), denominator) for rows, denominator in seen]

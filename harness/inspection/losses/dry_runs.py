@@ -69,7 +69,7 @@ class _WithoutNoise(DispatchMode):
             return result.fill_(1)
         if name.startswith(("rand.", "rand_like", "randn", "normal", "uniform", "exponential")):
             self._draws += 1
-            return result.fill_((self._level + 0.618 * max(0, self._draws - _STEADY_DRAWS)) % 1)
+            return result.fill_((self._level + 0.618 * max(0, self._draws - _STEADY_DRAWS)) % 1)  # golden-ratio steps
         if name.startswith("randint."):
             self._draws += 1
             low, high = args[:2] if "low" in name else (0, args[0])
@@ -123,7 +123,7 @@ class DryRuns:
         self.tolerance = 0.1 if dtype.itemsize == 2 else 1e-5 if dtype == torch.float64 else 1e-3
 
     def batches(self, samples: Sequence[int]) -> list[Read]:
-        """Return the two halves of a batch, and the batch, all with the same augmentation."""
+        """Read a batch, and return its first half, its second half and the whole, all with the same augmentation."""
         generators = GeneratorStates.now()
         whole = self.batch(samples)
         middle = len(samples) // 2
@@ -139,7 +139,7 @@ class DryRuns:
         return Read(indices, self._problem.gather(indices) if self._problem.has_rows else None)
 
     def forward(self, batch: Read, in_model: bool = False) -> Pass:
-        """Compute the loss of a batch, and leave the model and the rows as they were."""
+        """Compute a batch's loss, and leave model and rows as they were. `in_model` watches the model's code too."""
         if batch.rows and self.takes_rows:
             try:
                 rows = self._problem.as_batch(tuple(row.clone() for row in batch.rows), len(batch.indices))
@@ -164,7 +164,7 @@ class DryRuns:
 
     def change_noise(self) -> None:
         """Switch the constant that replaces random floats, in case a random mask has selected nothing."""
-        self._noise = self._noise and 1 - self._noise
+        self._noise = self._noise and 1 - self._noise  # None stays None
 
     def _forward(self, samples: Sized, batch: Read, in_model: bool) -> Pass:
         with kept_buffers(self._model, self._problem.traits.rewritten), _WithoutNoise(self._noise):  # noqa: SIM117

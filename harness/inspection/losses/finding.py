@@ -49,24 +49,28 @@ def find_terms(problem: Inspected, model: nn.Module, has_values: bool = True) ->
 
 
 class _DryRun:
-    """Tests hypotheses about the terms of a loss, on one batch and on its halves."""
+    """Tests hypotheses about the terms of a loss, on one batch and on its halves.
+
+    A term is a sum, a mean or a divisor over samples (see `terms.py`), and a hypothesis is a `LossTerms`. It fits if
+    the halves, weighted as it says, give the gradient of the whole batch. The constructor chooses that batch.
+    """
 
     def __init__(self, problem: Inspected, passes: DryRuns, has_values: bool) -> None:
         self._has_values = has_values
         self._problem = problem
         self._passes = passes
         self._inspected = InspectedSamples(problem, passes.device)
-        self._labelled: tuple[int, ...] = ()
+        self._labelled: tuple[int, ...] = ()  # some samples with labels; `_build_term` sets it if others have none
         for samples in islice(self._inspected.choose_batches(), _BATCHES):  # until a batch has a usable gradient
             self._samples = samples
             self._batches = passes.batches(samples)
             whole = passes.forward(self._batches[_WHOLE])
-            self._expected = passes.gradient(whole.loss)
+            self._expected = passes.gradient(whole.loss)  # the gradient that a hypothesis must reproduce
             if not has_values or _is_informative(self._expected):
                 break
             passes.change_noise()
         halves, self._by_samples = passes.in_halves(self._batches[:_WHOLE], LossTerms())  # a gradient without factors
-        self._seen = [*halves, whole]
+        self._seen = [*halves, whole]  # the forward passes of `_batches`
 
     def result(self) -> LossTerms:
         """Return the first hypothesis about the terms that reproduces the batch's gradient, or else the nearest."""
@@ -144,13 +148,14 @@ class _DryRun:
 
     def _has_sum_in_model(self) -> bool:
         """Return whether the model sums over its samples. No gradient shows that while an annealed weight is 0."""
-        if not list_growing_sums(*map(_find_unwatched, self._seen[1:])):
+        if not list_growing_sums(*map(_find_unwatched, self._seen[1:])):  # compare the second half with the whole
             return False
         passes = map(self._passes.forward, self._batches[1:])  # the earlier passes have freed their factors
         sums = list_growing_sums(*map(_find_unwatched, passes))
         return any(list_factors(half) == list_factors(whole) for half, whole in sums)
 
     def _find_terms_in_model(self) -> LossTerms:
+        """Return the hypothesis that also has the terms inside the model's forward pass, such as auxiliary losses."""
         injected = self._passes.injected(self._batches[_WHOLE])
         inside = self._collect_terms([self._passes.forward(batch, in_model=True) for batch in self._batches])
         marked = {site: replace(term, is_injected=site in injected) for site, term in inside.terms.items()}
@@ -175,8 +180,8 @@ class _DryRun:
         may_ignore = False
         first, second, whole = passes
         in_halves = first.found | second.found
-        repeats = [site for site in whole.found if site.number + site.turn > 0]
-        loops = frozenset(site[:3] for site in repeats if site not in in_halves)
+        repeats = [site for site in whole.found if site.number + site.turn > 0]  # later calls from the same line
+        loops = frozenset(site[:3] for site in repeats if site not in in_halves)  # [:3] is file, line and function
         for site, reduction in whole.found.items():
             counts = [_get_count(forward_pass, site) for forward_pass in passes]
             if site[:3] in loops:  # a loop over the samples, or over chunks of them
@@ -230,11 +235,11 @@ class _DryRun:
         return Term(reduction.kind, is_counted or varies, rules[0] if is_trusted else None)
 
     def _narrow_rules(self, site: Site, rules: Sequence[Rule], passes: list[Pass], sample: int | None) -> list[Rule]:
-        """Narrow down the rules that fit the passes so far, by further passes on samples where the rules disagree."""
+        """Narrow down the rules that fit, by further passes: on `sample` if given, then where the rules disagree."""
         all_passes = list(passes)
         for _ in range(_ROUNDS):
             if sample is not None:
-                partner = self._samples[2 if sample == self._samples[1] else 1]
+                partner = self._samples[2 if sample == self._samples[1] else 1]  # another sample of the chosen batch
                 batch = self._passes.batch([sample, partner])
                 all_passes.append(self._passes.forward(batch, passes[0].watcher.in_model))
                 self._passes.gradient(all_passes[-1].loss)  # the backward pass frees the activations

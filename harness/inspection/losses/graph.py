@@ -24,7 +24,7 @@ _MOST_STEPS_DOWN = 4  # the operations before a reduction among which a division
 _KINDS = {"Mean": "mean", "Sum": "sum", "Nansum": "sum", "Dot": "sum"}
 _KINDS_OF_LOSSES = {1: "mean", 2: "sum"}  # by torch's number for the argument `reduction`
 
-_thread = threading.local()
+_thread = threading.local()  # has `warnings` within `collect_warnings`
 
 
 class Reduced(NamedTuple):
@@ -51,7 +51,7 @@ def find_reductions(loss: torch.Tensor, weighted: Collection[Any] = ()) -> list[
         inputs = [(source, source._input_metadata[number]) for source, number in node.next_functions if source]
         inputs = [(source, metadata) for source, metadata in inputs if not metadata.is_nested_tensor]
         shape = tuple(inputs[0][1].shape) if inputs else ()
-        kind = _KINDS_OF_LOSSES.get(getattr(node, "_saved_reduction", 0))
+        kind = _KINDS_OF_LOSSES.get(getattr(node, "_saved_reduction", 0))  # the nodes of torch's losses have this
         if shape and not kind:
             kind = _KINDS.get(node.name().partition("Backward")[0])
         if kind:
@@ -62,7 +62,7 @@ def find_reductions(loss: torch.Tensor, weighted: Collection[Any] = ()) -> list[
 
 
 def collect_sizes(passes: Iterable[tuple[list[Reduced], int]]) -> frozenset[Size]:
-    """Return the sizes that the reductions of dry runs have in batches of two sizes, given each with its samples."""
+    """Return the sizes that occur with several batch sizes. Each pass gives its reductions and its batch size."""
     batch_sizes: dict[Size, set[int]] = {}
     for reductions, samples in passes:
         for reduced in reductions:
@@ -158,9 +158,9 @@ def _read_operand(node: Any) -> float | None:
     """
     if not hasattr(type(node), "_saved_other"):  # a user's autograd function may have the name of one of torch's
         return None
-    if node.next_functions[0][0] is None or len(_list_sources(node)) > 1:
+    if node.next_functions[0][0] is None or len(_list_sources(node)) > 1:  # only the left operand may have a gradient
         return None
-    if getattr(getattr(node, "_raw_saved_other", None), "unpack_hook", None) is not None:
+    if getattr(getattr(node, "_raw_saved_other", None), "unpack_hook", None) is not None:  # as under checkpointing
         return None if node._input_metadata[0].shape else math.nan
     operand = node._saved_other
     if not isinstance(operand, torch.Tensor):

@@ -29,14 +29,14 @@ _BY_ROW = "cosine_embedding multi_margin multilabel_margin multilabel_soft_margi
 _LOSSES = {*CLASS_LOSSES, "binary_cross_entropy", "binary_cross_entropy_with_logits", "kl_div", "ctc_loss"}
 _LOSSES |= {f"{name}_loss" for name in (*_ELEMENTWISE, *_BY_ROW, "triplet_margin_with_distance")}
 _DIVISIONS = {"div", "div_", "divide", "true_divide", "__truediv__", "__itruediv__"}
-_READS = {"item", "__bool__", "__int__", "__float__"}
-_SELECTIONS = {"masked_select", "nonzero", "__getitem__"}
-_CLAMPS = {"clamp", "clamp_", "clamp_min", "clamp_min_", "clip", "maximum", "max"}
+_READS = {"item", "__bool__", "__int__", "__float__"}  # calls that give Python a tensor's value
+_SELECTIONS = {"masked_select", "nonzero", "__getitem__"}  # calls that may select elements by a mask
+_CLAMPS = {"clamp", "clamp_", "clamp_min", "clamp_min_", "clip", "maximum", "max"}  # these may raise a count of 0 to 1
 _CASTS = {"to", "float", "double", "type", "type_as"}
 _OVER_ELEMENTS = {"mean", "nanmean", "sum", "nansum"}
 _WATCHED = {*_LOSSES, *_DIVISIONS, *_READS, *_SELECTIONS, *_CLAMPS, *_CASTS, *_OVER_ELEMENTS}
 
-_thread = threading.local()
+_thread = threading.local()  # its `reductions` is the `Reductions` that watches the thread, for `outside_of_loss`
 
 
 class Labelled(NamedTuple):
@@ -218,6 +218,7 @@ class Reductions(TorchFunctionMode):
         return self._record(self._sites.of_call(name), kind, count, count or 1, value, reads_values=name == "nanmean")
 
     def _run_division(self, func: Callable, args: tuple, kwargs: dict) -> Tensor:
+        """Divide, and record the divisor of a scalar. Its count is 0 if the loss has raised an empty count to 1."""
         numerator = args[0]
         divisor = args[1] if len(args) == 2 and not kwargs else None
         is_scalar = isinstance(divisor, Tensor) and divisor.dim() == 0 and not divisor.requires_grad
@@ -226,7 +227,7 @@ class Reductions(TorchFunctionMode):
         site = self._sites.of_call("div")
         count = float(divisor)  # type: ignore[arg-type]
         used = count or 1.0
-        may_be_python_count = not is_scalar and caller().f_code in self.branching | self.selecting
+        may_be_python_count = not is_scalar and caller().f_code in self.branching | self.selecting  # as from `.item()`
         may_be_from_max = may_be_python_count and count == 1
         if self._is_clamped(divisor) or (may_be_from_max and (self._counted_none or numerator == 0)):
             count = 0.0  # the divisor was count.clamp(min=1), or max(count, 1)

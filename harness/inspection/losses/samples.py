@@ -58,7 +58,7 @@ class InspectedSamples:
         So both halves of that batch have labels, and their label counts differ if those of any samples do.
         """
         if self._read:
-            missing_scores = self._sum_over_targets(_score_missing)
+            missing_scores = self._sum_over_targets(_score_missing)  # by a sample's position in `self.indices`
             worst = int(missing_scores.argmax())
             ranked = missing_scores.argsort(stable=True).tolist()
             ranked.remove(worst)
@@ -83,7 +83,7 @@ class InspectedSamples:
         if not masks[0] or len(widths) > 1:
             return
         has_label = torch.cat([torch.cat(parts, 1) for parts in masks])  # (samples, columns)
-        while (num_new_tasks := (has_label & ~has_label[covered].any(0)).sum(1)).any():
+        while (num_new_tasks := (has_label & ~has_label[covered].any(0)).sum(1)).any():  # take the one that adds most
             covered = [*covered, int(num_new_tasks.argmax())]
             yield covered[-1]
 
@@ -92,7 +92,7 @@ class InspectedSamples:
         totals = []
         for samples, rows in self._read:
             sums = [count(targets).sum(1).double() for targets in _list_targets(samples, rows)]
-            totals.append(torch.stack([torch.zeros(samples).double(), *sums]).sum(0))
+            totals.append(torch.stack([torch.zeros(samples).double(), *sums]).sum(0))  # there may be no targets
         return torch.cat(totals)
 
 

@@ -6,7 +6,7 @@
 Ranks wait for each other at the end of their set-up, so that no rank trains while the clock stands still. They wait for
 a limited time, since an algorithm may keep a rank from its first batch until another rank has trained.
 
-A server arrives when it enters `worker.state.intervals()`. Any rank also arrives when it calls `start_clock`,
+A server ends its set-up when it enters `worker.state.intervals()`. Any rank also ends it by calling `start_clock`,
 `read_clock`, `idle` or `slowed` of `worker.timing`. If a rank observes samples or a worker returns before the clock has
 started, the run time counts from the call of `train`, and there is no `time/setup_s`.
 """
@@ -20,7 +20,7 @@ from harness.core.contract.place import Place
 from harness.core.measuring.measures import Conclusion
 from harness.core.program.program import Program
 
-# A rank waits for the others for these seconds, and for this many times its own set-up.
+# A rank waits for the others at most `PATIENCE_S`, plus `PATIENCE_SETUPS` times the duration of its own set-up.
 PATIENCE_S = 1.0
 PATIENCE_SETUPS = 3
 
@@ -53,7 +53,7 @@ class Start:
             self._record_setup(self._place.start_clock(self._num_ranks, patience_s))
 
     def skip_setup(self) -> None:
-        """Leave all time on the clock, unless that has started: this rank has worked without asking for a batch."""
+        """Count the set-up as run time, unless the clock has started. It is for a rank that works without a batch."""
         if self.is_pending:
             self._record_setup(self._place.keep_clock())
 
