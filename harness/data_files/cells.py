@@ -170,7 +170,6 @@ def _choose_reading(table: "Columns", name: str, readings: dict[str, np.ndarray]
     row = np.flatnonzero(np.nan_to_num(first - others[0]))[0]
     if table.separator == "," and "," not in table.cells[name][row]:
         return readings["point"]
-    raise UserError(
-        f"{table.place(row)} has {table.cells[name][row]} in {name}, which may be {first[row]:g} or "
-        f"{others[0][row]:g}: set problem.decimal=point or problem.decimal=comma"
-    )
+    cell = f"{table.place(row)} has {table.cells[name][row]} in {name}"
+    fix = "set problem.decimal=point or problem.decimal=comma"
+    raise UserError(f"{cell}, which may be {first[row]:g} or {others[0][row]:g}: {fix}")

@@ -64,9 +64,8 @@ class Columns(NamedTuple):
             if name is None and by_position and POSITION.fullmatch(reference) and -count <= int(reference) < count:
                 name = self.header[int(reference)]
             if name not in self.cells and self.has_header:
-                raise UserError(
-                    f"{field}={reference} is not in the header of {self.path}: use one of {listed(self.cells)}"
-                )
+                fix = f"use one of {listed(self.cells)}"
+                raise UserError(f"{field}={reference} is not in the header of {self.path}: {fix}")
             if name is None:
                 fix = f"give a position from 0 to {count - 1}, or -1 for the last"
                 raise UserError(f"{field}={reference} is not a column of {self.path}, which has no header: {fix}")

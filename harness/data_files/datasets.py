@@ -67,9 +67,8 @@ def _find_or_fetch(path: str, download: bool, field: str) -> Path:
         return cache() / name
     looked = ", ".join(str(place) for place in places)
     fix = f"set problem.download=true to fetch {source.address}" if source else "name its folder in TWINCLOCK_DATA"
-    raise UserError(
-        f"{field}={path!r} is at none of {looked} (nor there with {', '.join(SUFFIXES)}): put it there, or {fix}"
-    )
+    suffixes = ", ".join(SUFFIXES)
+    raise UserError(f"{field}={path!r} is at none of {looked} (nor there with {suffixes}): put it there, or {fix}")
 
 
 def find_folder(path: str, field: str = "problem.path", download: bool = False) -> Path:

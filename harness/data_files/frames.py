@@ -71,7 +71,8 @@ def read_json(path: Path, head: Sequence[str], lines: Iterable[str]) -> tuple["p
     counted = "row" if is_array else "line"
     rows = {}
     names = set[str]()
-    for number, row in enumerate(_parse_json(path, "".join(lines), 1), start=1) if is_array else parsed:
+    numbered_rows = enumerate(_parse_json(path, "".join(lines), 1), start=1) if is_array else parsed
+    for number, row in numbered_rows:
         if not isinstance(row, dict):
             raise UserError(f'{path} {counted} {number} is not a JSON object: write each row as {{"name": value, ...}}')
         rows[number] = row

@@ -57,10 +57,8 @@ class Growing:
             free = free_bytes()
             self._checked = needed
             if needed > free:
-                raise UserError(
-                    f"{self._path} needs about {needed / 1e9:.3g} GB of memory, and {free / 1e9:.3g} GB are free: "
-                    "use fewer rows, or a machine with more memory"
-                )
+                cause = f"{self._path} needs about {needed / 1e9:.3g} GB of memory, and {free / 1e9:.3g} GB are free"
+                raise UserError(f"{cause}: use fewer rows, or a machine with more memory")
 
     def whole(self) -> dict[str, np.ndarray]:
         """Return the filled parts of the arrays."""

@@ -1,7 +1,8 @@
 """Finds the separator of a CSV file, the line in which its table begins, and whether that line is a header.
 
-The header is the first row that has the label's name, unless that row looks like the samples below it. If the label is
-a position, the first row is a header if it has text above columns of numbers.
+The label is the column to predict, which `problem.label` gives by its name or its position. The header is the first row
+that has the label's name, unless that row looks like the samples below it. If the label is a position, the first row is
+a header if it has text above columns of numbers.
 """
 
 import csv
@@ -12,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import dropwhile, islice, pairwise, zip_longest
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from harness.data_files.cells import cleaned, folded, listed, number
 from harness.errors import UserError
@@ -25,9 +26,11 @@ _BY_RARITY = "\t;|," + BLANKS  # the later separators occur more often inside ce
 _NUMBER = re.compile(r"[-+$]?(\d{1,3}([.,]\d{3})*|\d*)[.,]?\d+([eE][-+]?\d+| ?[a-z%]+)?")
 _COMPARED = 200  # the number of columns that are inspected to detect a header, half at each end
 
+_Verdict = Literal["header", "probably header", "sample"]
+
 
 class Start(NamedTuple):
-    """The first row of a table.
+    """The first row of a table, or any row that this module considers for that role.
 
     Args:
         skipped: the number of lines above the row.
@@ -85,16 +88,17 @@ def find_start(path: Path, head: Sequence[str], label: str, header: bool | None)
     """
     rows = {separator: _split_rows(head, separator) for separator in _SEPARATORS}
     table = _choose_table(rows)
+    # Case 1: a row has the label in a cell. It is the header, unless it looks like a sample.
     if header is not False and (label_row := _find_label_row(rows, label, table)):
-        is_first = not table or label_row.skipped <= table[0].skipped
+        is_first = not table or label_row.skipped <= table[0].skipped  # no row of the table lies above it
         below = [row for row in rows[label_row.separator] if row.skipped > label_row.skipped]
-        # `is_plain` is None if the row is a sample, and otherwise says whether it is clearly a header.
-        is_plain = True if header and is_first else _judge_label_row(label_row, below, label, is_first)
-        if is_plain is None and is_first and _is_only_a_name(label_row, below, label):
-            is_plain = False
-        if is_plain is not None:
+        verdict = "header" if header and is_first else _judge_label_row(label_row, below, label, is_first)
+        if verdict == "sample" and is_first and _is_only_a_name(label_row, below, label):
+            verdict = "probably header"
+        if verdict != "sample":
             _check_position(path, label_row, label, header)
-            return label_row._replace(is_plain=is_plain)
+            return label_row._replace(is_plain=verdict == "header")
+    # Case 2: no header has the label, so it must be a position, and the table begins with its first row.
     if not table:
         raise UserError(f"{path} has no header of several columns: separate them by commas, semicolons, tabs or |")
     is_header = _is_header(table[0], table[1:]) if header is None else header
@@ -120,12 +124,13 @@ def _split_rows(head: Sequence[str], separator: str) -> list[Start]:
         with suppress(csv.Error):
             if len(cells := list(map(cleaned, next(reader)))) > 1 and any(cells):
                 rows.append(Start(separator, skipped, cells))
-        skipped += reader.line_num if rows and rows[-1].skipped == skipped else 1
+        has_found_row = bool(rows) and rows[-1].skipped == skipped
+        skipped += reader.line_num if has_found_row else 1  # a row with quotes may span several lines
     return rows
 
 
 def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
-    """Return the rows of the most frequent length, with the separator that gives most such rows and numbers."""
+    """Return the best table that a separator gives. Each separator's table is its rows of the most frequent length."""
     tables = []
     for candidates in filter(None, rows.values()):
         counts = Counter(len(row.cells) for row in candidates)
@@ -134,11 +139,12 @@ def _choose_table(rows: dict[str, list[Start]]) -> list[Start]:
         tables.append(list(dropwhile(lambda row: _count_filled(row) == 1, table)))  # without the lines of a title
 
     def rate_table(table: list[Start]) -> tuple[bool, float, int]:
+        """Prefer a table with nearly the most rows, then more numbers in its last rows, then a rarer separator."""
         separator = table[0].separator
         cells = [cell for row in table[-5:] for cell in _take_ends(row.cells)]
         numbers: float = sum(len(cell) < 40 and bool(_NUMBER.fullmatch(cell)) for cell in cells)
         if separator == BLANKS:  # splitting at blanks also finds numbers inside texts, so these numbers count little
-            has_commas = any("," in cell for cell in cells)  # then splitting at commas gives as many numbers
+            has_commas = any("," in cell for cell in cells)  # then commas give as many numbers, so break the tie
             if numbers == len(cells):
                 numbers += 0.5 if has_commas else 0.0
             else:
@@ -161,27 +167,29 @@ def _find_label_row(rows: dict[str, list[Start]], label: str, table: list[Start]
     return None
 
 
-def _judge_label_row(row: Start, below: list[Start], label: str, is_first: bool) -> bool | None:
-    """Return True if a row that has the label is a header, False if it probably is, and None if it is a sample."""
+def _judge_label_row(row: Start, below: list[Start], label: str, is_first: bool) -> _Verdict:
+    """Judge a row that has the label in a cell, by the rows below it. `is_first` says whether it begins the table."""
     evidence = _gather_evidence(row, below)
     is_number = math.isfinite(_parse_number(label))
-    if is_number and not is_first:  # the label must be too large for a position, and the row's numbers a series
+    if is_number and not is_first:  # a label such as 2020 must be too large for a position, and be in a series
         is_in_series = evidence.names and _is_series(evidence.numbers)
         if not (_parse_number(label) > len(row.cells) and is_in_series):
-            return None
+            return "sample"
+    # Names above columns of numbers show a header. If the label may be a position, they must outnumber numbers.
     may_be_position = POSITION.fullmatch(label) and int(label) <= len(row.cells)
     if evidence.names > (len(evidence.numbers) if may_be_position else 0):
-        return True
-    is_value = is_number or folded(label) in map(folded, evidence.repeated)
-    if not evidence.numbers:
+        return "header"
+    is_value = is_number or folded(label) in map(folded, evidence.repeated)  # the label may be a value of a sample
+    header_verdict: _Verdict = "probably header" if is_value else "header"
+    if not evidence.numbers:  # a first row is a sample if all its texts recur below, and a later row if any does
         is_sample = evidence.repeated >= set(_take_ends(row.cells)) - {""} or (evidence.repeated and not is_first)
-        return None if is_sample else not is_value
+        return "sample" if is_sample else header_verdict
     # A series of numbers, such as years or wavelengths, names columns, unless the next row is a series too.
     is_next_series = below and _is_series(_gather_evidence(below[0], []).numbers)
     is_series = _is_series(evidence.numbers) and not is_next_series
-    if is_series or 2 * evidence.outliers > len(evidence.numbers):
-        return not is_value
-    return None if is_value or not is_first else False
+    if is_series or 2 * evidence.outliers > len(evidence.numbers):  # or most numbers are unlike those below them
+        return header_verdict
+    return "sample" if is_value or not is_first else "probably header"
 
 
 def _is_only_a_name(row: Start, below: list[Start], label: str) -> bool:
@@ -196,10 +204,11 @@ def _is_header(row: Start, below: list[Start]) -> bool | None:
     """Return whether the first row is a header, without help from the label; None if the rows do not show it."""
     evidence = _gather_evidence(row, below)
     if evidence.names:
-        return evidence.names > len(evidence.numbers) or None
+        return True if evidence.names > len(evidence.numbers) else None
     if row.cells == list(map(str, range(len(row.cells)))):  # pandas' default column names
         return None
-    return False if evidence.numbers or 2 * len(evidence.repeated) > len(set(_take_ends(row.cells))) else None
+    is_mostly_repeated = 2 * len(evidence.repeated) > len(set(_take_ends(row.cells)))
+    return False if evidence.numbers or is_mostly_repeated else None
 
 
 def _check_position(path: Path, row: Start, label: str, header: bool | None) -> None:
@@ -208,10 +217,9 @@ def _check_position(path: Path, row: Start, label: str, header: bool | None) -> 
         return
     # A file saved by pandas may have an unnamed index column first.
     if label not in row.cells[int(label) : int(label) + 1 + (row.cells[0] == "")]:
-        raise UserError(
-            f"problem.label={label} may be a name in line {row.skipped + 1} of {path}, or a position: set "
-            f"problem.header=true for the name, or problem.label={int(label) - len(row.cells)} for the position"
-        )
+        cause = f"problem.label={label} may be a name in line {row.skipped + 1} of {path}, or a position"
+        fix = f"set problem.header=true for the name, or problem.label={int(label) - len(row.cells)} for the position"
+        raise UserError(f"{cause}: {fix}")
 
 
 def _gather_evidence(row: Start, below: list[Start]) -> _Evidence:
@@ -224,18 +232,20 @@ def _gather_evidence(row: Start, below: list[Start]) -> _Evidence:
     for cell, *column in islice(zip_longest(_take_ends(row.cells), *rows_below, fillvalue=""), _COMPARED):
         values = [value for value in map(_parse_number, column) if not math.isnan(value)]
         low = min(values, default=math.inf)
-        high = max(values, default=math.inf)
+        high = max(values, default=math.inf)  # it is finite only if the column has numbers and no text
         if math.isfinite(cell_value := _parse_number(cell)):
             numbers.append(cell_value)
-            outliers += len(values) >= 3 and high < math.inf and not 2 * low - high <= cell_value <= 2 * high - low
+            is_near = 2 * low - high <= cell_value <= 2 * high - low  # the column's range, widened by itself each way
+            outliers += len(values) >= 3 and high < math.inf and not is_near
         elif cell in column:
             repeated |= {cell} - {""}
         else:
-            names += math.isinf(cell_value) and high < math.inf
+            names += math.isinf(cell_value) and high < math.inf  # text above a column of numbers
     return _Evidence(names, numbers, outliers, repeated)
 
 
 def _is_series(numbers: list[float]) -> bool:
+    """Return whether the first numbers rise in steps of 1, or are three or more with equal steps other than 0."""
     steps = {round(after - before, 9) for before, after in pairwise(numbers[: _COMPARED // 4])}
     is_evenly_spaced = len(numbers) > 2 and len(steps) == 1 and steps != {0}
     return steps == {1} or is_evenly_spaced
@@ -246,6 +256,7 @@ def _parse_number(cell: str) -> float:
 
 
 def _take_ends(cells: list[str]) -> list[str]:
+    """Return the cells of a row that are inspected: all of them, or those at both ends of a very long row."""
     return cells if len(cells) <= _COMPARED else cells[: _COMPARED // 2] + cells[-_COMPARED // 2 :]
 
 

@@ -94,10 +94,8 @@ def files_in(folder: Path, name: str | None = None) -> list[Path]:
         paths = " or ".join(str(files[0].parent) for files in by_subfolder.values())
         raise UserError(f"{folder} has {contents}: set problem.path to the folder that you mean, such as {paths}")
     if (folder / "data_batch_1").is_file() or (pickles.is_dir() and name in (None, "cifar-10-batches-bin")):
-        raise UserError(
-            f"{folder} has the Python version of CIFAR-10, whose pickles can run arbitrary code: take the binary "
-            f"version, {_CIFAR[0]} and so on"
-        )
+        fix = f"take the binary version, {_CIFAR[0]} and so on"
+        raise UserError(f"{folder} has the Python version of CIFAR-10, whose pickles can run arbitrary code: {fix}")
     raise UserError(
         f"{folder} has neither all of {', '.join(_IDX)} (Fashion-MNIST or MNIST, plain or compressed) nor all of "
         f"{_CIFAR[0]} to {_CIFAR[4]} and {_CIFAR[5]} (CIFAR-10): problem.path must name a folder that has one of them"
@@ -125,10 +123,9 @@ def read(files: list[Path]) -> tuple[Images, Images]:
     """
     if len(files) == len(_CIFAR):
         parts = [_read_cifar(file) for file in files]
-        train = Images(
-            torch.cat([part.images for part in parts[:-1]]), torch.cat([part.classes for part in parts[:-1]])
-        )
-        return train, parts[-1]
+        images = torch.cat([part.images for part in parts[:-1]])  # the last file is the test set
+        classes = torch.cat([part.classes for part in parts[:-1]])
+        return Images(images, classes), parts[-1]
     train, test = (_read_idx_pair(*files[begin : begin + 2]) for begin in (0, 2))
     if train.images.shape[1:] != test.images.shape[1:]:
         raise UserError(f"{files[0]} and {files[2]} have images of different sizes: fetch them again")
@@ -159,9 +156,8 @@ def _read_idx(file: Path, dimensions: int) -> torch.Tensor:
     start = 4 * (1 + dimensions)  # the data follow the first four bytes, and four more for each size
     sizes = np.frombuffer(content[4:start], ">u4") if len(content) >= start else np.zeros(0)
     if content[:4] != bytes((0, 0, _BYTES, dimensions)) or len(content) - start != sizes.prod(dtype=np.int64):
-        raise UserError(
-            f"{file} is not an IDX file of bytes in {dimensions} dimensions, or is cut short: fetch it again"
-        )
+        cause = f"{file} is not an IDX file of bytes in {dimensions} dimensions, or is cut short"
+        raise UserError(f"{cause}: fetch it again")
     values = np.frombuffer(content, np.uint8, offset=start).reshape(sizes.astype(np.int64))
     return torch.from_numpy(values.copy())
 

@@ -46,9 +46,8 @@ _FASHION_FILES = {
 }
 _CIFAR = Source("https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz", "c32a1d4ab5d03f1284b67883e8d87530", True)
 _CIFAR_FILES = [*(f"data_batch_{part}.bin" for part in range(1, 6)), "test_batch.bin"]
-_MOVIELENS = Source(
-    "https://files.grouplens.org/datasets/movielens/ml-1m.zip", "c4d9eecfca2ab87c1945afe126590906", True
-)
+_MOVIELENS_ZIP = "https://files.grouplens.org/datasets/movielens/ml-1m.zip"
+_MOVIELENS = Source(_MOVIELENS_ZIP, "c4d9eecfca2ab87c1945afe126590906", is_archive=True)
 _SHAKESPEARE = Source("https://raw.githubusercontent.com/karpathy/char-rnn/master/data/tinyshakespeare/input.txt")
 
 SOURCES = {  # by the path of a file in the user's cache

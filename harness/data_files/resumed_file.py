@@ -47,7 +47,8 @@ def _write(file: BinaryIO, progress: Path, parts: Iterable[Part], most_bytes: in
     count, size = _read_progress(progress, os.fstat(file.fileno()).st_size)  # the parts and bytes written so far
     file.seek(size)
     due_s = time.monotonic() + SAVE_S
-    for part in islice(parts, count, None) if size != most_bytes else ():
+    missing_parts = islice(parts, count, None) if size != most_bytes else ()
+    for part in missing_parts:
         content = part()
         count = count + 1
         size = size + file.write(content if most_bytes is None else content[: most_bytes - size])

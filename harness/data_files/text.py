@@ -109,10 +109,8 @@ def opened(path: Path, errors: str) -> Iterator[tuple[IO[bytes], io.TextIOWrappe
             stream = unpacked(file)
             yield file, io.TextIOWrapper(stream, _detect_encoding(stream.peek(4)), errors)
     except UnicodeDecodeError as error:
-        raise UserError(
-            f"{path} cannot be read as text in {error.encoding} ({error.reason}): save it as UTF-8, such as by "
-            "`iconv -f WINDOWS-1252 -t UTF-8`"
-        ) from error
+        fix = "save it as UTF-8, such as by `iconv -f WINDOWS-1252 -t UTF-8`"
+        raise UserError(f"{path} cannot be read as text in {error.encoding} ({error.reason}): {fix}") from error
     except UserError as error:
         raise UserError(f"{path} {error}") from error
     except DAMAGE as error:

@@ -62,10 +62,8 @@ def patch(owner: Any, name: str, value: object, *, may_be_missing: bool = False)
     if not may_be_missing and not hasattr(owner, name):
         path = _name_owner(owner)
         library = path.partition(".")[0]
-        raise UserError(
-            f"Twinclock has to replace {path}.{name}, which the installed {library} does not have: "
-            f"update Twinclock, or install a version of {library} that has it"
-        )
+        fix = f"update Twinclock, or install a version of {library} that has it"
+        raise UserError(f"Twinclock has to replace {path}.{name}, which the installed {library} does not have: {fix}")
     applied = Patch(owner, name, value)
     setattr(owner, name, value)
     _applied[applied] = None

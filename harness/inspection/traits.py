@@ -207,7 +207,6 @@ def _check_parameters(model: nn.Module) -> dict[str, nn.Parameter]:
             raise UserError(f"the parameter {name} has no shape yet: call the model once where it is built")
         if parameter.dtype != parameters[first_name].dtype:
             dtypes = f"the parameter {name} is {parameter.dtype}, and {first_name} is {parameters[first_name].dtype}"
-            raise UserError(
-                f"{dtypes}: give trainable parameters one dtype; for mixed precision set algorithm.autocast"
-            )
+            fix = "give trainable parameters one dtype; for mixed precision set algorithm.autocast"
+            raise UserError(f"{dtypes}: {fix}")
     return parameters
