@@ -35,8 +35,8 @@ class Growing:
         array = self._arrays[name]
         filled = self._filled[name]
         if len(array) < filled + room:
-            promised = int(_SPARE * filled / self._share) if self._share else 0
-            self._arrays[name] = np.empty(max(promised, filled) + room, array.dtype)
+            estimated_length = int(_SPARE * filled / self._share) if self._share else 0
+            self._arrays[name] = np.empty(max(estimated_length, filled) + room, array.dtype)
             self._arrays[name][:filled] = array[:filled]
         return self._arrays[name][filled:]
 
