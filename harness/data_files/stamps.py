@@ -3,7 +3,7 @@
 A stamp is "times|digest#content", and the last two parts may be missing. `has_changed` compares any two stamps.
 
     times     the sizes and time stamps of the files, which all releases have recorded
-    digest    two hashes with a | between: of all names, sizes and small files' content; of the other files' time stamps
+    digest    one hash of the names, the sizes and the small files' content, and a second of the other files' times
     content   a hash of data that the command has not written, so that a difference proves an edit
 """
 
@@ -72,7 +72,7 @@ def listing_stamp(folder: str) -> str:
 
 
 def tree_stamp(pattern: str, skipped: str) -> str:
-    """Return a stamp of all files at or below a path or pattern, except in the folder `skipped`, or else `UNKNOWN`."""
+    """Return a stamp of the files at or below a path or pattern, except below `skipped`; `UNKNOWN` for too many."""
     files = list(islice(_list_tree(pattern, skipped), MOST_FILES + 1))
     if len(files) > MOST_FILES:
         return UNKNOWN
@@ -93,7 +93,7 @@ def add_content(stamp: str, pattern: str, skipped: str) -> str:
 
 
 def add_digest(times: str, entry: str, skipped: str = os.devnull) -> str:
-    """Append a digest, which saving the same content does not change, to the `times` of a "kind:path" entry."""
+    """Add a digest to the `times` of a "file:", "list:" or "tree:" entry. Saving the same content again keeps it."""
     kind, _, path = entry.partition(":")
     is_code = kind == "file" and path.endswith(".py")  # its stamp is a hash already
     if kind not in ("file", "list", "tree") or times in ("", UNKNOWN) or is_code:

@@ -204,7 +204,7 @@ class DryRuns:
         return sites
 
     def difference(self, found: Sequence[Tensor], expected: Sequence[Tensor]) -> float:
-        """Return the relative error of a gradient against the expected one; 0 if they differ only by rounding."""
+        """Return the relative error of the gradient `found`; 0 if it differs from `expected` only by rounding."""
         norms = torch.stack([gradient.norm().double() for gradient in expected])
         errors = torch.stack([(actual - exact).norm().double() for actual, exact in zip(found, expected, strict=True)])
         # Each parameter's error is compared with the norm of its own gradient, plus 3% of the largest norm.
