@@ -2,7 +2,8 @@
 
 The backward pass takes the output and the log-sum-exp over all keys (Dao, FlashAttention-2, arXiv:2307.08691, algorithm
 2). Torch's public function hides both, so this calls its fused kernels. Cases that no fused kernel supports, such as
-dropout on a CPU or float64 on a GPU, are computed from the matrix of scores. `sums` is always the log-sum-exp.
+dropout on a CPU or float64 on a GPU, are computed from the matrix of scores. `sums` is always the log-sum-exp, and
+`call[:3]` is the query, key and value of a `Call`.
 """
 
 from collections.abc import Callable, Sequence
@@ -39,7 +40,7 @@ def kernel_for(call: Call) -> Kernel:
     if query.device.type == "cpu" and (not call.dropout_p or isinstance(query, FakeTensor)):
         return Kernel(_run_cpu, _run_cpu_backward)
     if query.is_cuda and size % 8 == 0:
-        is_recent = torch.cuda.get_device_capability(query.device)[0] >= 8
+        is_recent = torch.cuda.get_device_capability(query.device)[0] >= 8  # Ampere or later
         runs_in_half = is_recent and query.itemsize == 2
         if runs_in_half and size <= 192 and call.attn_mask is None:
             return Kernel(_run_flash, _run_flash_backward)
@@ -67,13 +68,13 @@ def _run_flash(call: Call) -> Sequence[Tensor]:
 
 
 def _run_flash_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
-    lengths = None, None, call.query.shape[2], call.key.shape[2]
+    lengths = None, None, call.query.shape[2], call.key.shape[2]  # torch's cum_seq_q, cum_seq_k, max_q and max_k
     arguments = gradient, *call[:3], output, sums.contiguous(), *lengths, call.dropout_p, call.is_causal, *seeds
     return _aten._scaled_dot_product_flash_attention_backward(*arguments, scale=call.scale)
 
 
 def _run_efficient(call: Call) -> Sequence[Tensor]:
-    arguments = *_expand_to_query_heads(call), True, call.dropout_p, call.is_causal
+    arguments = *_expand_to_query_heads(call), True, call.dropout_p, call.is_causal  # True asks for the log-sum-exp
     output, sums, *seeds = _aten._scaled_dot_product_efficient_attention(*arguments, scale=call.scale)
     return output, sums[..., : output.shape[2]], *seeds
 
@@ -91,7 +92,7 @@ def _run_efficient_backward(
 
 def _run_formula(call: Call) -> Sequence[Tensor]:
     scores, _, _, value = _compute_scores(call)
-    sums = scores.logsumexp(-1).clamp(min=torch.finfo(scores.dtype).min)
+    sums = scores.logsumexp(-1).clamp(min=torch.finfo(scores.dtype).min)  # finite even if a query sees no key
     keep_mask = torch.rand_like(scores) >= call.dropout_p if call.dropout_p else scores.new_ones((), dtype=torch.bool)
     return _apply_dropout((scores - sums[..., None]).exp(), keep_mask, call) @ value, sums, keep_mask
 
@@ -120,7 +121,7 @@ def _compute_scores(call: Call) -> tuple[Tensor, Tensor, Tensor, Tensor]:
 
 
 def _apply_dropout(weights: Tensor, keep_mask: Tensor, call: Call) -> Tensor:
-    return weights * keep_mask / ((1 - call.dropout_p) or 1.0) if call.dropout_p else weights
+    return weights * keep_mask / ((1 - call.dropout_p) or 1.0) if call.dropout_p else weights  # never divides by 0
 
 
 def _expand_to_query_heads(call: Call) -> tuple[Any, ...]:

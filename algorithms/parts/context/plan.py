@@ -1,14 +1,14 @@
 """Decides which modules of a model see only a rank's positions. There are two ways:
 
-    tokens   Inputs and targets are cut, so that all layers and the loss see only these. That needs a model whose
-             layers outside of its blocks are known, and a loss that is a mean over all tokens.
+    tokens   Inputs and targets are cut, so that all layers and the loss see only a rank's positions. That needs a model
+             whose layers outside of its blocks are known, and a loss that is a mean over all tokens.
     blocks   The input of the first block is cut, and the output of the last one is gathered. All ranks compute what
              comes before and after on whole sequences, so positions, masks and the loss may be anything.
 
 In both ways, gradients are averaged over the ranks as in data parallelism.
 
-The built-in transformers, and Hugging Face decoders that are chains, take the first way. In the second way the logits
-take as much memory as before, and sequence parallelism is off.
+The built-in transformers take the first way, and so do Hugging Face decoders that can run as a chain of layers. In the
+second way the logits take as much memory as without context parallelism, and sequence parallelism is off.
 """
 
 from typing import NamedTuple, NoReturn
@@ -40,7 +40,7 @@ class ContextRefused(UserError):
 
 
 def refuse_context(needs: str, fix: str = "", field: str = "algorithm.mesh.context") -> NoReturn:
-    """Raise `ContextRefused`. Dry runs are cached for any settings, so `check_context` puts in their `field`."""
+    """Raise `ContextRefused`. Dry runs are cached for all settings, so `check_context` raises it anew with `field`."""
     ways = f"{fix}, or set {field}=1" if fix else f"set {field}=1"
     error = ContextRefused(f"{field} needs {needs}: {ways}")
     error.needs = needs
@@ -81,7 +81,7 @@ def context_plan(problem: Problem) -> ContextPlan:
     if is_built_in(problem):
         names = tuple(name for name, layer in model.named_children() if isinstance(layer, Block))
         return ContextPlan(names, _is_mean_of_tokens(problem))
-    trace = trace_of(problem)
+    trace = trace_of(problem)  # a stack in a trace lists the running modules, outermost first; "" is the model itself
     if not trace.called:  # a fake `nn.Sequential` is not traced
         with dry_run_model(problem) as dry_model:
             trace = record_trace(problem, dry_model)
@@ -108,8 +108,8 @@ def _is_mean_of_tokens(problem: Problem) -> bool:
 
 def _find_attending_blocks(attending: set[str], model: nn.Module, trace: Trace) -> tuple[str, ...]:
     """Return the blocks from the first to the last with attention, in the innermost list that holds all attention."""
-    path = min(attending).split(".")
-    ancestors = [".".join(path[:depth]) for depth in reversed(range(len(path)))]
+    path = min(attending).split(".")  # `attending` names the modules that call attention; any of them would do here
+    ancestors = [".".join(path[:depth]) for depth in reversed(range(len(path)))]  # innermost first, and "" last
     parents = [name for name in ancestors if not name or all(attender.startswith(f"{name}.") for attender in attending)]
     lists = [name for name in parents if isinstance(model.get_submodule(name), nn.ModuleList | nn.Sequential)]
     parent = lists[0] if lists and len(attending) == 1 else parents[0]

@@ -57,9 +57,9 @@ class Ring:
 
     def calls(self, step: int, call: Call) -> Iterator[tuple[int, int, Call]]:
         """Yield the attention calls of one ring step, each with the indices of its query chunk and key chunk."""
-        source = (self.chunks.rank - step) % self.chunks.size
-        queries, keys, values = (tensor.chunk(2, 2) for tensor in call[:3])
-        for i, row in enumerate(self.chunks.numbers()):
+        source = (self.chunks.rank - step) % self.chunks.size  # the rank that owns this step's keys and values
+        queries, keys, values = (tensor.chunk(2, 2) for tensor in call[:3])  # a rank has an early and a late chunk
+        for i, row in enumerate(self.chunks.numbers()):  # `row` and `column` number the chunks of the whole sequence
             for j, column in enumerate(self.chunks.numbers(source)):
                 if column <= row or not call.is_causal:
                     mask = None if call.attn_mask is None else self._cut_mask(call.attn_mask, row, column, queries[i])
@@ -84,9 +84,9 @@ class _RingAttention(torch.autograd.Function):
     @override
     def forward(ctx: Any, ring: Ring, query: Tensor, key_value: Tensor, mask: Tensor | None, *options: Any) -> Tensor:
         kernel = kernel_for(Call(query, key_value[0], key_value[1], mask, *options))
-        present = key_value
+        present = key_value  # the keys and values that have come around to this rank in the current step
         results: dict[int, tuple[Tensor, Tensor]] = {}  # the output and log-sum-exp of each query chunk
-        states: list[list[Tensor]] = []
+        states: list[list[Tensor]] = []  # for each call of the kernel, the further tensors that its backward pass needs
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
             for i, _, call in ring.calls(step, Call(query, present[0], present[1], mask, *options)):
@@ -114,7 +114,7 @@ class _RingAttention(torch.autograd.Function):
         trailing = None  # the gradients of keys and values in flight, one step behind them
         for step in range(ring.chunks.size):
             arrival = ring.pass_on(present) if step < ring.chunks.size - 1 else None
-            terms = []
+            terms = []  # for each call, the index of the key chunk, and the gradients of its keys and values
             for i, j, call in ring.calls(step, Call(query, present[0], present[1], mask, *ctx.options)):
                 state = [next(states) for _ in range(ctx.state_size)]
                 chunk_gradient, *kv_gradients = ctx.kernel.backward(call, gradients[i], outputs[i], sums[i], *state)

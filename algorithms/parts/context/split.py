@@ -40,8 +40,8 @@ class ContextSplit:
         ring = Ring(self._group, self._chunks)
         exchange = partial(all_to_all_attention, self._group)
         self._attend: Attend = ring if is_ring else exchange
-        self._arguments: dict[nn.Module, Arguments] = {}
-        self._cut_layers: set[int] | None = None
+        self._arguments: dict[nn.Module, Arguments] = {}  # each block's arguments for a whole sequence; see `record_`
+        self._cut_layers: set[int] | None = None  # the layers whose output is cut; stays None if all outputs are
 
     def record_(self, built: MetaModel) -> None:
         """Record the positions and masks that an unsplit decoder has for whole sequences, unless it runs as a chain."""
@@ -57,7 +57,7 @@ class ContextSplit:
         inside = {module for root in roots for module in root.modules()}  # the modules that see only a rank's positions
         self._separate_streams_(model, inside)
         for module in find_positioned_modules(inside):
-            vars(module)[POSITIONS] = self._chunks.positions
+            vars(module)[POSITIONS] = self._chunks.positions  # such a module numbers its positions itself
         length = self._problem.tokens_per_sample if cuts_tokens else None
         for block in blocks:
             arguments = self._chunks, self._attend, length, self._arguments.get(block)
@@ -86,13 +86,13 @@ class ContextSplit:
 
     def _separate_streams_(self, model: nn.Module, inside: set[nn.Module]) -> None:
         """Give each rank its own dropout masks for its positions. A mask for whole samples stays equal on all ranks."""
-        if draws := trace_of(self._problem).draws:
+        if draws := trace_of(self._problem).draws:  # the shapes of the random tensors that each module draws
             streams = ShardedRandomness(self._device, self._chunks.rank)
             samples = len(first_samples(self._problem))
             for name, shapes in draws.items():
                 module = model.get_submodule(name)
                 if module in inside:
-                    sharded = any(shape.numel() > samples for shape in shapes)
+                    sharded = any(shape.numel() > samples for shape in shapes)  # more than one number for each sample
                     module.forward = partial(streams.call, sharded, module.forward)
 
 

@@ -36,6 +36,7 @@ class Route(NamedTuple):
         hops: the groups in which tokens are exchanged, one after the other. The product of their sizes is the number of
             workers.
         once: whether a token is sent once to each destination, and not once for each of its experts.
+        load: the layer's number of experts, and the expected routing, which gives the sizes of fake messages.
         sharing: the tensor-parallel group, if all its workers have the same tokens. Each worker then sends only its
             part of the tokens.
     """
@@ -55,10 +56,10 @@ def through_split_experts(
         return _Pass(module, route, *chosen.shape).run_hops(route.hops, route.load.experts, tokens, chosen, weights)
     count = len(tokens)
     # All workers of the group have the same tokens, so each one sends an equal part of them.
-    missing = (0, 0, 0, -len(tokens) % group.size)
+    missing = (0, 0, 0, -len(tokens) % group.size)  # the argument of `pad`: rows to append, so that the parts are equal
     if any(missing):
         tokens = pad(tokens, missing)
-        chosen = pad(chosen, missing, value=-1)
+        chosen = pad(chosen, missing, value=-1)  # a padding token chooses no expert
         weights = pad(weights, missing)
     local = [group.cut_positions(tensor[None])[0] for tensor in (tokens, chosen, weights)]
     return group.join_positions(through_split_experts(module, route._replace(sharing=None), *local)[None])[0, :count]
@@ -80,7 +81,10 @@ class _Pass(NamedTuple):
         choices: torch.Tensor,
         weights: torch.Tensor,
     ) -> torch.Tensor:
-        """Send rows over the remaining hops to the experts 0 .. `experts` - 1, and return the results."""
+        """Send rows over the remaining hops to the experts 0 .. `experts` - 1, and return the results.
+
+        `choices` has the indices of each row's experts, and `weights` their weights. Both have shape (rows, choices).
+        """
         load = self.route.load
         once = self.route.once
         senders_tokens = self.num_tokens * load.experts // experts  # the number of tokens that the rows come from
@@ -95,13 +99,14 @@ class _Pass(NamedTuple):
         sent, received = _exchange_counts(counts, group)
         expected = senders_tokens * (load.reached if once else load.choices)(span, self.per_token)
         order = first_of(order, group.size() * max(1, round(expected)) if sent is None else sum(sent))
-        sources = order // choices.shape[1]
+        sources = order // choices.shape[1]  # for each row that is sent, its index in `rows`
         if once:
             choices = choices[sources]
             weights = copied(weights, sources)
         else:
             choices = choices.flatten()[order, None]
             weights = copied(weights.flatten(), order)[:, None]
+        # The routing has each row's choices, counted from the destination's first expert, and their weights.
         wide = torch.promote_types(weights.dtype, torch.float32)  # this dtype holds the indices of experts exactly
         routing = torch.stack([(choices - span * peers.flatten()[order, None]).to(wide), weights.to(wide)], 1)
         # Dispatch the rows, let the remaining hops compute them, and combine the results.

@@ -29,7 +29,7 @@ class ExpertSplit:
         size: the number of workers that divide the experts, at least 2.
         hosts: the host of every rank.
         dispatch: whether a token is sent once to each host and worker, or once for each of its experts.
-        skew: see `Load`.
+        skew: the rows that a prediction gives the busiest worker, as a multiple of the mean; see `Load`.
         sequence_layers: the layers in which tensor-parallel workers have different tokens.
 
     Attributes:
@@ -53,15 +53,15 @@ class ExpertSplit:
         self._skew = skew
         self._group = mesh.group("expert")
         self.replicas = mesh.group("expert_data")
-        self._hops = [self._group]
-        in_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))
+        self._hops = [self._group]  # the groups in which tokens are exchanged, one after the other
+        in_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))  # divides each host's ranks
         if self._once and 1 < in_host < size:  # a token goes across hosts first, and then within its new host
             ranks = mesh.ranks("expert")
             host, place = divmod(mesh.index("expert"), in_host)
             self._hops = [mesh.group_of(ranks[place::in_host]), mesh.group_of(ranks[host * in_host :][:in_host])]
 
     def split_(self, model: nn.Module, parameters: Sequence[LocalParameter], held: nn.Module | None = None) -> None:
-        """Drop other ranks' experts from the modules that this rank runs, and record the shards in `parameters`."""
+        """Drop other ranks' experts from `held`, the modules this rank runs, and record the shards in `parameters`."""
         shards = {}
         local_modules = set((model if held is None else held).modules())
         for path, module in experts_in(model).items():
@@ -73,7 +73,7 @@ class ExpertSplit:
             module.forward = partial(through_split_experts, module, route)
             for name, full in list(module.named_parameters()):
                 setattr(module, name, nn.Parameter(shard.take(full.detach()).clone(), full.requires_grad))
-                if not full.requires_grad:
+                if not full.requires_grad:  # `parameters` has only trainable ones, so the module records this shard
                     vars(module).setdefault(SHARDS, {})[name] = shard
         for parameter in parameters:
             if parameter.module in shards:

@@ -30,7 +30,7 @@ _PATH = "algorithm.availability.path"
 NO_CLIENT = -1  # the client of a user who has no training samples
 _US = 1e6  # microseconds per second; times are integers, so that comparing them has no rounding error
 _OR_USER = ", unless algorithm/partition=by_user gives each user a client and algorithm.availability.names_users=true"
-_WORKER_WORDS = {
+_WORKER_WORDS = {  # replacements that turn an error about clients into one about workers; see `make_worker_timetable`
     _OR_USER: "",
     "algorithm.availability": "faults.availability",
     "algorithm.num_clients must be above client": "hardware.num_workers must be above worker",
@@ -126,13 +126,13 @@ class Trace(Availability):
     def may_name_users(self, users: Sequence[str]) -> bool:
         """Return whether the file may name users with these ids. Otherwise it numbers the clients.
 
-        Numbers of which none is a user are clients, unless the header calls them users and the ids are numbers too.
+        A file of numbers that are no user's id names clients, unless its header says "user" and some id is a number.
 
         Raises:
             UserError: if the file cannot be read.
         """
         table = self._file.table
-        known_users = dict.fromkeys(users, NO_CLIENT)
+        known_users = dict.fromkeys(users, NO_CLIENT)  # only the keys matter here
         for row in table.rows:
             if parse_whole_number(row.cells[0]) is None or find_part_of_user(row.cells[0], known_users) is not None:
                 return True
@@ -187,14 +187,14 @@ class Timetable:
         return clients[find_contained(clients, self.clients[within])]
 
     def opening_s(self, clients: np.ndarray, time_s: float) -> float:
-        """Return the next time at which one of `clients`, all unavailable now, is available; infinity for never."""
+        """Return when the first of `clients`, which are all unavailable at `time_s`, returns; infinity for never."""
         now_us = round(time_s * _US)
-        ahead_us = -self._since_us(now_us)[find_contained(self.clients, clients)]
+        ahead_us = -self._since_us(now_us)[find_contained(self.clients, clients)]  # until each of their intervals
         ahead_us = ahead_us[ahead_us > 0] if self.repeat_us is None else ahead_us + self.repeat_us
         return (now_us + int(ahead_us.min())) / _US if len(ahead_us) else inf
 
     def find_leaving_s(self, client: int, time_s: float) -> float:
-        """Return when the intervals end in which a client is available at `time_s`; `time_s` if there is none."""
+        """Return the latest end of the client's intervals that contain `time_s`; `time_s` if none contains it."""
         now_us = round(time_s * _US)
         elapsed_us = self._since_us(now_us)
         left_us = (self.ends_us - self.begins_us - elapsed_us)[(self.clients == client) & (elapsed_us >= 0)]
@@ -207,7 +207,7 @@ class Timetable:
         return time_s if len(self.among(clients, time_s)) else self.opening_s(clients, time_s)
 
     def find_last_s(self, clients: Sequence[int]) -> float:
-        """Return the time after which none of these clients is ever available; infinity if there is none."""
+        """Return the time after which none of these clients is ever available; infinity if their intervals repeat."""
         ends_us = self.ends_us[find_contained(self.clients, clients)]
         return inf if len(ends_us) and self.repeat_us is not None else int(ends_us.max(initial=0)) / _US
 

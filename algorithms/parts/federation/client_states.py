@@ -1,7 +1,7 @@
 """The state that a client's device keeps between rounds, such as a control variate or a compression error.
 
-Every worker can read it, off the clock. A real device never sends it, and a client that was bound to one worker would
-have to queue there.
+Every worker can read the state, and so train any client: a client that was bound to one worker would have to queue
+there. Reading is off the clock, because a real device never sends its state.
 """
 
 from collections.abc import Mapping
@@ -12,8 +12,6 @@ from harness.core.worker import Worker
 
 class ClientStates:
     """One kind of state of all clients. It never leaves a device, so it costs no run time and no bytes.
-
-    Any worker can read it, and so train any client.
 
     Args:
         name: the kind of state.

@@ -44,15 +44,15 @@ _NOISE = 2_750_159
 
 
 class _LastDivision:
-    """The clients' samples, which a problem keeps, since they take a second to find for 100,000 clients."""
+    """A cache on the problem for the latest `divide_samples`, which takes a second for 100,000 clients."""
 
     def __init__(self) -> None:
-        self.arguments: tuple = ()
-        self.parts: list[np.ndarray] = []
+        self.arguments: tuple = ()  # the partition, the number of clients and the seed that gave `parts`
+        self.parts: list[np.ndarray] = []  # the samples of each client
         self.timetables: dict[Trace, Timetable] = {}  # for the traces that name users
 
     def __reduce__(self) -> tuple:
-        return type(self), ()  # another process finds them itself
+        return type(self), ()  # a pickled cache is empty: another process divides the samples itself
 
 
 @dataclass(frozen=True)
@@ -76,7 +76,7 @@ class WithClients(GradientAlgorithm, ABC):
 
     synchronous: ClassVar[bool] = False  # clients differ in their numbers of samples
     is_sgd: ClassVar[bool] = False
-    takes: ClassVar[Takes] = "own"
+    takes: ClassVar[Takes] = "own"  # the algorithm picks its samples itself, so the setting `data` is ignored
 
     batch_size: Natural
     num_clients: Count
@@ -213,7 +213,7 @@ class Clients:
     def batches(self, task: Task) -> Iterator[torch.Tensor]:
         """Yield the batches of a task, in a new order in every epoch."""
         random = np.random.default_rng([self._worker.seed, _ORDER, task.number, task.client])
-        left = task.samples
+        left = task.samples  # the samples of this task that are still to be yielded
         while left:
             order = random.permutation(self._parts[task.client])[:left]
             yield from self._worker.sampler.batches_of(
@@ -238,7 +238,7 @@ class ClientTrainer:
         self._model = FlatModel(algorithm, problem, problem.build_model(worker.device, worker.seed), guard=False)
         self.weights = self._model.weights
         self.buffers = SentBuffers(self._model.module)
-        self._noise = torch.Generator()
+        self._noise = torch.Generator()  # for the compressor; `train` seeds it anew for each task
         self._errors = ClientStates(worker, "error feedback", algorithm.num_clients)
 
     def train(self, common: torch.Tensor, task: Task, drift: torch.Tensor | None = None) -> tuple[torch.Tensor, float]:
@@ -275,7 +275,7 @@ class ClientTrainer:
                 model.zero_grad()
 
             for batch in self._clients.batches(task):
-                if steps:  # the first step of a client creates its optimizer's state
+                if steps:  # a prediction may skip equal steps, but not the first, which creates the optimizer's state
                     equal_step((self, len(batch), drift is None), partial(take_step, batch))
                 else:
                     take_step(batch)
@@ -285,7 +285,7 @@ class ClientTrainer:
             return self._encode(task.client, common - self.weights), steps * learning_rate
 
     def serve_tasks(self, like: torch.Tensor, play: Callable[[torch.Tensor, Task], torch.Tensor]) -> None:
-        """Run the server's tasks (`do_tasks`), with the model's buffers attached to the messages in both directions."""
+        """Answer the server's tasks by `play` (see `do_tasks`). The model's buffers travel with every message."""
 
         def run_with_buffers(message: torch.Tensor, task: Task) -> torch.Tensor:
             return self.buffers.attach(play(self.buffers.load(message, like.dtype), task))
@@ -310,6 +310,7 @@ class ClientTrainer:
         return type(sender) is not Sender or sender.feedback is not None
 
     def _encode(self, client: int, change: torch.Tensor) -> torch.Tensor:
+        """Compress a client's change, with the error feedback or other state that its last message has left."""
         sender = self._algorithm.compressor.sender(self._noise)
         if not self._has_sender_state:
             return sender.encode(change)

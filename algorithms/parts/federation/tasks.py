@@ -23,8 +23,8 @@ from harness.core.worker import Worker
 class Task(NamedTuple):
     """The task that a worker gets with the model: its number, the client that trains, and the samples to process.
 
-    A task of 0 samples means that there are no more tasks. `left` is what remained of the budget when the task was
-    given, or when its round began.
+    A task of 0 samples means that there are no more tasks. `left` is the number of samples that remained of the run's
+    budget when the task was given, or when its round began.
     """
 
     number: int
@@ -37,7 +37,7 @@ GOODBYE = Task(0, 0, 0, 0)
 
 
 def make_message(vector: torch.Tensor, task: Task) -> torch.Tensor:
-    """Return a message with a copy of a vector and its task, uint8."""
+    """Return a uint8 message with a copy of a vector and its task. `announce` lets a fake message carry the task."""
     return announce(join_bytes(vector, torch.tensor(task, dtype=torch.int64, device=vector.device)), *task)
 
 
@@ -48,9 +48,9 @@ def do_tasks(worker: Worker, like: torch.Tensor, play: Callable[[torch.Tensor, T
         like: a vector of the shape and dtype that the server sends.
         play: a function that takes a vector and a task and returns the answer: uint8, always of the same length.
     """
-    server = worker.num_workers
+    server = worker.num_workers  # the server has the rank after the last worker
     inbox = make_message(like, GOODBYE)
-    sending = list[dist.Work | None]()
+    sending = list[dist.Work | None]()  # the send of the last answer, if there is one
     coming = dist.irecv(inbox, server)
     while True:
         wait_for_messages([coming])
@@ -79,7 +79,7 @@ def assign_tasks(costs: Sequence[float], num_workers: int, first_rank: int) -> d
     >>> assign_tasks([1.0, 5.0, 2.0], num_workers=2, first_rank=1)
     {1: 1, 2: 0, 0: 0}
     """
-    loads = [(0.0, turn) for turn in range(num_workers)]
+    loads = [(0.0, turn) for turn in range(num_workers)]  # a heap of each worker's work and offset from `first_rank`
     ranks = {}
     for index in sorted(range(len(costs)), key=lambda task: -costs[task]):
         load, turn = loads[0]

@@ -19,8 +19,8 @@ from harness.errors import UserError
 
 _UNIT = r"( ?time)?( ?[(\[]?(s|sec|seconds)[)\]]?)?"
 _CLIENT = "(client|worker|rank|user)"
-_COLUMNS = (f"{_CLIENT} ?(id)?", f"(begin|start|from){_UNIT}", f"(end|stop|to|until){_UNIT}")
-_NO_SECONDS = re.compile(
+_COLUMNS = (f"{_CLIENT} ?(id)?", f"(begin|start|from){_UNIT}", f"(end|stop|to|until){_UNIT}")  # names in a header
+_NO_SECONDS = re.compile(  # finds the name of a column that holds a duration, or a time in another unit than seconds
     r"""
     \b(duration|length)\b
     | \b(begin|start|end|stop|time)?
@@ -39,8 +39,8 @@ class TraceFile:
     """The intervals of a file.
 
     Args:
-        table: only the first row for each distinct first cell, since a trace is copied to all workers.
-        owners: for each interval, the index of that row, shape (intervals,).
+        table: the file's rows, but only the first one of each client, since a trace is copied to all workers.
+        owners: for each interval, the index in `table.rows` of its client's row, shape (intervals,).
         times_s: the begin and the end of each interval, shape (intervals, 2).
     """
 
@@ -52,8 +52,8 @@ class TraceFile:
         """Return the client of each interval, shape (intervals,).
 
         Args:
-            find_client: returns the client that a first cell names, or None.
-            rule: what a line must have instead of a cell that names none.
+            find_client: returns the client that the first cell of a row names; None if the cell names no client.
+            rule: the text of the error for such a row, such as "must begin with the number of a client".
 
         Raises:
             UserError: if a cell names no client.
@@ -89,8 +89,9 @@ def read_trace(path: str, field: str) -> TraceFile:
         if not (begin_s >= 0 and begin_s + _SHORTEST_S <= end_s <= _LATEST_S):
             rule = "must be client,begin_s,end_s with 0 <= begin_s <= end_s - 1e-6, such as 7,0.5,2.0"
             raise table.make_error(row, rule)
+    # Keep the first row of each client. The second `unique` restores the file's order, so errors name the first line.
     _, firsts, inverse = np.unique([row.cells[0] for row in table.rows], return_index=True, return_inverse=True)
-    firsts, owners = np.unique(firsts[inverse], return_inverse=True)  # errors then name the earliest line
+    firsts, owners = np.unique(firsts[inverse], return_inverse=True)
     return TraceFile(replace(table, rows=[table.rows[first] for first in firsts]), owners, times_s)
 
 

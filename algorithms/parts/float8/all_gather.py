@@ -38,15 +38,15 @@ class Float8Shards:
         by_parameter = {id(weight.parameter): weight for weight in weights}
         for module in [child for child in root.modules() if isinstance(child, FSDPModule)]:
             groups = module._get_fsdp_state()._fsdp_param_groups
-            for state in chain.from_iterable(group.fsdp_params for group in groups):
+            for state in chain.from_iterable(group.fsdp_params for group in groups):  # FSDP's record of a parameter
                 sharded: Any = state.sharded_param
                 weight = by_parameter.get(id(sharded))
                 mesh = sharded.device_mesh
                 if weight and sharded.dim() == 2 and mesh.size(-1) > 1 and len(sharded) % mesh.size(-1) == 0:
-                    self._group = mesh.get_all_groups()[-1]
+                    self._group = mesh.get_all_groups()[-1]  # FSDP shards along the last dimension of its mesh
                     shard = _Shard(weight, sharded._local_tensor)
                     self._shards.append(shard)
-                    state._init_extensions()
+                    state._init_extensions()  # FSDP now finds the two hooks that `_Shard` has put on the local tensor
                     module.register_forward_pre_hook(partial(shard.allow_gradient, state))
 
     def agree_on_scales(self) -> None:
@@ -64,7 +64,7 @@ class Float8Shards:
 class _Shard:
     """A rank's shard of a weight. FSDP calls two hooks on the shard's tensor, before and after each all-gather."""
 
-    factor: Tensor
+    factor: Tensor  # multiplies the values before the cast; `agree_on_scales` sets it before each step
 
     def __init__(self, weight: Float8Weight, local: Any) -> None:
         self.weight = weight

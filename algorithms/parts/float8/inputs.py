@@ -30,7 +30,7 @@ class Input:
     def __init__(self, recipe: Recipe, x: Tensor, group: TensorGroup | None) -> None:
         x = cast_like_autocast(x)
         self._own = None  # this rank's positions, if only they are saved for the backward pass
-        self.overlaps = group is not None and group.pieces > 0
+        self.overlaps = group is not None and group.pieces > 0  # `pieces` is 0 if collectives overlap no matmuls
         values = x.detach()
         self.restorer = Restorer(None)
         exchange = None if group is None else Exchange(recipe, group, x.shape)
@@ -53,7 +53,7 @@ class Input:
                 return exchange.begin_sum(iter(gradient.reshape(-1, gradient.shape[-1]).chunk(exchange.num_pieces)))
 
             self.tensor = Deferred.apply(waited, whole, begin, ())
-            run_after(waited, self.tensor, 2)
+            run_after(waited, self.tensor, 2)  # the weight gradients run in between (turn 1), and overlap the sum
 
     def saved(self) -> Sequence[Tensor]:
         """Return the tensors to save for the weight gradients: the transposed cast, or only this rank's positions."""
@@ -78,7 +78,7 @@ class Restorer:
         self._gathered: Operand | None = None
 
     def begin(self, saved: Sequence[Tensor]) -> None:
-        """Begin to all-gather the saved input again, unless it is not sharded or the all-gather has begun."""
+        """Begin to all-gather the saved input again, unless the whole input was saved or the all-gather has begun."""
         if self._exchange and saved and self._gathered is None:
             self._gathered = self._exchange.gathered(saved, E4M3)
 
@@ -96,18 +96,18 @@ class LastInput:
     """Caches the `Input` of the latest float8 layer for the next layer, as long as the input tensor is alive."""
 
     def __init__(self) -> None:
-        self._kept: tuple[Any, tuple, Input] | None = None
-        self._readers: set[int] = set()
+        self._kept: tuple[Any, tuple, Input] | None = None  # a weak reference to the tensor, its key, and its `Input`
+        self._readers: set[int] = set()  # the ids of the weights that have read the cached input
 
     def of(self, recipe: Recipe, x: Tensor, group: TensorGroup | None, reader: int = 0) -> Input:
         """Return the `Input` of a tensor.
 
         Args:
-            reader: the id of the weight that asks. If it has read the cached input already, a new pass has begun. A
-                pipeline stage receives each pass into the same tensor, and a message does not change its version.
+            reader: the id of the weight that asks. If it asks twice, a new pass has begun, and the cache is stale. The
+                tensor may not show this: a pipeline stage receives each pass into it, which leaves its version as is.
         """
         key = x._version, group, torch.is_grad_enabled(), torch.is_autocast_enabled(x.device.type)
-        cached = self._kept  # a weak reference to the tensor, its key, and its `Input`
+        cached = self._kept
         if cached is None or cached[0]() is not x or cached[1] != key or reader in self._readers:
             self._kept = cached = None  # free the old input before the new one is made
             self._kept = cached = weakref.ref(x, self._forget), key, Input(recipe, x, group)

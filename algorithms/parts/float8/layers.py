@@ -29,7 +29,7 @@ from harness.problems.experts.grouped import load_evenly_
 from harness.problems.experts.modules import are_experts, experts_in
 from harness.problems.outline import shapes_of
 
-Passes = Callable[[Samples], Any]
+Passes = Callable[[Samples], Any]  # runs the forward and backward passes of a batch
 
 
 def chosen_layers(model: nn.Module, skipped: Sequence[str]) -> list[str]:
@@ -91,7 +91,7 @@ class Float8Layers:
             return
         names = set(chosen_layers(shapes_of(self._problem), self._skipped))
         local_modules = set((model if held is None else held).modules())
-        last = LastInput()
+        last = LastInput()  # one cache for all layers, so that those with the same input share its cast
         for name, module in model.named_modules():
             if name in names and module in local_modules and are_experts(module):
                 self._convert_experts_(name, module, self._recipe, last)
@@ -128,7 +128,7 @@ class Float8Layers:
         """
         if not (self._weights and self._recipe and self._recipe.is_tensorwise) or paths_differ(self._problem):
             return passes
-        readers = trace_of(self._problem).readers
+        readers = trace_of(self._problem).readers  # for each parameter, the stacks of running modules that read it
         uses = Counter(id(parameter) for _, parameter in root.named_parameters(remove_duplicate=False))
         unshared = []
         for name, weight in self._weights.items():
@@ -157,7 +157,7 @@ def _is_in(name: str, pattern: str) -> bool:
 
 def _forward_of(weight: Float8Weight) -> Callable[..., Any]:
     """Return the float8 form of a layer's `forward`, which tensor parallelism may have replaced."""
-    split = vars(weight.module).get("forward")
+    split = vars(weight.module).get("forward")  # a `partial` of tensor parallelism, whose second argument is the group
     if split is None:
         return weight.linear
     in_float8 = {column_parallel_linear: weight.column, row_parallel_linear: weight.row}

@@ -26,6 +26,7 @@ class Float8Weight:
 
     Args:
         is_transposed: whether the parameter's shape is (..., inputs, outputs).
+        last: the cache by which layers with the same input share its cast.
 
     Attributes:
         kept: the cached casts for the forward and the backward pass, if a step caches them.
@@ -71,7 +72,7 @@ class Float8Weight:
 
     def row(self, group: TensorGroup, x: Tensor) -> Tensor:
         """Compute `row_parallel_linear` in float8."""
-        group.forget()
+        group.forget()  # frees the inputs that the group has cached for column-parallel layers
         if not group.sequence_parallel:
             return self._add_bias(group.leave(self.times(x)))
         exchange = Exchange(self.recipe, group, (len(x), x.shape[1] // group.size, *x.shape[2:]))
@@ -103,7 +104,7 @@ class _Call:
         self._dtype = layer_input.tensor.dtype
         is_recorded = torch.is_grad_enabled()
         self._for_input = is_recorded and layer_input.tensor.requires_grad  # whether the input needs a gradient
-        self._for_weight = is_recorded and weight.parameter.requires_grad
+        self._for_weight = is_recorded and weight.parameter.requires_grad  # whether the weight needs one
         self._gradients: dict[str, Operand] = {}  # the output's gradient, for each of the two autograd nodes
 
     def output(self) -> Tensor:
@@ -111,7 +112,7 @@ class _Call:
         layer_input = self._given.pop()
         parameter = self._weight.parameter
         exchange = self._exchange
-        rows = exchange.own if exchange else self._shape[:-1]
+        rows = exchange.own if exchange else self._shape[:-1]  # the output's shape without its features
         width = parameter.shape[-1 if self._weight.is_transposed else -2]
         placeholder = make_placeholder(layer_input.tensor, (*rows, width))
         saved: tuple[Tensor, ...] = ()
@@ -120,11 +121,11 @@ class _Call:
         weight_node = None
         if self._for_weight:
             saved = tuple(layer_input.saved())
-            restorer.weights += 1
+            restorer.weights += 1  # one more weight gradient will need the input
             compute_gradient = partial(self._compute_weight_gradient, restorer)
             weight_node = Deferred.apply(parameter, placeholder, compute_gradient, saved)
             if layer_input.overlaps:
-                run_after(weight_node, layer_input.tensor, 1)
+                run_after(weight_node, layer_input.tensor, 1)  # it runs while the input's gradient is being summed
         if self._for_input:
             needed = (parameter.detach(), *saved) if restorer.gathers else (parameter.detach(),)
             compute_gradient = partial(self._compute_input_gradient, restorer)
@@ -155,7 +156,7 @@ class _Call:
         self._gradients = {name: operand for name, exists in nodes.items() if exists}
 
     def _compute_input_gradient(self, restorer: Restorer, _: Tensor, weight: Tensor, *saved: Tensor) -> Tensor:
-        restorer.begin(saved)
+        restorer.begin(saved)  # an all-gather of the input, for the weight's gradient, overlaps this matmul
         multiply = partial(self._multiply, right=self._weight.cast(weight, True))
         return self._gradients.pop("input").times(multiply).view(self._shape)
 

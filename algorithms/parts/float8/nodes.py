@@ -24,7 +24,7 @@ def make_placeholder(like: Tensor, shape: Sequence[int]) -> Tensor:
 
 
 class Deferred(torch.autograd.Function):
-    """Returns a placeholder. Its backward pass calls `compute` on the placeholder's gradient and the saved tensors."""
+    """Returns the placeholder `like`. The gradient of `source` is `compute(the placeholder's gradient, *saved)`."""
 
     @staticmethod
     @override
@@ -41,7 +41,7 @@ class Deferred(torch.autograd.Function):
 
 
 class Output(torch.autograd.Function):
-    """Returns `compute()`. Its backward pass hands the gradient to `receive`, and then to two placeholders."""
+    """Returns `compute()`. Its backward pass hands the gradient to `receive`, and then to the two `Deferred` nodes."""
 
     @staticmethod
     @override

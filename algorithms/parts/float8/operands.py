@@ -33,7 +33,7 @@ class Operand:
         self._arriving = list(arriving)
         self._matrix = recipe.cast(matrix, dtype) if recipe.is_tensorwise and isinstance(matrix, Tensor) else matrix
         self.num_pieces = max(1, len(arriving))
-        self._pieces = list[Cast]()
+        self._pieces = list[Cast]()  # the casts of the ranges that have been requested so far
         self._transposed: Cast | None = None
 
     def piece(self, number: int) -> Cast:
@@ -81,7 +81,7 @@ class Exchange:
         self._recipe = recipe
         self._group = group
         self.own = tuple(own[:-1])
-        self._sums = list[Any]()
+        self._sums = list[Any]()  # the collectives that `begin_sum` has started, and `finish_sum` waits for
         self.whole = self.own
         self.num_pieces = 1
         if group.sequence_parallel:
@@ -98,11 +98,11 @@ class Exchange:
 
     def gathered(self, packed: Sequence[Tensor], dtype: torch.dtype) -> Operand:
         """Start an all-gather of the result of `packed`."""
-        local, *scale = packed
+        local, *scale = packed  # there is a scale only if the matrix is in float8 already
         group = self._group
         arriving = []
         local = local.view(torch.uint8) if scale else local  # gloo does not support float8
-        if group.pieces:
+        if group.pieces:  # collectives overlap matmuls, so each piece is gathered asynchronously
             whole = local.new_empty((group.size * len(local), local.shape[1]))
             for piece, part in zip(whole.chunk(self.num_pieces), local.chunk(self.num_pieces), strict=True):
                 arriving.append(dist.all_gather_single(piece, part, group.group, async_op=True))
@@ -111,10 +111,10 @@ class Exchange:
         return Operand(self._recipe, dtype, Cast(whole.view(dtype), *scale) if scale else whole, arriving)
 
     def begin_sum(self, terms: Iterator[Tensor]) -> Tensor:
-        """Begin to sum the pieces of a matrix over ranks, and return the tensor that will hold this rank's shard."""
+        """Begin to sum `terms`, the pieces of a matrix, over ranks. Return the tensor for this rank's result."""
         group = self._group
         first = next(terms).contiguous()
-        if not group.pieces:
+        if not group.pieces:  # nothing overlaps, so one blocking collective does it
             return (group.scatter if group.sequence_parallel else group.sum)(first.view(*self.whole, -1))
         if not group.sequence_parallel:
             self._sums.append(dist.all_reduce(first, group=group.group, async_op=True))

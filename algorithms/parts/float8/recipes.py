@@ -93,10 +93,10 @@ class Recipe:
             return self.cast_by(matrix, self.factors(largest_of(matrix, (-2, -1)), dtype), dtype)
         height = matrix.shape[-2]
         width = self.block or max(1, matrix.shape[-1])
-        missing = 0, -matrix.shape[-1] % width, 0, -height % rows
+        missing = 0, -matrix.shape[-1] % width, 0, -height % rows  # the argument of `pad` that completes all blocks
         padded = pad(matrix, missing) if any(missing) else matrix
         shape = padded.shape[-2] // rows, rows, padded.shape[-1] // width, width
-        blocks = padded.unflatten(-1, shape[2:]).unflatten(-3, shape[:2])
+        blocks = padded.unflatten(-1, shape[2:]).unflatten(-3, shape[:2])  # dimensions -3 and -1 run within a block
         data, scale = self.cast_by(blocks, self.factors(largest_of(blocks, (-3, -1)), dtype), dtype)
         return Cast(data.view(padded.shape)[..., :height, :], scale.squeeze((-3, -1)))
 

@@ -22,7 +22,7 @@ def multiply_scaled(left: Cast, right: Cast, block: int, dtype: torch.dtype, end
     """Return `left` times the transpose of `right`.
 
     Args:
-        block: see `Recipe`.
+        block: the number of elements of a row that share a scale; 0 for the whole row.
         ends: for a grouped matmul, where each group ends: among the rows of `left` if `right` is a stack of matrices,
             else among the columns of both.
     """
@@ -35,7 +35,7 @@ def _dequantize(data: Tensor, scale: Tensor, block: int, dtype: torch.dtype) -> 
     wide = torch.promote_types(dtype, torch.float32)
     scale = scale.float().to(wide)
     for dim in (-2, -1):
-        if scale.shape[dim] not in (1, data.shape[dim]):
+        if scale.shape[dim] not in (1, data.shape[dim]):  # each scale covers a block along this dimension
             scale = scale.repeat_interleave(block, dim).narrow(dim, 0, data.shape[dim])
     return data.to(wide) * scale
 
@@ -75,7 +75,7 @@ def _emulate_grouped_mm(
     right = _dequantize(right, right_scale, block, dtype)
     cuts = ends[:-1].tolist()
     with torch.autocast(left.device.type, enabled=False):
-        if right.dim() == 3:
+        if right.dim() == 3:  # each group of rows of `left` has its own matrix; otherwise the groups cut the sum
             return torch.cat([a @ b for a, b in zip(left.tensor_split(cuts), right, strict=True)]).to(dtype)
         groups = zip(left.tensor_split(cuts, 1), right.tensor_split(cuts), strict=True)
         return torch.stack([a @ b for a, b in groups]).to(dtype)

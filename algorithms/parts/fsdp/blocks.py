@@ -32,13 +32,13 @@ _CONTAINERS = (nn.ModuleList, nn.Sequential)
 def find_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.Module]]:
     """Return the module to call in place of the model, and its blocks in the order in which they run."""
     mark_head_(problem, model)
-    only_called = isinstance(problem, Layered) and not problem.has_own_loss
+    only_called = isinstance(problem, Layered) and not problem.has_own_loss  # the loss does nothing else with the model
     if only_called and type(model) is nn.Sequential and not why_no_chain(problem):
         grouped = nn.Sequential(*find_units(model))
         return grouped, list(grouped)
-    trace = trace_of(problem)
+    trace = trace_of(problem)  # a stack in a trace lists the running modules, outermost first
     names = set(_find_block_names(model, "", trace))
-    if any(names.isdisjoint(stack) for stack in trace.branches):
+    if any(names.isdisjoint(stack) for stack in trace.branches):  # code outside of all blocks may choose a path
         return model, []
     return model, [model.get_submodule(name) for name in sorted(names, key=trace.called.index)]
 
@@ -63,7 +63,7 @@ def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:
 
     Checkpoints inside a block, and parameters of the root, are not affected.
     """
-    if not problem.traits.revisited:
+    if not problem.traits.revisited:  # the parameters that get several gradients in one pass
         return
     model = model_to_look_at(problem)
     root, blocks = find_blocks(model, problem)
@@ -77,7 +77,7 @@ def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:
 
 def find_untied_blocks(blocks: Sequence[nn.Module], root: nn.Module) -> list[nn.Module]:
     """Return the blocks that share no parameter with the rest of the root."""
-    everywhere = _count_registrations(root)
+    everywhere = _count_registrations(root)  # a block is untied if each of its parameters has the same count here
     return [block for block in blocks if _count_registrations(block).items() <= everywhere.items()]
 
 
@@ -92,7 +92,7 @@ def _find_block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[
         if next(child.parameters(), None) is None:
             continue
         has_list = not isinstance(module, _CONTAINERS) and any(isinstance(sub, _CONTAINERS) for sub in child.modules())
-        branches = any(stack[-1:] == (name,) for stack in trace.branches)
+        branches = any(stack[-1:] == (name,) for stack in trace.branches)  # the child's own code may choose a path
         if (branches or not has_list) and _is_self_contained(child, name, trace):
             yield name
         else:

@@ -63,6 +63,7 @@ def checkpoint_blocks_(
     """Let each block free its activations, and compute them again in the backward pass.
 
     Args:
+        trace: a dry run of the model, which shows whether buffers and random states must be saved for a recomputation.
         kind: True to recompute all activations, or the name of a policy of `selective.py`.
         early_stop: whether a recomputation stops once the backward pass has all that it needs.
         is_compiled: whether the blocks are compiled.
@@ -74,7 +75,7 @@ def checkpoint_blocks_(
             continue
         if kind == "attention":
             block.forward = partial(recomputing_attention, block.forward)
-        elif trace.changed_buffers or trace.branches:
+        elif trace.changed_buffers or trace.branches:  # a branch may depend on Python's or NumPy's random numbers
             block.forward = partial(_checkpoint_with_state, run, partial(ForwardState, block), block.forward)
         elif trace.may_change:  # this copy is only a precaution, so a simulated run is not charged for it
             state = partial(ForwardState, block, _disable_current_modes)

@@ -25,10 +25,10 @@ from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.tokens.next_token import NextToken
 
-# An input is named by its function, the position or keyword of its argument, and its number among that one's tensors.
+# An input is one tensor: the name of the `forward`, the position or keyword of the argument, and its index in that.
 Input = tuple[str, int | str, int]
 _MODEL = "the model"
-_NO_LAYERS = (nn.Module.__module__, nn.Sequential.__module__)
+_NO_LAYERS = (nn.Module.__module__, nn.Sequential.__module__)  # torch's Python modules with base classes and containers
 
 
 class InputPlan(NamedTuple):
@@ -39,7 +39,7 @@ class InputPlan(NamedTuple):
 
 
 class InputCasts:
-    """Casts the floating-point inputs of a model, of its blocks and of its layers, except for those that are kept.
+    """Casts the floating-point inputs of a model, of its blocks and of its layers, except for those in `uncast`.
 
     Attributes:
         seen: the inputs that have had data of a wider dtype, in the order of calls.
@@ -54,7 +54,7 @@ class InputCasts:
         """Register the casts ahead of all present hooks, and return a context whose end removes them."""
         functions: dict[nn.Module, str | None] = {block: _name_forward(block) for block in blocks}
         functions[model] = _MODEL
-        functions |= dict.fromkeys(filter(_is_torch_layer, model.modules()))
+        functions |= dict.fromkeys(filter(_is_torch_layer, model.modules()))  # None: these always get cast inputs
         hooks = ExitStack()
         for module, function in functions.items():
             cast = partial(self._cast_arguments, function)
@@ -66,6 +66,7 @@ class InputCasts:
         return cast_args, {key: self._cast_argument(function, key, value) for key, value in kwargs.items()}
 
     def _cast_argument(self, function: str | None, key: int | str, value: Any) -> Any:
+        """Cast the tensors in one argument, and record in `seen` those that are data and would lose precision."""
         if isinstance(value, torch.Tensor) and value.dtype == self._dtype:
             return value
         numbers = count()
@@ -84,7 +85,7 @@ class InputCasts:
 
 @cached_on_problem
 def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None) -> InputPlan:
-    """Find the inputs that can keep their dtype. Our own models begin with a layer, and decoders get integers."""
+    """Find the inputs that can keep their dtype. Built-in models begin with a layer, and decoders take integers."""
     if param_dtype in (None, problem.dtype) or not problem.runs_user_code or isinstance(problem, NextToken):
         return InputPlan()
     dtype = getattr(torch, str(param_dtype))
@@ -95,7 +96,7 @@ def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None)
         cast_outputs_(model, getattr(torch, problem.dtype))
         uncast: list[Input] = []
         rounded: list[Input] = []
-        casts = InputCasts(dtype, uncast)
+        casts = InputCasts(dtype, uncast)  # it shares the list, so the changes below affect the next pass
         with casts.attach_(model, blocks):
             if not _completes_pass(problem, model, autocast):
                 return InputPlan()  # the run reports the error

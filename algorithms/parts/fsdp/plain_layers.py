@@ -28,7 +28,7 @@ from harness.problems.outline import META
 from harness.problems.structure.chain import chain_of
 from harness.state.parameters import Slot, flat_parameters, layout_of, trainable
 
-Weighted = Callable[[Callable[[], torch.Tensor]], torch.Tensor]
+Weighted = Callable[[Callable[[], torch.Tensor]], torch.Tensor]  # calls a loss function, and weights its result
 
 
 class LayerShard:
@@ -37,7 +37,7 @@ class LayerShard:
     Args:
         gradient: the shard's gradient.
         owned: a module that holds only the parameters in this shard, if `module` has others too.
-        marks_unused: whether the gradients of unused parameters are marked (`step/unused.py`).
+        marks_unused: whether the gradients of unused parameters are filled with the mark -0.0 (`step/unused.py`).
 
     Attributes:
         whole, whole_gradient: the vectors of which the layer's parameters and their gradients are views.
@@ -118,7 +118,7 @@ class ShardedModel(Generic[Kind]):
                 built.set_zeros_(list(trainable(model).values()))
                 built.fill_(model)  # fills the frozen parameters, which are not sharded
         self.gradient = torch.zeros_like(shards.flat)
-        marks = worker.sees_values and not settings.optimizer.is_plain
+        marks = worker.sees_values and not settings.optimizer.is_plain  # plain SGD ignores a zero gradient anyway
         layer_arguments = zip(
             [*modules, model], shards.flat.split(shards.sizes), self.gradient.split(shards.sizes), lists, strict=True
         )
@@ -136,8 +136,8 @@ class ShardedModel(Generic[Kind]):
         flat = (shards.flat, self.gradient, layout)
         self.optimizer = SplitOptimizer(settings, worker, mesh, parameters, weights, flat)
         self.problem = problem
-        self._marked = set[str]()
-        self._weighing = weighing_of(problem, model, mesh)
+        self._marked = set[str]()  # the parameters that no micro-batch of the last batch has used
+        self._weighing = weighing_of(problem, model, mesh)  # None if the loss is neither weighted nor checked
 
     def accumulating(self, batch: Samples, passes: int, loss_of: Loss) -> Iterator[tuple[Samples, Weighted]]:
         """Yield a batch's micro-batches. The caller sets `gradient` for each, and `gradient` ends as their mean.
@@ -157,7 +157,7 @@ class ShardedModel(Generic[Kind]):
             yield batch, weighted[0]
             self._marked = self._find_unused()
             return
-        total = torch.full_like(self.gradient, MARK)
+        total = torch.full_like(self.gradient, MARK)  # -0.0, so that the sum keeps a mark that all its terms have
         marked = []
         for micro_batch, weigh in zip(micro_batches, weighted, strict=True):
             yield micro_batch, weigh
@@ -200,7 +200,7 @@ def shard_layout_(owned: Sequence[Sequence[LocalParameter]], sizes: Sequence[int
     world = dist.group.WORLD
     assert world is not None
     for parameters, size in zip(owned, sizes, strict=True):
-        first = dist.get_rank() * size
+        first = dist.get_rank() * size  # where this worker's shard begins in the layer's vector
         for parameter, slot in zip(parameters, slots_of(parameters), strict=True):
             # Clamp the parameter's range in the layer to this worker's shard.
             start, stop = (min(max(end, first), first + size) for end in (slot.start, slot.stop))

@@ -38,12 +38,12 @@ class _Selecting(DispatchMode):
     This context saves a copy of a matmul's result.
     """
 
-    copies_attention = False
+    copies_attention = False  # whether the outputs of attention are saved as copies too
 
     def __init__(self, outputs: deque[Any], reuses: bool) -> None:
         super().__init__()
-        self._kept = outputs
-        self._reuses = reuses
+        self._kept = outputs  # the queue that the forward pass fills, and the recomputation empties
+        self._reuses = reuses  # True in the recomputation, and False in the forward pass
         self._matmuls = 0
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
@@ -68,7 +68,7 @@ class _Selecting(DispatchMode):
 
 
 class _SelectingCompiled(AroundCompiledCode, _Selecting):
-    """Does the same for a compiled block, of which it sees the matmuls and the attention."""
+    """Saves and reuses the outputs of a compiled block's matmuls and attention, which are all that it sees."""
 
     copies_attention = True  # compiled code reuses buffers
     __torch_dispatch__ = _Selecting.__torch_dispatch__  # torch hides only a class's own method from its compiler

@@ -50,13 +50,13 @@ class ShardedParameters(LocalWeights):
         self.data_groups = [group for group in sharding.mesh.get_all_groups() if group.size() > 1]
         self._scalars = [index for index, parameter in enumerate(parameters) if not parameter.shape]
         with worker.clock.paused():
-            shards = self.data_groups[-1] if sharding.mesh.size(-1) > 1 else None
+            shards = self.data_groups[-1] if sharding.mesh.size(-1) > 1 else None  # the ranks that share out a weight
             for parameter in parameters:
                 parameter.shards += shards_of_dtensor(parameter.tensor)
             self._frozen = [_get_local(tensor) for tensor in root.parameters() if not tensor.requires_grad]
         # `.data` has its own version counter, so that updating a replicated scalar does not look like a model's write
         self._weights = [_get_local(tensor).detach() if tensor.ndim else tensor.data for tensor in self._tensors]
-        self._watch = worker.watch if worker.watch.is_on else None
+        self._watch = worker.watch if worker.watch.is_on else None  # checks, for example, that ranks call equal blocks
         if self._watch is not None:
             _watch_blocks(self._watch, root, self.data_groups)
         watches = sharding.paths_differ and parameters and not settings.optimizer.is_plain
@@ -78,13 +78,13 @@ class ShardedParameters(LocalWeights):
         sum_partial()
         unused = self._used.find_unused_by_all(self.data_groups, self._device) if self._used else ()
         gradients = []
-        marked = []
+        marked = []  # the names of unused parameters, whose gradients are marked by -0.0; see `unused.py`
         for parameter, tensor, weight in zip(self._parameters, self._tensors, self._weights, strict=True):
             if tensor.grad is None or parameter.name in unused:
                 marked.append(parameter.name)
                 gradients.append(torch.full_like(weight, -0.0))
-            else:  # a computed -0.0 must not be mistaken for the mark of an unused parameter
-                is_summed_below = parameter.tied_ranks or not parameter.shape
+            else:  # `+ 0.0` turns a computed -0.0 into 0.0, which cannot be mistaken for that mark
+                is_summed_below = parameter.tied_ranks or not parameter.shape  # tied across stages, or a scalar
                 gradients.append(_get_local(tensor.grad) + 0.0 if is_summed_below else _get_local(tensor.grad))
             tensor.grad = None
             # FSDP has divided by the number of the experts' replicas, and not by the number of all batches
@@ -119,7 +119,7 @@ class _UsedParameters:
 
     def __init__(self, parameters: Sequence[LocalParameter], root: nn.Module) -> None:
         self._names = [parameter.name for parameter in parameters]
-        self._unhooked = list(parameters)
+        self._unhooked = list(parameters)  # those that FSDP has not gathered yet
         self._used = set[str]()
         for module in root.modules():
             if isinstance(module, FSDPModule):

@@ -109,10 +109,7 @@ class Sharding:
             block._set_unshard_async_op(True)
 
     def _place_experts(self, experts: Sequence[nn.Module], mesh: DeviceMesh) -> dict[nn.Parameter, Any]:
-        """Return the placements of experts' parameters.
-
-        If the number of experts is not divisible by the number of ranks, each expert's weights are sharded.
-        """
+        """Return how experts' weights are sharded: by expert, or else, if that would be uneven, within each expert."""
         placements = dict[nn.Parameter, Any]()
         ranks = mesh.size()
         own_mesh = FSDPMeshInfo(mesh, shard_mesh_dim=0)
@@ -122,12 +119,13 @@ class Sharding:
         return placements
 
     def _prepare_(self, root: nn.Module, replicated: set[nn.Parameter]) -> None:
+        """Give parameters the layout and the dtypes that FSDP needs. It will ignore the `replicated` ones."""
         for parameter in root.parameters():
             if not parameter.is_contiguous():
                 parameter.data = parameter.data.contiguous()
             if self.master_dtype and parameter.requires_grad and parameter not in replicated:
                 parameter.data = _cast(self.master_dtype, parameter.data)
-            is_frozen_copy = parameter in replicated and not parameter.requires_grad
+            is_frozen_copy = parameter in replicated and not parameter.requires_grad  # FSDP will not cast it
             if self.policy.param_dtype and not self.master_dtype and is_frozen_copy:
                 parameter.data = _cast(self.policy.param_dtype, parameter.data)
         for module in root.modules():
@@ -161,7 +159,7 @@ def _anchor_outputs(module: nn.Module, args: Any, kwargs: Any, outputs: Any) -> 
     """Link a block's outputs to its inputs, so that a rank which skips the block's work joins its collectives."""
     inputs = [tensor for tensor in tensors_in((args, kwargs)) if tensor.requires_grad]
     for tensor in inputs:
-        # This is FSDP's own node, whose zeros would count as a use of earlier blocks.
+        # Such a node is FSDP's own. It must not fill in zero gradients, which would count as a use of earlier blocks.
         if isinstance(tensor.grad_fn, FunctionCtx):
             tensor.grad_fn.set_materialize_grads(False)
 

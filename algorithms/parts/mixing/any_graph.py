@@ -1,8 +1,8 @@
 """Graphs of workers from networkx or from a file, either fixed or drawn anew for each step.
 
 With `graphs` above 1, the steps go through that many graphs in turn, as in Epidemic Learning (de Vos et al., NeurIPS
-2023). A random generator draws each of them. Any other graph keeps its shape, and the workers are shuffled over its
-nodes. A single graph may be disconnected then, as long as all of them together connect the workers.
+2023). A networkx function that takes a seed draws each of them. Any other graph keeps its shape, and the workers are
+shuffled over its nodes. A single graph may be disconnected then, as long as all of them together connect the workers.
 
 Loops and repeated edges change nothing. The weights of edges always come from `weighting`.
 """
@@ -29,7 +29,8 @@ Graph = list[set[int]]  # for each node, the nodes that it sends to
 
 _GENERATOR = "algorithm.mixing.generator"
 _PATH = "algorithm.mixing.path"
-# These have exponentially many nodes, or powers of `n`, so the number of workers as `n` would exhaust the memory.
+# In these generators `n` is not the number of nodes, which is exponential in `n` or a power of it. The number of
+# workers as `n` would exhaust the memory.
 _OTHER_N = ("hypercube_graph", "binomial_tree", "dorogovtsev_goltsev_mendes_graph", "mycielski_graph", "sudoku_graph")
 
 
@@ -72,6 +73,7 @@ class DrawnGraphs(Mixing):
         return {}
 
     def _draw_period(self, num_workers: int) -> list[Graph]:
+        """Draw the graphs of a period, and refuse them unless their union has a path from each worker to each other."""
         graphs = []
         union: Graph = [set() for _ in range(num_workers)]
         for step in range(self.period(num_workers)):
@@ -101,7 +103,7 @@ class DrawnGraphs(Mixing):
         require(fits, "algorithm.mixing.weighting", rule, self.weighting)
 
     def _shuffle_nodes(self, graph: Graph, random: np.random.Generator) -> Graph:
-        """Return the graph with the workers in random places, unless it is to be fixed."""
+        """Return the graph with the workers in random places. With `graphs=1` it is returned unchanged."""
         if self.graphs == 1:
             return graph
         ranks = random.permutation(len(graph)).tolist()
@@ -219,7 +221,7 @@ class EdgeFile(DrawnGraphs):
         return f"{_PATH}={self.path}", self._extend_fix("add edges (workers count from 0)")
 
     def _extend_fix(self, fix: str) -> str:
-        """Return the advice for a graph that does not fit, with the file's other reading if it has one."""
+        """Return `fix`, with further advice if the file's first column may be row numbers instead of nodes."""
         if self._edges.may_have_row_numbers:
             return f"{fix}; if each line begins with a row number, add the header index,source,target"
         return fix

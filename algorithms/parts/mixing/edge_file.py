@@ -58,20 +58,20 @@ def read_edges(path: str, field: str) -> EdgeList:
     if table.count is not None and table.count < num_nodes:
         fault = f"its edges name the nodes {first} to {first + num_nodes - 1}"
         raise UserError(f"{source} begins with a count of {table.count} nodes, but {fault}: correct the count", field)
-    has_weights = any(row.cells[2:] not in ([], ["{}"]) for row in table.rows)
+    has_weights = any(row.cells[2:] not in ([], ["{}"]) for row in table.rows)  # networkx writes {} for no attributes
     may_have_row_numbers = not table.is_named and _may_have_row_numbers(table, edges)
     edges_from_zero = [(sender - first, receiver - first) for sender, receiver in edges]
     return EdgeList(table.count or num_nodes, edges_from_zero, has_weights, may_have_row_numbers)
 
 
 def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> bool:
-    """Return whether the second and third cells may be the edges. They may if two of these three signs hold.
+    """Return whether each line may be a row number and then an edge. It may if two of these three signs hold.
 
     - The first cells may count the rows.
     - The first and second cells are no plain graph.
     - The second and third cells are a plain graph with no edge twice. A third column of ones is taken as weights.
     """
-    shifted = []
+    shifted = []  # the edges, if they are in the second and third cells
     for row, (_, second) in zip(table.rows, edges, strict=True):
         third = parse_whole_number(row.cells[2]) if len(row.cells) > 2 else None
         if third is None:

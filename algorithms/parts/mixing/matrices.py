@@ -33,6 +33,7 @@ from harness.rules import Component
 from harness.state.random_streams import forked_generators
 
 ZERO = 1e-12  # smaller eigenvalues are rounding errors
+# The next three constants belong to `Mixing.count_effective_neighbours`.
 _GAMMA = 0.5  # a long ring then has about 4 effective neighbours, whose rate and epochs suit it on `mnist1d`
 _REMEMBERED_STEPS = 10  # older noise has decayed to a thousandth
 _FOLLOWED_WORKERS = 64  # the noise of at most this many workers is followed through the graph
@@ -92,7 +93,7 @@ class Mixing(Component, ABC):
         weighting: how edges are weighted; see the module docstring.
     """
 
-    _serves_all_ranks: ClassVar[bool] = True
+    _serves_all_ranks: ClassVar[bool] = True  # ranks share this object and its cached matrices, and need no copies
 
     weighting: Literal["metropolis", "uniform"]
 
@@ -172,7 +173,7 @@ class Mixing(Component, ABC):
 
     @cached_property
     def _weighed(self) -> dict[int, list[_SparseMatrix]]:
-        """The results of `_weigh_graphs` by the number of workers, which all workers of a run share."""
+        """The cache of `_weigh_graphs`, keyed by the number of workers. All workers of a run share it."""
         return {}
 
     def _weigh_graphs(self, num_workers: int) -> list[_SparseMatrix]:
@@ -185,7 +186,7 @@ class Mixing(Component, ABC):
         return self._weighed[num_workers]
 
     def _list_sparse(self, num_workers: int) -> list[_SparseMatrix]:
-        """Return what `matrices` does, which a subclass with weights of its own may have overridden."""
+        """Return W of every step as a sparse matrix. If a subclass overrides `matrices`, its weights are used."""
         if type(self).matrices is Mixing.matrices:
             return self._weigh_graphs(num_workers)
         with self._seed_generators():

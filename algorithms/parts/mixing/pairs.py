@@ -10,7 +10,7 @@ def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     """Return a `Preflight` with the spectral gap of pairwise averaging, and a note about unused edges."""
     (matrix,) = mixing.matrices(num_workers)
     side = assign_sides(matrix)
-    joined = np.argwhere(np.triu(matrix, 1))
+    joined = np.argwhere(np.triu(matrix, 1))  # the edges of the graph, each once
     left_out = sum(side[first] == side[second] for first, second in joined)
     edges = "edges of algorithm/mixing join workers of one side (active or passive)"
     gap = spectral_gap([expected_exchange(matrix)])
@@ -30,8 +30,8 @@ def assign_sides(matrix: np.ndarray) -> list[int]:
     [0, 1, 0, 1]
     """
     parity = [rank % 2 for rank in range(len(matrix))]
-    crossing = np.not_equal.outer(parity, parity) * matrix
-    if min(_measure_distances(crossing)) < 0:
+    crossing = np.not_equal.outer(parity, parity) * matrix  # only the edges between an even and an odd rank
+    if min(_measure_distances(crossing)) < 0:  # these do not connect all workers, so alternate by distance from rank 0
         return [distance % 2 for distance in _measure_distances(matrix)]
     return parity
 

@@ -22,8 +22,8 @@ class BoundOptimizer:
         names: the name of each parameter.
         has_modes: whether the optimizers have `train()` and `eval()`, as schedule-free ones do. Such optimizers are in
             train mode, except while a snapshot is taken.
-        after_mode: a callback that runs after `train()` or `eval()` has changed the parameters, for parameters that are
-            copies.
+        after_mode: a callback that runs after `train()` or `eval()` has changed the parameters. If these are copies,
+            it lets their owner pass the new values on.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class BoundOptimizer:
         groups = _list_groups(optimizers)
         self._factors = [(group, group["lr"] / learning_rate if learning_rate else 1.0) for group in groups]
         self.names: dict[Any, str] = {parameter: name for name, parameter in (parameters or {}).items()}
-        # the name of each group's first parameter
+        # A `ScheduledRate` finds the options of a group by the name of the group's first parameter.
         self._names = [self.names.get(next(iter(group["params"]), None), "") for group in groups]
         self._with_modes: list[Any] = [optimizer for optimizer in optimizers if _has_modes(optimizer)]
         self.has_modes = bool(self._with_modes)
@@ -74,7 +74,7 @@ class BoundOptimizer:
         groups = _list_groups(self.optimizers)
         self._factors = [(group, factor) for group, (_, factor) in zip(groups, self._factors, strict=True)]
         if self.has_modes:
-            announce(self)
+            announce(self)  # snapshots then take this optimizer's weights for evaluation; see `evaluating`
 
     def step(self, learning_rate: float) -> None:
         """Update the parameters whose `grad` is not None."""
@@ -88,7 +88,7 @@ class BoundOptimizer:
             optimizer.step()
         self._return_to_memory()
         if self.has_modes:
-            announce(self)
+            announce(self)  # snapshots then take this optimizer's weights for evaluation; see `evaluating`
 
     def zero_grad(self) -> None:
         """Set all gradients to None."""

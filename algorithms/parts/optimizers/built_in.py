@@ -50,7 +50,7 @@ class Optimizer(Component, ABC):
     @property
     def is_elementwise(self) -> bool:
         """Whether each element is updated independently, so that the optimizer may get a flat vector or a shard."""
-        return type(self).over in (PlainSGD.over, Momentum.over, Adam.over)
+        return type(self).over in (PlainSGD.over, Momentum.over, Adam.over)  # a subclass's own `over` may do anything
 
     @property
     def is_per_tensor(self) -> bool:
@@ -64,7 +64,7 @@ class Optimizer(Component, ABC):
 
     @property
     def is_linear(self) -> bool:
-        """Whether steps are known to be linear in the gradients, so that averaging either gives the same model."""
+        """Whether steps are known to be linear in the gradients, so that averaging gradients or models is the same."""
         return type(self).over in (PlainSGD.over, Momentum.over)
 
     @property
@@ -202,7 +202,7 @@ class FlatOptimizer:
         self.layout = layout_behind(gradient) if layout is None else layout
         self._views: dict[str, tuple[nn.Parameter, torch.Tensor]] = {}  # (weights, gradient) by name
         self.is_plain = optimizer.is_plain
-        self.bound = BoundOptimizer([], learning_rate)
+        self.bound = BoundOptimizer([], learning_rate)  # stays empty while plain SGD needs no torch optimizer
         if optimizer.groups or not optimizer.is_elementwise:
             self.bind_views()
         elif not self.is_plain:

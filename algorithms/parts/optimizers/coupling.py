@@ -1,6 +1,6 @@
 """Detects optimizers whose update of one parameter depends on other parameters, as Prodigy's step size does.
 
-No probe can prove that an optimizer has no such coupling: the coupling may begin after a warm-up, or only when a norm
+No trial can prove that an optimizer has no such coupling: the coupling may begin after a warm-up, or only when a norm
 is large. So an optimizer gets a part of the model only if it `is_per_tensor`. Any other optimizer gets all parameters,
 on each rank.
 
@@ -19,7 +19,7 @@ from harness.errors import UserError
 from harness.state.random_streams import forked_generators
 
 _TRIED_STEPS = 40
-_MARK = "whole_optimizer"  # a key in checkpoints; earlier versions gave every optimizer a shard of the model
+_MARK = "whole_optimizer"  # a key in checkpoints; those without it are from versions that gave every optimizer a shard
 
 
 def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
@@ -35,12 +35,12 @@ def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
                 reason = "combines several parameters, and the checkpoint has its state for shards of the model"
                 raise UserError(f"algorithm/optimizer {reason}: start a new run")
         return False
-    worker.state.track(**{_MARK: {}})
+    worker.state.track(**{_MARK: {}})  # only puts the key into this run's checkpoints
     return True
 
 
 def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list[str]:
-    """Return a warning if the optimizer will get the unsharded model in place of a shard.
+    """Return a warning that states `effect`, if the optimizer will get the whole model and not one of `num_parts`.
 
     Raises:
         UserError: if the optimizer is declared `is_per_tensor`, but a dry run shows that it couples parameters.

@@ -2,6 +2,9 @@
 
 An optimizer state tensor that has the shape of a rank's shard is sharded like the parameter. Any other value, such as
 Adam's step count, is equal on all ranks that hold a piece of the parameter.
+
+In a checkpoint's key, `key[2]` is the name of a parameter (under `STATE`) or the number of a group (under `GROUPS`),
+and `key[3]` is torch's own key, such as "exp_avg" or "lr".
 """
 
 from collections import defaultdict
@@ -128,11 +131,11 @@ class ModelAndOptimizer(NamedState):
         for weight in [*self._weights, *self._copies]:
             reader.fill_((weights_key, plain_name(weight.name)), weight.shard())
 
-        # In a saved key, key[2] is the name of a parameter or the number of a group, and key[3] is torch's key.
+        # `rest` is the saved result of `rest()`, and `is_moved` says that the checkpoint was saved in another layout.
         keys = defaultdict(list)
         for key in reader.under(*STATE):
             keys[key[2]].append(key)
-        saved = {name: keys[plain_name(name)] for name in self._updated}
+        saved = {name: keys[plain_name(name)] for name in self._updated}  # the keys of each parameter's saved state
         flat = self._optimizer
         if isinstance(flat, FlatOptimizer) and not flat.has_views:
             needs_views = any(saved.values()) if flat.is_plain else not self._are_alike(reader, saved)
@@ -157,7 +160,7 @@ class ModelAndOptimizer(NamedState):
                         options[key[3]] = reader.value(key, group["params"][0].device)
                 for parameter, index in zip(group["params"], options["params"], strict=True):
                     if loaded := self._load_tensor_state(reader, saved, parameter, fresh["state"].get(index, {})):
-                        rescale_state_(loaded, options, factor)
+                        rescale_state_(loaded, options, factor)  # some states are multiples of the learning rate
                         state["state"][index] = loaded
             states.append(state)
         self._bound.load_state_dict(states)
@@ -181,11 +184,12 @@ class ModelAndOptimizer(NamedState):
         """Return a key that sorts a parameter group as an optimizer of the whole model would; "" for an empty group."""
         for name in self._list_names(group):
             matches = [selects(rule, name, self._updated[name].shape) for rule in [*self._settings.groups, {}]]
-            is_first = isinstance(optimizer, torch.optim.Muon | torch.optim.SparseAdam)  # Adam has the rest
+            is_first = isinstance(optimizer, torch.optim.Muon | torch.optim.SparseAdam)  # before Adam with the rest
             return f"{not is_first:d} {matches.index(True):6d}"
         return ""
 
     def _iterate_items(self, parameter: torch.Tensor, state: Mapping[str, Any]) -> Iterator[Item]:
+        """Yield the checkpoint's items for the state of one of the optimizer's tensors, by parameter name."""
         for local, view in self._find_held(parameter):
             if not (local.is_written and local.shard().pieces):
                 continue

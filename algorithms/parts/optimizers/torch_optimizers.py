@@ -115,7 +115,7 @@ class Muon(Optimizer):
         adamw = Adam(self.weight_decay, self.beta1, self.beta2, self.epsilon, decoupled=True, groups=self.groups)
         bound_muon = super().bind(hidden, learning_rate, shapes)
         optimizers = [*bound_muon.optimizers, *adamw.bind(others, learning_rate, shapes).optimizers]
-        return BoundOptimizer(optimizers, float(learning_rate) or 1.0, parameters)
+        return BoundOptimizer(optimizers, float(learning_rate) or 1.0, parameters)  # 0 becomes 1, as in `super().bind`
 
 
 def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -124,6 +124,7 @@ def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     if kind is None:
         return {}
     default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)
+    # The keys of `defaults` are fields of `TorchOptimizer`. All other arguments become options of torch's class.
     defaults: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}
     defaults |= {"per_tensor": False} if "per_tensor" in arguments else {}
     options = {key: value for key, value in arguments.items() if key not in (*defaults, "_target_", "_partial_")}

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
 _LENGTHS = ("total_steps", "T_max", "num_training_steps")  # arguments that default to the length of the run
 _PERCENT = re.compile(r"\d+(\.\d+)?%")
+# Each worker's schedulers, keyed by the id of the `TorchSchedule` and by the budget in samples.
 _of_workers: "WeakKeyDictionary[Worker, dict[tuple[int, int], Scheduler]]" = WeakKeyDictionary()
 
 
@@ -150,8 +151,8 @@ class Scheduler:
         UserError: if the scheduler cannot be made, does not get the arguments of its `step`, or ends before the run.
     """
 
-    _count: int
-    _rate: ScheduledRate
+    _count: int  # the steps that the scheduler has taken; with a metric, the evaluations that it has followed
+    _rate: ScheduledRate  # the factor of the learning rate at that count
 
     def __init__(
         self, schedule: TorchSchedule, algorithm: "Algorithm", problem: "Problem", step_samples: int, budget: int
@@ -159,7 +160,7 @@ class Scheduler:
         self._schedule = schedule
         self._learning_rate = algorithm.learning_rate
         self._optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
-        self._shapes: Mapping[str, torch.Size] = {"": torch.Size([1])}
+        self._shapes: Mapping[str, torch.Size] = {"": torch.Size([1])}  # one element stands in for a model, if it can
         if self._optimizer.groups or not self._optimizer.is_elementwise:
             self._shapes = _find_trainable_shapes(problem)
         self.interval = schedule.interval_samples(step_samples, problem.num_samples)
@@ -207,7 +208,7 @@ class Scheduler:
             bound = self._optimizer.bind(parameters, self._learning_rate)
         self._groups = [group for optimizer in bound.optimizers for group in optimizer.param_groups]
         self._initial = [{key: group[key] for key in group.keys() - {"params", "lr"}} for group in self._groups]
-        self._changed = [dict[str, Any]() for _ in self._groups]
+        self._changed = [dict[str, Any]() for _ in self._groups]  # the options that have ever differed from `_initial`
         numbers = {parameter: number for number, group in enumerate(self._groups) for parameter in group["params"]}
         self._numbers = {name: numbers[parameter] for name, parameter in parameters.items() if parameter in numbers}
         self._schedulers = [self._build_scheduler(optimizer) for optimizer in bound.optimizers]
@@ -276,6 +277,7 @@ class Scheduler:
         return resolve_name(name)(optimizer, **arguments)
 
     def _read_rate(self) -> ScheduledRate:
+        """Return the rates of the stand-in's groups, with all options that the scheduler has changed so far."""
         rates = []
         for group, initial, changed in zip(self._groups, self._initial, self._changed, strict=True):
             changed |= {key: group[key] for key, first in initial.items() if group[key] is not first or key in changed}

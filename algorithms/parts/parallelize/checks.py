@@ -90,13 +90,13 @@ def _check_pipeline(algorithm: GradientAlgorithm, problem: Problem, settings: Pa
         problem = open_nested_layers(problem, num_stages)
     check_stages(problem, depth, schedule.stages_per_worker, settings.name_size_setting("pipeline"), names)
     check_chain(problem, optimizer_of(algorithm), depth, algorithm.autocast)
-    no_ties = ""
+    no_ties = ""  # the end of the error about a parameter that is tied across stages; "" if ties are allowed
     if settings.uses_fsdp and schedule.stages_per_worker > 1:
         fix = f"set {names.prefix}.shard_data=false, or {names.pipeline_schedule}=one_f_one_b"
         no_ties = f"and torch's FSDP cannot shard it for two stages of a worker: {fix}"
     check_cuts(problem, settings.balance, settings.micro_batch_size(algorithm), num_stages, no_ties)
     notes = notes_of_stages(optimizer_of(algorithm), depth)
-    if problem.is_fake and schedule.holds_more:
+    if problem.is_fake and schedule.holds_more:  # a warning that torch's schedule needs more memory than its paper says
         notes.append(schedule.holds_more)
     return notes
 

@@ -3,7 +3,7 @@
 A technique that communicates or keeps state has replaced a module's `forward`, or added a hook. These run eagerly
 between the compiled graphs, so a compiled run sends the same messages as an eager or a simulated one.
 
-A worker's clock stands still while it compiles, and while a worker that it waits for does.
+A worker's clock stands still while it compiles, and while it waits for another worker that compiles.
 """
 
 from collections.abc import Iterable
@@ -32,7 +32,7 @@ def explain_eager_blocks(problem: Problem, settings: Parallelism) -> str:
         return "under a zero-bubble schedule"
     if not problem.is_fake and problem.loss_terms.is_weighted and problem.loss_terms.in_model:
         return "of a model that computes terms of its loss"  # these are found by watching torch's functions
-    if not problem.is_fake and problem.traits.differentiates:  # a compiled graph has only first derivatives, once
+    if not problem.is_fake and problem.traits.differentiates:  # compiled graphs give only first derivatives, once
         return "of a model whose loss computes derivatives"
     if not problem.is_fake and settings.sizes.pipeline == 1 and _has_only_chunked_blocks(problem):
         return "of a model that cannot be divided from its chunked loss"
@@ -62,8 +62,8 @@ def list_eager_parts(problem: Problem, settings: Parallelism) -> list[str]:
     reason = explain_eager_blocks(problem, settings)
     if reason:
         return [f"{WHOLE_STEP} {reason}"]
-    fuses_all = settings.fused is True
-    parts = {
+    fuses_all = settings.fused is True  # as opposed to "partial"
+    parts = {  # each value is true if that part is priced as fused, and runs eagerly
         "the casts to float8": settings.float8,
         "the experts": fuses_all and experts_in(model_to_look_at(problem)),
         "the loss": fuses_all and not can_compile_loss(problem, settings),
@@ -77,7 +77,7 @@ def compile_blocks_(blocks: Iterable[nn.Module], compiler: Compiler) -> None:
     """Compile the `forward` of each block. Call it after layers are split, and before blocks are checkpointed."""
     for unit in blocks:
         block = unit[0] if type(unit) is nn.Sequential and len(unit) == 1 else unit
-        if "forward" in vars(block) or _computes_chunked_loss(block):
+        if "forward" in vars(block) or _computes_chunked_loss(block):  # `vars` has a `forward` that has been replaced
             continue
         experts = experts_in(block).values()  # their shapes depend on the routing
         for module in block.modules():

@@ -46,7 +46,7 @@ class BlockGroup(NamedTuple):
 
 @dataclass(eq=False)
 class LocalModel(ABC):
-    """The modules that one worker runs. Call the three methods once each, in their order here.
+    """The modules that one worker runs. Call the three methods once each, in the order in which they are defined.
 
     Attributes:
         model: the model, in which modules have their unsplit names.
@@ -61,8 +61,8 @@ class LocalModel(ABC):
     worker: Worker
     mesh: WorkerMesh
     settings: Parallelism
-    tensors: LayerSplit
-    context: ContextSplit | None
+    tensors: LayerSplit  # applies tensor parallelism, and gives the loss
+    context: ContextSplit | None  # applies context parallelism
     is_compiled: bool = False
 
     model: nn.Module = field(init=False)
@@ -100,7 +100,7 @@ class WholeModel(LocalModel):
 
     @override
     def group_blocks(self) -> list[BlockGroup]:
-        called = self.model
+        called = self.model  # the module to call; `find_blocks` may regroup the model's layers in a new one
         blocks = list[nn.Module]()
         if self.settings.needs_blocks or self.is_compiled:
             called, blocks = find_blocks(self.model, self.problem)
@@ -131,7 +131,7 @@ class WholeModel(LocalModel):
         before_last: Block = self.overlap.hold_buckets if self.overlap else nullcontext
 
         def scale_loss(batch: Samples) -> Tensor:
-            return self._loss(batch) * 1.0
+            return self._loss(batch) * 1.0  # see `as_pipeline`
 
         def measure_activations() -> AbstractContextManager[None]:
             return footprint.forward(self.held.parameters()) if footprint else nullcontext()

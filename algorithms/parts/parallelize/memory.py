@@ -1,4 +1,7 @@
-"""Suggests settings of a split model with which its workers need less memory; see `advice/memory.py`."""
+"""Suggests settings of a split model with which its workers need less memory; see `advice/memory.py`.
+
+"Kept" memory is parameters and optimizer state. "Passing" memory is activations, gradients and gathered layers.
+"""
 
 from dataclasses import replace
 from math import ceil
@@ -53,7 +56,7 @@ def _shard_further(settings: Parallelism, problem: Problem, use: MemoryUse) -> l
         savings.append(use.kept_less(f"{prefix}.shard_data=true", replicas))
         if not settings.distributed_optimizer:
             saved_bytes = (1 - 1 / replicas) * use.state_bytes
-            most_bytes = 1.5 * saved_bytes if settings.master_weights else saved_bytes  # they are sharded too
+            most_bytes = 1.5 * saved_bytes if settings.master_weights else saved_bytes  # master weights are sharded too
             savings.append(Saving(f"{prefix}.distributed_optimizer=true", saved_bytes, most_bytes))
     return savings
 
@@ -62,7 +65,7 @@ def _lengthen_only_axis(settings: Parallelism, problem: Problem, use: MemoryUse)
     """Return a larger number of workers for an algorithm that uses one technique, if any would help."""
     workers = settings.sizes.num_workers
     schedule = settings.pipeline_schedule
-    needed = use.sharers(workers)
+    needed = use.sharers(workers)  # the number of workers among which the kept memory must be sharded to fit
     if schedule:
         activations_too = isinstance(schedule, GPipe)  # with 1F1B, more stages also hold more micro-batches
         if activations_too:

@@ -34,8 +34,8 @@ class Parallelism:
         axes: the mesh of the workers, outermost first. The axes may be "pipeline", "replicate" (the groups of HSDP),
             "shard" or "data", "context" and "tensor".
         names: the names of the settings in messages.
-        mesh: the setting from which the axes come. An axis of size 1 then leaves its technique out. An algorithm
-            without this setting uses its technique on a single worker too.
+        mesh: the algorithm's setting `mesh`, from which the axes come. With it, an axis of size 1 leaves its technique
+            out. It is None for an algorithm of one technique, which applies the technique on a single worker too.
         pipeline_schedule: the order of passes; None if the algorithm has no setting `micro_batches`.
     """
 

@@ -22,9 +22,9 @@ from harness.problems.structure.chain import chain_of, decoder_of, is_chain
 from harness.state.parameters import trainable
 from harness.state.random_streams import forked_generators
 
-_UNCUT = "use algorithm=fsdp"
+_UNCUT = "use algorithm=fsdp"  # the advice for a model that a pipeline cannot cut
 _DOES_MORE = "its `forward`, or the problem's `loss`, does more than call one layer after the other"
-_VIEWS = ("Alias", "Slice", "View", "UnsafeView")
+_VIEWS = ("Alias", "Slice", "View", "UnsafeView")  # the autograd nodes that `_count_operators` ignores
 
 
 @cached_on_problem
@@ -46,8 +46,8 @@ def why_no_chain(problem: Problem) -> str:
         return reason
     if has_own_code and not _chain_gives_the_loss(problem.without_chunks()):
         return _DOES_MORE
-    ends = accumulate(map(len, find_units(chain_of(model))))
-    tuple_layers = [end - 1 for end in ends if outlines(problem, 2)[end - 1].dtype is None]
+    ends = accumulate(map(len, find_units(chain_of(model))))  # where the chain may be cut
+    tuple_layers = [end - 1 for end in ends if outlines(problem, 2)[end - 1].dtype is None]  # None: not one tensor
     return f"its layer {tuple_layers[0]} does not return one tensor" if tuple_layers else ""
 
 
@@ -57,7 +57,7 @@ def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autoca
     if reason := why_no_chain(problem):
         raise UserError(f"a pipeline cannot cut this model, because {reason}: change that, or {_UNCUT}")
     for site, term in problem.loss_terms.counted.items():
-        if term.is_injected:
+        if term.is_injected:  # the model adds this term's gradient itself, in the backward pass
             where = f"the auxiliary loss in {site.file} line {site.line}"
             raise UserError(f"{where} is not a mean over samples, and a pipeline stage cannot weight it: {_UNCUT}")
     if not optimizer.is_plain and (name := _cut_off_parameter(problem, problem.opened_layers)):
@@ -94,7 +94,7 @@ def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no
 @cached_on_problem
 def _cut_off_parameter(problem: Layered, opened: frozenset[str]) -> str:
     """Return a trainable parameter that gets no gradient because a later layer detaches its input; "" if none does."""
-    if not problem.traits.unused:
+    if not problem.traits.unused:  # the parameters that got no gradient in a dry run
         return ""
     with dry_run_model(problem) as model:
         outputs, targets = problem.gather(first_samples(problem))
@@ -118,7 +118,7 @@ def _explain_coupled_layers(model: nn.Sequential, trace: Trace, has_own_code: bo
     """Return why the layers of a model depend on more than each other's outputs; "" if they do not."""
     for name, _ in model.named_parameters(recurse=False):
         return f"the parameter {name} is in none of its layers"
-    for name, stacks in trace.readers.items():
+    for name, stacks in trace.readers.items():  # a stack lists the running modules: the model, one of its layers, ...
         if any(len(stack) < 2 or stack[1] not in trace.layers[name] for stack in stacks):
             return f"the parameter {name} is read outside of its layer"
     counts_or_branches = "" in trace.counts or ("",) in trace.branches  # "" is the name of the model itself
