@@ -206,9 +206,8 @@ class Clients:
     def learning_rate(self, left: int) -> float:
         """Return the learning rate of a client that is sampled when `left` samples of the budget remain."""
         epochs = (self._worker.sampler.budget - left) / self._problem.num_samples
-        return self._algorithm.learning_rate * self._algorithm.schedule.after(
-            self._worker, epochs, self._worker.sampler.total_epochs
-        )
+        factor = self._algorithm.schedule.after(self._worker, epochs, self._worker.sampler.total_epochs)
+        return self._algorithm.learning_rate * factor
 
     def batches(self, task: Task) -> Iterator[torch.Tensor]:
         """Yield the batches of a task, in a new order in every epoch."""
@@ -216,9 +215,8 @@ class Clients:
         left = task.samples  # the samples of this task that are still to be yielded
         while left:
             order = random.permutation(self._parts[task.client])[:left]
-            yield from self._worker.sampler.batches_of(
-                torch.from_numpy(order), self._algorithm.batch_size or len(order)
-            )
+            batch_size = self._algorithm.batch_size or len(order)
+            yield from self._worker.sampler.batches_of(torch.from_numpy(order), batch_size)
             left -= len(order)
 
 

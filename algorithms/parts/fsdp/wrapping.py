@@ -70,9 +70,8 @@ class Sharding:
     def with_experts_on(self, replicas: dist.ProcessGroup) -> "Sharding":
         """Return a copy whose experts are sharded among `replicas`, the workers that hold the same experts."""
         is_same = replicas is self.mesh.get_group()
-        return replace(
-            self, expert_mesh=self.mesh if is_same else mesh_of(replicas, torch.device(self.mesh.device_type))
-        )
+        expert_mesh = self.mesh if is_same else mesh_of(replicas, torch.device(self.mesh.device_type))
+        return replace(self, expert_mesh=expert_mesh)
 
     def apply_(self, root: nn.Module, blocks: Sequence[nn.Module]) -> list[nn.Module]:
         """Shard a module in place, and return the blocks that are gathered separately from the root."""
@@ -82,10 +81,8 @@ class Sharding:
         sharded = [block for block in sharded if sum(map(torch.numel, block.parameters())) >= self.min_block_parameters]
         for module in [*sharded, root]:
             module.register_forward_hook(_anchor_outputs if self.paths_differ else _copy_views, with_kwargs=True)
-            options: dict[str, Any] = {
-                "reshard_after_forward": self.reshard and module is not root,
-                "mp_policy": self.policy,
-            }
+            reshards = self.reshard and module is not root
+            options: dict[str, Any] = {"reshard_after_forward": reshards, "mp_policy": self.policy}
             experts = experts_in(module)
             if self.expert_mesh is not None and experts:
                 options["shard_placement_fn"] = self._place_experts(list(experts.values()), self.expert_mesh).get

@@ -82,16 +82,13 @@ class DrawnGraphs(Mixing):
             graphs.append(graph)
             for joined, receivers in zip(union, graph, strict=True):
                 joined |= receivers
-        for graph, way in (
-            (union, "from worker 0 to worker {}"),
-            (_reverse_edges(union), "from worker {} to worker 0"),
-        ):
+        directions = [(union, "from worker 0 to worker {}"), (_reverse_edges(union), "from worker {} to worker 0")]
+        for graph, way in directions:
             unreached = _find_unreached(graph)
             if unreached:
                 source, fix = self._explain_connecting()
-                raise UserError(
-                    f"{source} has no path {way.format(min(unreached))}, so models would never agree: {fix}"
-                )
+                missing_path = way.format(min(unreached))
+                raise UserError(f"{source} has no path {missing_path}, so models would never agree: {fix}")
         return graphs
 
     def _check_weighting(self, graph: Graph) -> None:
@@ -129,9 +126,8 @@ class Networkx(DrawnGraphs):
     @override
     def notices(self, num_workers: int) -> list[str]:
         if num_workers > 1 and import_module("networkx").is_weighted(self._call_generator(num_workers, self.seed)):
-            return [
-                f"the edges of {_GENERATOR}={self.generator} have weights: algorithm.mixing.weighting replaces them"
-            ]
+            source = f"{_GENERATOR}={self.generator}"
+            return [f"the edges of {source} have weights: algorithm.mixing.weighting replaces them"]
         return []
 
     @override

@@ -67,7 +67,9 @@ class BoundOptimizer:
             optimizer.load_state_dict(saved)
             parameters = _list_parameters([optimizer])
             for index, values in saved["state"].items():
-                for key, value in values.items() if isinstance(index, int) else ():
+                if not isinstance(index, int):  # this entry is not the state of a parameter
+                    continue
+                for key, value in values.items():
                     if isinstance(value, torch.Tensor) and optimizer.state[parameters[index]][key].dtype != value.dtype:
                         optimizer.state[parameters[index]][key] = value
         # `load_state_dict` has replaced the group objects

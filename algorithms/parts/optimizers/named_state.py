@@ -102,8 +102,9 @@ class ModelAndOptimizer(NamedState):
             saved = optimizer.state_dict()
             for group, options in zip(optimizer.param_groups, saved["param_groups"], strict=True):
                 label = self._make_sort_key(optimizer, group)
-                for key in options.keys() - {"params", "param_names"} if label else ():
-                    yield Item((*GROUPS, label, key), plain(options[key], f"the optimizer's {key}"))
+                if label:  # an empty group has none
+                    for key in options.keys() - {"params", "param_names"}:
+                        yield Item((*GROUPS, label, key), plain(options[key], f"the optimizer's {key}"))
                 for parameter, index in zip(group["params"], options["params"], strict=True):
                     yield from self._iterate_items(parameter, saved["state"].get(index, {}))
 
@@ -155,7 +156,8 @@ class ModelAndOptimizer(NamedState):
             state |= {"state": {**state["state"]}, "param_groups": fresh["param_groups"]}
             for group, options in zip(optimizer.param_groups, state["param_groups"], strict=True):
                 number = next((group_numbers.get(plain_name(name)) for name in self._list_names(group)), None)
-                for key in reader.under(*GROUPS, number) if number is not None else ():
+                option_keys = reader.under(*GROUPS, number) if number is not None else ()
+                for key in option_keys:
                     if key[3] not in ("params", "lr"):  # the learning rate is not restored: each step sets it
                         options[key[3]] = reader.value(key, group["params"][0].device)
                 for parameter, index in zip(group["params"], options["params"], strict=True):

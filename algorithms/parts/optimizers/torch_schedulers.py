@@ -246,9 +246,8 @@ class Scheduler:
             raise UserError(f"{self._what} needs `{'` and `'.join(needs)}` for its steps: {fix}")
         if needs and metric is None:
             fix = "name one, such as algorithm.schedule.metric=eval/loss"
-            raise UserError(
-                f"{self._what} needs `{needs[0]}` for its steps, and algorithm.schedule.metric is null: {fix}"
-            )
+            fault = f"needs `{needs[0]}` for its steps, and algorithm.schedule.metric is null"
+            raise UserError(f"{self._what} {fault}: {fix}")
         rule = f"must be null, since the steps of {self._schedule.name} take no metric"
         require(bool(needs) or metric is None, "algorithm.schedule.metric", rule, metric)
 
@@ -262,11 +261,10 @@ class Scheduler:
             return round(float(value[:-1]) * self.steps / 100)
         if not isinstance(value, dict):
             return value
-        arguments = {
-            name: self._resolve_argument(argument, optimizer, name)
-            for name, argument in value.items()
-            if name != "_partial_"
-        }
+        arguments = {}
+        for name, argument in value.items():
+            if name != "_partial_":
+                arguments[name] = self._resolve_argument(argument, optimizer, name)
         if "_target_" not in arguments:
             return arguments
         if not makes_scheduler(arguments["_target_"]):

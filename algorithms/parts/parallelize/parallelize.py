@@ -166,9 +166,8 @@ def _bind_optimizer(local: LocalModel, sharding: Sharding | None, footprint: Foo
     """Return the worker's weights with their optimizer: FSDP's shards, master weights, or one flat vector."""
     algorithm = local.algorithm
     settings = local.settings
-    update = _UpdateSettings(
-        optimizer_of(algorithm), algorithm.learning_rate, algorithm.max_grad_norm, settings.master_weights
-    )
+    optimizer = optimizer_of(algorithm)
+    update = _UpdateSettings(optimizer, algorithm.learning_rate, algorithm.max_grad_norm, settings.master_weights)
     common = (update, local.worker, local.mesh, local.parameters)
     if sharding:
         return ShardedParameters(*common, root=local.held, sharding=sharding, footprint=footprint)

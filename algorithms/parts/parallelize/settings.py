@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
 from functools import cached_property
-from math import ceil
+from math import ceil, prod
 from typing import Any
 
 from algorithms.base import Axis
@@ -82,9 +82,7 @@ class Parallelism:
         has_workers = any(axis.size > 1 for axis in self.axes)
         return MeshSizes(
             tensor=self.count_workers_along("tensor"),
-            data=self.count_workers_along("replicate")
-            * self.count_workers_along("shard")
-            * self.count_workers_along("data"),
+            data=prod(self.count_workers_along(name) for name in ("replicate", "shard", "data")),
             pipeline=self.count_workers_along("pipeline"),
             context=self.count_workers_along("context"),
             expert=self.mesh.expert if self.mesh and has_workers else 1,

@@ -132,8 +132,9 @@ def _chain_has_the_graph(problem: Layered) -> bool:
     """Return whether the chain and the model record the same autograd operators. Fake losses cannot be compared."""
     with dry_run_model(problem) as model:
         inputs = problem.gather(first_samples(problem))[0]
-        for block in list(decoder.blocks)[1:] if (decoder := decoder_of(model)) else ():
-            block.forward = lambda hidden, *_, **__: hidden  # the chain calls blocks just as the model does
+        if decoder := decoder_of(model):  # skip all blocks but the first: the chain calls them just as the model does
+            for block in list(decoder.blocks)[1:]:
+                block.forward = lambda hidden, *_, **__: hidden
         whole = model(inputs)
         model_operators = _count_operators(getattr(whole, "logits", whole))
         return model_operators == _count_operators(chain_of(model, inputs.shape[1:])(inputs))
