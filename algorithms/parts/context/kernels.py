@@ -91,6 +91,7 @@ def _run_efficient_backward(
 
 
 def _run_formula(call: Call) -> Sequence[Tensor]:
+    """Compute attention from the whole matrix of scores. The backward pass reuses the returned dropout mask."""
     scores, _, _, value = _compute_scores(call)
     sums = scores.logsumexp(-1).clamp(min=torch.finfo(scores.dtype).min)  # finite even if a query sees no key
     keep_mask = torch.rand_like(scores) >= call.dropout_p if call.dropout_p else scores.new_ones((), dtype=torch.bool)

@@ -54,7 +54,7 @@ class ExpertSplit:
         self._group = mesh.group("expert")
         self.replicas = mesh.group("expert_data")
         self._hops = [self._group]  # the groups in which tokens are exchanged, one after the other
-        in_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))  # divides each host's ranks
+        in_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))  # neighbours that always share a host
         if self._once and 1 < in_host < size:  # a token goes across hosts first, and then within its new host
             ranks = mesh.ranks("expert")
             host, place = divmod(mesh.index("expert"), in_host)

@@ -134,6 +134,7 @@ class _Call:
         return Output.apply(input_node, weight_node, compute_output, self._receive)
 
     def _forward(self, operand: Operand, shape: Sequence[int]) -> Tensor:
+        """Return the matmul of the input and the weight. With an exchange, sum it over ranks piece by piece."""
         multiply = partial(self._multiply, right=self._weight.cast(self._weight.parameter.detach(), False))
         exchange = self._exchange
         if exchange is None:

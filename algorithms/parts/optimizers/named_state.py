@@ -186,7 +186,7 @@ class ModelAndOptimizer(NamedState):
         """Return a key that sorts a parameter group as an optimizer of the whole model would; "" for an empty group."""
         for name in self._list_names(group):
             matches = [selects(rule, name, self._updated[name].shape) for rule in [*self._settings.groups, {}]]
-            is_first = isinstance(optimizer, torch.optim.Muon | torch.optim.SparseAdam)  # before Adam with the rest
+            is_first = isinstance(optimizer, torch.optim.Muon | torch.optim.SparseAdam)  # Adam, for the rest, follows
             return f"{not is_first:d} {matches.index(True):6d}"
         return ""
 

@@ -160,7 +160,7 @@ class Scheduler:
         self._schedule = schedule
         self._learning_rate = algorithm.learning_rate
         self._optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
-        self._shapes: Mapping[str, torch.Size] = {"": torch.Size([1])}  # one element stands in for a model, if it can
+        self._shapes: Mapping[str, torch.Size] = {"": torch.Size([1])}  # one element, unless groups or shapes matter
         if self._optimizer.groups or not self._optimizer.is_elementwise:
             self._shapes = _find_trainable_shapes(problem)
         self.interval = schedule.interval_samples(step_samples, problem.num_samples)

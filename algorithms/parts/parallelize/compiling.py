@@ -77,7 +77,7 @@ def compile_blocks_(blocks: Iterable[nn.Module], compiler: Compiler) -> None:
     """Compile the `forward` of each block. Call it after layers are split, and before blocks are checkpointed."""
     for unit in blocks:
         block = unit[0] if type(unit) is nn.Sequential and len(unit) == 1 else unit
-        if "forward" in vars(block) or _computes_chunked_loss(block):  # `vars` has a `forward` that has been replaced
+        if "forward" in vars(block) or _computes_chunked_loss(block):  # only a replaced `forward` is in `vars`
             continue
         experts = experts_in(block).values()  # their shapes depend on the routing
         for module in block.modules():
