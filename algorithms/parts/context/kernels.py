@@ -36,13 +36,13 @@ class Kernel(NamedTuple):
 def kernel_for(call: Call) -> Kernel:
     """Return the fastest kernel for the chunks of a call."""
     query = call.query
-    size = call.query.shape[-1]
+    head_size = call.query.shape[-1]
     if query.device.type == "cpu" and (not call.dropout_p or isinstance(query, FakeTensor)):
         return Kernel(_run_cpu, _run_cpu_backward)
-    if query.is_cuda and size % 8 == 0:
+    if query.is_cuda and head_size % 8 == 0:
         is_recent = torch.cuda.get_device_capability(query.device)[0] >= 8  # Ampere or later
         runs_in_half = is_recent and query.itemsize == 2
-        if runs_in_half and size <= 192 and call.attn_mask is None:
+        if runs_in_half and head_size <= 192 and call.attn_mask is None:
             return Kernel(_run_flash, _run_flash_backward)
         has_dtype = query.dtype == torch.float32 or runs_in_half
         if has_dtype and (call.attn_mask is None or query.shape[2] % _ALIGNED == 0):
