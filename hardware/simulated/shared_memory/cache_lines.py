@@ -15,6 +15,9 @@ on a line that it then loses. Atomic operations hardly overlap, whatever they wa
 line that cores have written travels to one core at a time: a core that requests it while it is on its way to another
 one waits. If lines *migrate*, one that another core has written becomes its reader's own, and the reader's write is no
 claim (Stenstrom, Brorsson, Sandberg, ISCA 1993); otherwise reading leaves a copy with both.
+
+In the functions below, `touched` lists the coordinates of a sample, each of which has `block` parameters. A line holds
+2^`shift` parameters, and `base` is the model's first line. `costs` is a `Costs` of memory_records.py.
 """
 
 from collections.abc import Sequence
@@ -60,8 +63,7 @@ class Lines(NamedTuple):
         remote: for each core, bits of the cores on other sockets, shape (cores,).
         fetch_s: seconds to fetch a line, by reader and owner; the last columns are fetches from memory: shape (cores,
             cores + sockets).
-        forgotten_s: the same for a line that its owner's cache has evicted, by reader and owner, shape (cores,
-            cores).
+        forgotten_s: seconds to fetch a line that its owner's cache has evicted, shape (readers, owners).
         claim_s: seconds to invalidate copies, by whether some are on other sockets, shape (2,).
         outstanding_misses, outstanding_clashes, outstanding_atomics: how many of each overlap.
         migrates: whether a written line becomes its reader's own.
@@ -88,7 +90,7 @@ class Lines(NamedTuple):
 def _cache_line(lines: Any, core: int, line: int) -> None:
     """Put a line into a core's cache, evicting another one."""
     _, evicted = use(lines.cached, core, lines.set_of[line], line)
-    if evicted < NOWHERE:
+    if evicted < NOWHERE:  # a line of a model, and not of a row
         remove_sharer(lines, lines.wide, evicted, core)
 
 
@@ -110,7 +112,7 @@ def _read_held_for_ever(lines: Any, core: int, line: int) -> float:
     """Do what `read_line` does if no cache ever evicts, without branches: hits and misses alternate unpredictably."""
     owner = lines.state[line].owner
     is_held = holds_line(lines, lines.wide, line, core)
-    written = owner < len(lines.cached)
+    written = owner < len(lines.cached)  # the owner is a core, and not a socket's memory
     alone = holds_line_alone(lines, lines.wide, line, owner)
     moves = lines.migrates & written & (not is_held) & alone
     add_sharer(lines, lines.wide, line, core, moves)
@@ -127,7 +129,7 @@ def read_line(lines: Any, core: int, line: int) -> float:
     if holds_line(lines, lines.wide, line, core):
         return 0.0
     owner = lines.state[line].owner
-    written = owner < len(lines.cached)
+    written = owner < len(lines.cached)  # the owner is a core, and not a socket's memory
     evicted = written and not holds_line(lines, lines.wide, line, owner)
     moves = written and lines.migrates and holds_line_alone(lines, lines.wide, line, owner)
     if moves:
@@ -141,7 +143,7 @@ def read_line(lines: Any, core: int, line: int) -> float:
 @inlined
 def write_line(lines: Any, core: int, line: int) -> tuple[float, bool]:
     """Make a core the only holder of a line that it has read before; return the seconds, and whether it was a clash."""
-    if lines.cached.shape[1]:
+    if lines.cached.shape[1]:  # the caches are finite
         drop_other_copies(lines, lines.wide, line, core)
         _cache_line(lines, core, line)
     owner = lines.state[line].owner
@@ -161,7 +163,7 @@ def write_line(lines: Any, core: int, line: int) -> tuple[float, bool]:
 def arrival_s(lines: Any, line: int, cost_s: float, now_s: float) -> float:
     """Return the seconds until a line arrives that is read or written at this cost, after earlier requests for it."""
     free_s = lines.state[line].free_s
-    moved = (cost_s > 0.0) & (lines.state[line].owner < np.uint64(len(lines.cached)))
+    moved = (cost_s > 0.0) & (lines.state[line].owner < np.uint64(len(lines.cached)))  # a miss on a written line
     begin_s = max(now_s, free_s)
     lines.state[line].free_s = begin_s + cost_s if moved else free_s
     return begin_s - now_s + cost_s if moved else cost_s
@@ -276,9 +278,8 @@ def _write_ranges_s(lines: Any, core: int, ranges: np.ndarray, now_s: float) -> 
 class CacheLines:
     """All cache lines of a simulated machine that its ranks share. Ranks on one core share its cache.
 
-    Args:
-        memory: the costs of lines.
-        num_ranks: the number of ranks.
+    Attributes:
+        native: the arrays for the compiled functions. Its caches evict nothing until the tensors exceed one of them.
     """
 
     def __init__(self, memory: SharedMemory, num_ranks: int) -> None:
@@ -322,7 +323,7 @@ class CacheLines:
         first = len(self.native.state)
         count = -(-num_bytes // memory.line_bytes)  # rounds up
         fresh = np.zeros(count, LINE)
-        fresh["owner"] = num_cores + memory.homes(count, node)
+        fresh["owner"] = num_cores + memory.homes(count, node)  # the sockets' memories are numbered after the cores
         self.native = self.native._replace(state=np.concatenate([self.native.state, fresh]))
         if self.native.wide is not None:
             self.native = self.native._replace(wide=np.pad(self.native.wide, ((0, count), (0, 0))))
@@ -334,7 +335,7 @@ class CacheLines:
         return first
 
     def warm_up(self) -> None:
-        """Move the lines that lie in memory to their socket's shared cache, where writing leaves them if they fit."""
+        """Move each socket's lines from its memory to its shared cache if they fit, as writing them would."""
         owners = self.native.state["owner"]
         for socket, core in self._core_of_socket.items():
             at_home = owners == len(self.native.cached) + socket

@@ -53,9 +53,7 @@ def use(cached: Any, core: int, number: int, line: int) -> tuple[bool, int]:
 
     Args:
         cached: the sets of all cores, shape (cores, sets, ways).
-        core: the core whose cache it is.
-        number: the number of the set. A view of the set instead would count references.
-        line: the line.
+        number: the number of the set. Passing a view of the set would make numba count references.
     """
     carried = line
     for way in range(cached.shape[2]):
@@ -80,21 +78,17 @@ def drop(cached: Any, core: int, number: int, line: int) -> None:
 
 
 @inlined
-def lines_passing(each: Any, nonzeros: int) -> int:
-    """Return how many lines pass through the cache for a row that is read.
-
-    Args:
-        each: what `row_lines` returns.
-        nonzeros: the number of nonzeros of the row.
-    """
-    return np.int64(math.ceil(each[0] + each[1] * nonzeros))
+def lines_passing(row_size: Any, nonzeros: int) -> int:
+    """Return how many lines pass through the cache for a row that is read; `row_size` is the result of `row_lines`."""
+    return np.int64(math.ceil(row_size[0] + row_size[1] * nonzeros))
 
 
 @njit(nogil=True, cache=True)
 def _count_misses(cached: Any, set_of: Any, base: int, shift: int, block: int, row_size: Any, rows: Any) -> np.ndarray:
+    """Return each sample's misses in a model that begins at line `base`, and has 2^`shift` parameters in a line."""
     indptr, indices, samples = rows
     misses = np.zeros(len(samples), np.int64)
-    passed = NOWHERE
+    passed = NOWHERE  # each line of a row gets a new number above this one
     num_sets = np.uint64(cached.shape[1])
     for visit in range(len(samples)):
         begin = indptr[samples[visit]]
@@ -112,12 +106,7 @@ def _count_misses(cached: Any, set_of: Any, base: int, shift: int, block: int, r
 
 
 class CoreCache:
-    """The cache of a core, for models that only this core uses.
-
-    Args:
-        cache_bytes: the size of the cache.
-        line_bytes: the size of a line.
-    """
+    """The cache of a core, for models that only this core uses."""
 
     def __init__(self, cache_bytes: int, line_bytes: int) -> None:
         self._cached = empty(1, cache_bytes, line_bytes)
@@ -136,6 +125,6 @@ class CoreCache:
             )
             self._num_lines += count
         first, sets = self._models[place]
-        shift = (self._line_bytes // model.itemsize).bit_length() - 1
+        shift = (self._line_bytes // model.itemsize).bit_length() - 1  # log2 of the parameters in a line
         rows = kernel.indptr.numpy(), kernel.indices.numpy(), samples.numpy()
         return _count_misses(self._cached, sets, first, shift, kernel.block, row_lines(kernel, self._line_bytes), rows)

@@ -30,8 +30,7 @@ class Landing(DispatchMode):
     """Charges a rank for the cache lines of shared models, and applies an update when its compute time is over.
 
     Args:
-        engine: the engine of the simulation.
-        models: the shared models.
+        models: the tensors that all ranks share.
         rank: the rank that calls the operators.
         charge: charges seconds to the rank.
     """

@@ -55,7 +55,8 @@ class Ledger(NamedTuple):
 
 @inlined
 def pick_open(worker, touched):
-    """Return every n-th coordinate of a write with n turns, from a first one that varies evenly between updates."""
+    """Return the coordinates that are loaded when the stall begins: every n-th one, for a write with n turns."""
+    # The first of them varies evenly between updates: it is a 32-bit hash of the update, scaled to [0, n).
     draw = ((worker.salt + np.uint64(worker.position)) * _GOLDEN) >> np.uint64(32)
     first = np.int64((draw * np.uint64(worker.turns)) >> np.uint64(32))
     return touched[first :: worker.turns]
@@ -63,7 +64,7 @@ def pick_open(worker, touched):
 
 @inlined
 def load(values, additions, weights, written, base, touched, block):
-    """Copy the present values of the coordinates."""
+    """Copy the coordinates `touched` into a worker's row of `Loaded`. The model begins at `base` in `written`."""
     for position in range(np.uint64(len(touched))):
         additions[position] = written[base + np.uint64(np.uint32(touched[position]))].additions
     if block == 1:  # a loop of its own, as the one below takes three times as long

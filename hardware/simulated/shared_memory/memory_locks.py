@@ -24,6 +24,7 @@ from harness.kernels.numbers import hashed
 
 DOZE_SPREAD = 0.4  # fraction of `doze_s` by which it varies, up and down: seen when two cores of a Xeon pass a mutex on
 
+# whether the lock is held, the rank that took it last, and a round robin's next ticket and the ticket whose turn it is
 LOCK = np.dtype([("held", np.int64), ("last", np.int64), ("tickets", np.int64), ("serving", np.int64)])
 
 
@@ -117,7 +118,7 @@ def has_ended(workers, rank, row, lines, locks, costs, update):
     """Release the locks that a worker's update holds.
 
     Args:
-        update: its number, from which the next holder of a spin lock is drawn.
+        update: the number of the update, which seeds the random choices, such as the next holder of a spin lock.
     """
     if locks.locking == PER_COORDINATE:
         _release_coordinates(workers, rank, row, locks)
@@ -187,14 +188,14 @@ def _claim_s(workers, rank, lines):
 
 @called
 def _wake_spinners(workers, now_s, costs, update):
-    """Let the workers that wait for a spin lock look at it again; return whether there are any."""
+    """Schedule the next poll of each yielding worker, and of one random spinning one; return whether any waits."""
     spinning = 0
     waiting = False
     for other in workers:
         waiting |= other.since_s < np.inf
         if _is_waiting(other) and not _is_spinning(other, now_s, costs):
             apart_s = other.pace * costs.yield_s
-            yields_s = now_s - other.since_s - other.pace * costs.spin_s
+            yields_s = now_s - other.since_s - other.pace * costs.spin_s  # how long ago it began to yield
             looks = np.ceil(yields_s / apart_s) if apart_s > 0 else 0.0
             other.next_s = max(now_s, now_s - yields_s + looks * apart_s)
         else:
@@ -243,7 +244,7 @@ def _notify(workers, rank, news_s, lines, locks):
 
 @njit(nogil=True, cache=True)
 def bury(now_s, rank, workers, lines, locks, costs):
-    """Stop a worker that has died. What it holds stays held; if it was about to take a lock, the next worker may.
+    """Stop a worker that has died. Its locks stay held; if it was about to take a lock, the next worker may take it.
 
     Returns:
         whether it holds a lock, or a turn.
@@ -255,4 +256,4 @@ def bury(now_s, rank, workers, lines, locks, costs):
         _notify(workers, rank, now_s + late_s, lines, locks)
     if locks.locking == PER_COORDINATE:
         return worker.taken > 0
-    return locks.locking > ATOMIC and worker.event > BEGIN
+    return locks.locking > ATOMIC and worker.event > BEGIN  # the kinds above ATOMIC are those with locks

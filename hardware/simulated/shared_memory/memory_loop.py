@@ -8,7 +8,10 @@ kernels are made of (`harness.kernels.base`), so that one worker alone gets bit-
 one more event: the update *begins* when it has taken its lock, and releases it when it has stored.
 
 The window between a load and its store is in memory_ledger.py. The costs of lines are in cache_lines.py, locks in
-memory_locks.py.
+memory_locks.py, and the fields of `worker` and `costs` in memory_records.py.
+
+A `Hot` is a model whose most used (*hot*) coordinates are replicated, so that only its *cold* ones are shared. `row`
+lists all coordinates of a sample, and `touched` the shared ones.
 """
 
 from typing import Any
@@ -36,7 +39,7 @@ ATOMICS = 8  # coordinates that an update adds to between two events, since atom
 
 def _view_weights(worker: Any, example: Any) -> Any:
     """Return the model of a worker: an array of the type of `example`, or a Hot."""
-    raise NotImplementedError
+    raise NotImplementedError  # numba compiles one of the two variants below, by the type of `example`
 
 
 @overload(_view_weights, jit_options=INLINE)
@@ -55,7 +58,7 @@ def _view_hot_weights(worker, example):
 
 def _select_shared(example: Any, row: Any, slots: Any, block: Any, buffer: Any) -> Any:
     """Return a row's coordinates that lie in the shared model: all except the hot ones of a Hot, in `buffer`."""
-    raise NotImplementedError
+    raise NotImplementedError  # numba compiles one of the two variants below, by the type of `example`
 
 
 @overload(_select_shared, jit_options=INLINE)
@@ -127,7 +130,7 @@ def _read_sample(workers, worker, samples, row, touched, lines, kernel, weights,
 def _begin_write(worker, row, touched, lines, values, additions, weights, locks, ledger, costs):
     """Take the locks and the lines that a worker writes, and load their values; return whether it can store at once."""
     locks_s = may_write(worker, lines, row, locks, costs)
-    if locks_s < 0.0:
+    if locks_s < 0.0:  # it has to wait for a lock
         return False
     atomic = locks.locking == ATOMIC
     begin_s = worker.next_s
@@ -154,7 +157,7 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
         samples: the chunk of each worker, shape (ranks, capacity).
         lines: the Lines of all models.
         kernel: what `Kernel.native` returns.
-        like: an array or a Hot, of the type of the models.
+        like: an array or a Hot, which only tells numba the type of the models.
         slots: the slots of a Hot: coordinates whose parameters have a slot >= 0 are on no shared line; else empty.
         quantum: the quantum of an int8 model.
 
@@ -192,7 +195,7 @@ def advance(now_s, until_s, workers, samples, lines, kernel, like, slots, quantu
             worker, row, touched, lines, values, additions, weights, locks, ledger, costs
         ):
             continue
-        if worker.loaded < ledger.versions[worker.model] and not atomic:
+        if worker.loaded < ledger.versions[worker.model] and not atomic:  # others have stored since its load
             opened = pick_open(worker, touched)
             ledger.tally[0].lost += put_back(
                 values, additions, weights, ledger.written, worker.first_coordinate, opened, costs.block, worker.loaded

@@ -14,14 +14,10 @@ from harness.kernels.base import Kernel
 
 
 class RowCache:
-    """A cache that holds either all rows that its cores visit, or none.
-
-    Args:
-        cache_bytes: the size of the cache.
-    """
+    """A cache that holds either all rows that its cores visit, or none."""
 
     def __init__(self, cache_bytes: int) -> None:
-        self._room_bytes = cache_bytes
+        self._room_bytes = cache_bytes  # the size that is left after all visited rows
         self._visited: dict[int, np.ndarray] = {}  # whether each row has been visited, by the address of the rows
 
     def visit(self, kernel: Kernel, samples: np.ndarray, model_bytes: int) -> np.ndarray:

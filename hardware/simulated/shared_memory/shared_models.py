@@ -33,6 +33,8 @@ from harness.kernels.base import Kernel, Model, SplitModel, native_model
 
 @dataclass(frozen=True)
 class _Model:
+    """The position of a shared tensor in the ledger's `versions`, in the cache lines and in the ledger's `written`."""
+
     index: int
     first_line: int
     first_coordinate: int
@@ -52,8 +54,10 @@ class _Setup:
 class SharedModels:
     """Tensors seen by all ranks, and the kernels that work on them.
 
+    A rank calls `run`, which enters its chunk into its WORKER record and waits. `_schedule` sets an alarm for the next
+    event of any worker. At that alarm, `_advance` runs the compiled loop, and wakes a rank whose chunk has ended.
+
     Args:
-        engine: the engine of the simulation.
         memory: the costs of cache lines.
         kernel_cost: the cost of a kernel if the caches hold every line it needs.
         paces: the paces of the ranks; a chunk of samples keeps the pace at its beginning.
@@ -84,18 +88,17 @@ class SharedModels:
             np.zeros(memory_ledger.STALENESS_BINS, np.int64),
             np.zeros(1, memory_ledger.TALLY),
         )
-        self._models: dict[int, _Model] = {}
+        self._models: dict[int, _Model] = {}  # by the tensor's address
         self._setup: _Setup | None = None
-        self._ends = [Signal() for _ in range(num_ranks)]
+        self._ends = [Signal() for _ in range(num_ranks)]  # the end of each rank's present chunk
         self._died_with_lock: list[int] = []
         self._turns: dict[int, Signal] = {}  # by hardware thread: the signal that its last queued chunk has ended
-        self._alarm = 0
+        self._alarm = 0  # the number of the latest alarm; earlier ones are ignored
 
     def add(self, tensor: torch.Tensor, node: int | None) -> None:
         """Register a tensor as shared; the caller keeps it alive.
 
         Args:
-            tensor: the tensor.
             node: the NUMA node that holds the tensor; None follows `memory_policy`.
         """
         ledger = self._ledger
@@ -106,7 +109,7 @@ class SharedModels:
         self._ledger = ledger._replace(written=written, versions=np.append(ledger.versions, 0))
 
     def warm_up(self) -> None:
-        """Leave the shared tensors in the caches, as the set-up does that has written them."""
+        """Leave the shared tensors in the caches, as a real set-up does by writing them."""
         self._lines.warm_up()
 
     def adopt(self, tensor: torch.Tensor, node: int) -> None:
@@ -150,7 +153,7 @@ class SharedModels:
         access: Access,
         salt: int,
     ) -> None:
-        """Run a chunk of samples on a shared model as the current activity, and charge its time."""
+        """Run a chunk of samples on a shared model, and charge its time. `salt` seeds the chunk's random numbers."""
         engine = self._engine
         engine.sync()
         if len(samples) == 0:
@@ -201,8 +204,8 @@ class SharedModels:
         """
         assert self._kernel_cost is not None  # the caller has checked this
         row_s, nonzero_s = self.remote_row_s(rank, kernel)
-        own_s = self._kernel_cost.of(kernel).nonzero_s
-        saved = 1.0 - self._memory.sequential_rows
+        own_s = self._kernel_cost.of(kernel).nonzero_s  # this kernel's time per nonzero, for rows in random order
+        saved = 1.0 - self._memory.sequential_rows  # the fraction of it that a sequential or cached row saves
         if self._sequential[rank] or kernel.row_data is None or len(samples) == 0:
             return row_s, nonzero_s - saved * own_s * self._sequential[rank]
         private, shared = self._rows.visit(rank, kernel, samples, model_bytes)  # the fractions of rows in each cache
@@ -297,9 +300,9 @@ class SharedModels:
         return kernel.native(), example, slots, float(access.quantum), loaded, self._make_locks(access), costs
 
     def _make_locks(self, access: Access) -> Locks:
-        words = access.words
+        words = access.words  # the locks' shared memory, in which those of coordinates begin at COORDINATES
         first_line = 0
-        in_line = self._memory.line_bytes // access.words.itemsize
+        in_line = self._memory.line_bytes // access.words.itemsize  # the number of locks in a cache line
         if words.numel():
             if not self.holds(words):
                 raise UserError(
@@ -324,7 +327,7 @@ class SharedModels:
         worker["learning_rate"] = learning_rate
         crowding = self._memory.crowding(rank, len(self._workers))  # the loop applies this factor update by update
         crowding *= self._memory.ranks_at(rank, len(self._workers))  # `_take_turn` applies this factor
-        worker["pace"] = self._paces[rank].factor(self._engine.env.now) / crowding
+        worker["pace"] = self._paces[rank].factor(self._engine.env.now) / crowding  # so both are divided out here
         worker["weights"] = cold.data_ptr()
         worker["num_weights"] = cold.numel()
         if isinstance(model, SplitModel):
@@ -383,7 +386,7 @@ class SharedModels:
             self._ledger,
             costs,
         )
-        self._engine.events += 3 * (int(tally["updates"]) - updates_before)
+        self._engine.events += 3 * (int(tally["updates"]) - updates_before)  # each update reads, writes and stores
         if rank != memory_records.NOBODY:
             self._engine.at(
                 float(self._workers["finish_s"][rank]), rank, partial(self._engine.happen, self._ends[rank])

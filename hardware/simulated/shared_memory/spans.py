@@ -19,7 +19,7 @@ def list_spans(view: torch.Tensor, rows: np.ndarray | None, first_line: int, lin
     if view.numel() == 0:
         return []
     reaches = [(size - 1) * stride for size, stride in zip(view.shape, view.stride(), strict=True)]
-    reach = sum(reaches if rows is None else reaches[1:])
+    reach = sum(reaches if rows is None else reaches[1:])  # elements from the first to the last of the view, or a row
     offset = int(view.storage_offset())
     starts = [offset] if rows is None else (offset + rows * view.stride(0)).tolist()
     first_bytes = [first_line * line_bytes + start * view.itemsize for start in starts]

@@ -57,8 +57,8 @@ class RankPlayer:
         self._place = place
         self._activity = place._machine.engine.current
         self._objects = list_objects(worker)
-        self._marks: deque[Signal] = deque(maxlen=KEPT_MARKS)
-        self._works: deque[ExchangeWork] = deque(maxlen=track.kept_exchanges)
+        self._marks: deque[Signal] = deque(maxlen=KEPT_MARKS)  # the latest results of `Stream.mark`; see `Handle`
+        self._works: deque[ExchangeWork] = deque(maxlen=track.kept_exchanges)  # the latest collectives and messages
         self._num_collectives = Counter[Channel]()
         self._part: Part | None = None  # the result of the last `meet` or `post`, which `start` takes
 

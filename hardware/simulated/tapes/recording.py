@@ -33,11 +33,11 @@ Method = Callable[..., Any]
 
 
 class Methods(NamedTuple):
-    """The methods of an object, as names between spaces.
+    """The names of an object's methods, separated by spaces.
 
     Args:
         requests: a play calls these with the same arguments, and compares their results.
-        free: these neither tell nor change a time, except by calling others.
+        free: these neither return nor change a time, except through other methods, so they are not recorded.
     """
 
     requests: str = ""
@@ -100,7 +100,7 @@ class Recorder(Follower):
         self._record(worker._observer.curves, CURVES)
         self._record(worker.state, STATE)
         self._record(worker.state._start, START)
-        # These two parts have kept the methods from before they were wrapped.
+        # `timing` and `sampler` have stored these methods before they were wrapped, and need the wrapped ones.
         worker.timing._end_setup = worker.state._start.end_setup
         if program.algorithm.synchronous:
             worker.sampler._is_due = worker.state._is_due_for_all
@@ -186,6 +186,7 @@ class Recorder(Follower):
         return method(*arguments, **options)
 
     def _charge(self, charge: Method, launch_s: float, run_s: float) -> None:
+        """Charge an operator, and note it for the tape unless a play charges it by itself."""
         writer = self._thread.writer
         if writer is None or writer.activity.uncharged or writer.inside in CHARGING or self.tape.why_spoiled:
             charge(launch_s, run_s)
@@ -208,7 +209,7 @@ class Recorder(Follower):
             self._write_call(writer, read)
 
     def _write_new_future(self, writer: Writer, add: Any, future: Any) -> None:
-        """Write that the oldest pending exchange has not ended, since `Outstanding.add` would then complete it."""
+        """Add a future. `Outstanding.add` completes the oldest exchange if it has ended, so write that it has not."""
         pending = next((older for older in add.__self__._futures if older._work is not None), None)
         if pending is not None:
             if pending.over.at_s <= writer.activity.local_s:
@@ -228,7 +229,7 @@ class Recorder(Follower):
     def _get_model(self, writer: Writer, get_model: Method) -> Any:
         """Call the function that an algorithm has passed to `observe`. A play would not make its requests."""
         num_requests = len(writer.track.requests)
-        model = writer.call("", get_model)
+        model = writer.call("", get_model)  # with an empty name, its requests are written, and so can be counted
         if len(writer.track.requests) > num_requests:
             self.tape.spoil("a rank communicates or waits while its model is copied")
         return model

@@ -12,11 +12,11 @@ from hardware.simulated.devices.streams import StreamDevice
 from harness.core.contract.interleaving import Interleaving
 from harness.core.worker import Worker
 
-KEPT_MARKS = 1024  # a request can name this many of its rank's latest marks in streams
+KEPT_MARKS = 1024  # a request can name this many of its rank's latest marks, the signals that `Stream.mark` returns
 
 
 class Handle(NamedTuple):
-    """Stands for an object of a simulation, which is another one in a play.
+    """Stands for an object of a simulation, since a play has its own objects.
 
     Args:
         position: its index in the rank's `list_objects`, which new channels and streams extend. A negative index
@@ -39,7 +39,7 @@ class Request(NamedTuple):
     Args:
         target: the object that was called; None for a call with tensors, which a method of `RankPlayer` repeats.
         options: the keyword arguments.
-        uncharged: `Activity.uncharged` during the call.
+        uncharged: `Activity.uncharged` during the call; above 0, the rank was off the clock.
         answer: all that the rank has learnt from the call.
     """
 

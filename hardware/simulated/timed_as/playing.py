@@ -46,7 +46,7 @@ class Player(Follower):
         self._paces = simulation.paces
         self._sizes = [LargeSizes(self._list_sizes_from_checkpoint(rank)) for rank in self._profile.ranks]
         self._calls = [Counter[Site]() for _ in self._sizes]  # the calls in each rank's current step
-        self._checked = [set[Site]() for _ in self._sizes]
+        self._checked = [set[Site]() for _ in self._sizes]  # the call sites that `_check_calls` has compared
         self._sites = [CallSites() for _ in self._sizes]
         self._samples = [self._batch_size] * len(self._sizes)  # the size of each rank's last batch
         self._machine.fabric.sizing = self._find_large_size
@@ -103,6 +103,7 @@ class Player(Follower):
 
     @contextmanager
     def _replay_work(self, place: SimulatedPlace, name: str) -> Iterator[object]:
+        """Run the marked work `name` off the clock, and charge its recorded pieces, with its sends between them."""
         costs = self._profile.ranks[place.rank].costs
         if name not in costs:
             yield None
@@ -110,7 +111,7 @@ class Player(Follower):
         self._spend_on_batch(place, name, costs[name])
         sends: dict[str, Callable[[], None]] = {}  # the calls of `call_outside`, which wait for their time
         with self._machine.engine.uncharged(), _disable_current_modes():
-            yield sends.__setitem__
+            yield sends.__setitem__  # serves as `call_outside(name, send)`
         for piece, cost in costs.items():
             if piece.startswith(name + AFTER):
                 sends[piece.removeprefix(name + AFTER)]()
@@ -127,11 +128,11 @@ class Player(Follower):
         device = place.timelines
         activity = self._machine.engine.current
         pace = self._paces[place.rank]
-        device.read()
+        device.read()  # waits for the device's earlier work
         begin_s = activity.now()
         alone_s = pace.stretch(cost.alone_s, begin_s, self._kernels)
         compute_s = alone_s + pace.stretch(cost.overlapped_s, begin_s + alone_s, self._kernels)
-        rest_s = cost.total_s - cost.alone_s
+        rest_s = cost.total_s - cost.alone_s  # the time in which the device communicates or waits
         communicating_s = cost.overlapped_s + cost.exposed_s
         if not cost.exposed_s > 0:  # no communication is exposed, so a faster device also finishes sooner
             rest_s = rest_s - cost.overlapped_s + compute_s - alone_s

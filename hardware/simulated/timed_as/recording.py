@@ -38,12 +38,13 @@ class _Rank:
         self.place = place
         self._sent_bytes = sent_bytes
         self.is_working = False
-        self.calls = defaultdict[str, list[_Call]](list)
-        self.sizes = defaultdict[Site, list[Size]](list)
+        self.calls = defaultdict[str, list[_Call]](list)  # by the name of a piece of work
+        self.sizes = defaultdict[Site, list[Size]](list)  # this and `steps` are described in `RankProfile`
         self.steps = defaultdict[Site, list[int]](list)
         self._sites = CallSites()
 
     def note(self, kind: str, size: Size) -> None:
+        """Record the size of a collective or a message. A further bucket of one average is added to the last size."""
         site, is_further = self._sites.now(kind)
         if not is_further:
             self.steps[site].append(len(self.place.steps.begins))
@@ -52,6 +53,8 @@ class _Rank:
 
     @contextmanager
     def working(self, name: str) -> Iterator[object]:
+        """Record marked work. Yield the function through which it sends, which ends one piece and begins the next."""
+
         def call_outside(call: str, send: Callable[[], None]) -> None:
             self._end_piece()
             send()
@@ -72,7 +75,7 @@ class _Rank:
         self.calls[name].append(_Call(begin, self.place.timelines.mark(), sent_bytes))
 
     def cost(self, name: str) -> Cost:
-        """Return the cost of the shortest call, which was disturbed least. The first call also allocates memory."""
+        """Return the cost of the shortest call, which was disturbed least. Skip the first, which allocates memory."""
         calls = self.calls[name][1:] or self.calls[name]
         begin, end, sent_bytes = min(calls, key=lambda call: call.end.at_s - call.begin.at_s)
         split = self._split_time_between(begin.at_s, end.at_s)
@@ -134,7 +137,7 @@ class Recorder(Follower):
     def _note_call(self, kind: str, ranks: Sequence[int], size: Size) -> None:
         activity = self._machine.engine.current
         rank = self._ranks[activity.rank]
-        is_inner = rank.is_working and activity.beside is None
+        is_inner = rank.is_working and activity.beside is None  # a background activity is not part of the work
         if not activity.uncharged:
             self._groups[is_inner].add(tuple(ranks))
             if not is_inner:

@@ -100,7 +100,7 @@ def _find_links_inside(network: Network, num_ranks: int, groups: Sequence[tuple[
     for scope in (np.arange(num_ranks), network.hosts(num_ranks), network.sites(num_ranks), np.zeros(num_ranks)):
         if all(np.ptp(scope[list(group)]) == 0 for group in groups):
             break
-    pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))
+    pairs = np.argwhere((scope[:, None] == scope) & ~np.eye(num_ranks, dtype=bool))  # different ranks in one scope
     wires = network.wires(num_ranks)
     if len(pairs) == 0:
         return set()

@@ -8,13 +8,12 @@ from hardware.simulated.communication.values import Reduction, described
 
 Tensor = torch.Tensor
 EVERYWHERE = frozenset({"SUM", "PRODUCT", "MIN", "MAX"})  # reductions that every library has, for every dtype
-GLOO_DTYPES = (
-    frozenset(  # GENERATE_ALL_TYPES in torch's ProcessGroupGlooDetail.hpp; complex numbers are pairs of real ones
-        {
-            *(torch.float32, torch.float64, torch.float16, torch.bfloat16, torch.complex64, torch.complex128),
-            *(torch.int8, torch.uint8, torch.int32, torch.int64, torch.bool),
-        }
-    )
+# GENERATE_ALL_TYPES in torch's ProcessGroupGlooDetail.hpp; complex numbers are pairs of real ones
+GLOO_DTYPES = frozenset(
+    {
+        *(torch.float32, torch.float64, torch.float16, torch.bfloat16, torch.complex64, torch.complex128),
+        *(torch.int8, torch.uint8, torch.int32, torch.int64, torch.bool),
+    }
 )
 _DENSE = frozenset({"all_reduce", "reduce", "broadcast"})  # gloo sends all memory from the first element on
 _CONTIGUOUS = frozenset({"scatter", "reduce_scatter"})  # gloo reads the elements in the order of their memory

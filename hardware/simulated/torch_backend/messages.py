@@ -43,7 +43,7 @@ class Messages:
     """Posts the messages of one rank in one group.
 
     Attributes:
-        rules: those of NCCL if a script has chosen it, else None.
+        rules: the restrictions of NCCL if a script has chosen that library, else None.
         routes: chooses between NCCL and the host for an algorithm on GPUs; None elsewhere.
         timeout_s: the timeout of the group.
     """
@@ -57,7 +57,7 @@ class Messages:
         self.routes: routes.Routes | None = None
         self._sizing: Sizing | None = getattr(channel, "sizing", None)  # the channels of scripts have none
         self._batch: list[dist.Work] | None = None  # the messages so far of a batch that is being posted
-        self._copies: dict[bool, BackgroundCopies] = {}  # of sends (True) and of receives
+        self._copies: dict[bool, BackgroundCopies] = {}  # the copies for sends (True) and for receives (False)
 
     def post(self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int) -> dist.Work:
         """Begin to send or to receive."""
@@ -67,15 +67,15 @@ class Messages:
     def post_on(
         self, sends: bool, tensor: torch.Tensor, peer: int | None, tag: int, route: Route, joins: bool
     ) -> dist.Work:
-        """Begin to send or to receive on a route; `joins` says whether in one batch with the message before."""
+        """Begin to send or to receive on a route. With `joins`, it belongs to the batch of the message before it."""
         device = self._device
         size_bytes = tensor.nbytes
-        resized = {}
+        resized = {}  # `_sizing` may replace the size, as `timed_as` does with that of the large model's message
         if self._sizing and (size := self._sizing(f"{sends=} {tag=}", self._channel.ranks, (size_bytes, size_bytes))):
             size_bytes = resized["size_bytes"] = size[1]
         is_overlapped = route == "host" and is_copied_in_background(tensor)
         if route == "host" and not (is_overlapped or expects_whole(tensor)):
-            self._copy(size_bytes)  # a receiver's too, since the message may fill only a part of it
+            self._copy(size_bytes)  # a receiver copies its tensor too, since the message may fill only a part of it
         posted = device.handed(tensor) if sends else tensor
         post = self._channel.post(sends, self._rank, peer, tag, posted, route, joins, **resized)
 

@@ -39,7 +39,7 @@ class NamedGroup(dist.ProcessGroup):
         return dist.distributed_c10d._world.pg_map[self][1]
 
     def _get_backend(self, device: torch.device) -> NoReturn:
-        """Refuse with the type of error that torch catches where it can do without a backend."""
+        """Raise a RuntimeError, which torch catches wherever it can do without a backend."""
         raise RuntimeError(
             f"No backend type associated with device type {device.type}: a simulated group has no NCCL or gloo object "
             "inside it, so use the functions of torch.distributed"

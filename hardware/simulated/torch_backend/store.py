@@ -31,7 +31,6 @@ class SimulatedStore(dist.Store):
     """The store of a run. Its operations happen in the order of virtual time, and take none unless they poll.
 
     Args:
-        engine: the engine of the simulation.
         timeout: the timeout of waits; 0 for none.
         shares: another store with the same values; None for a new one.
     """
@@ -40,11 +39,12 @@ class SimulatedStore(dist.Store):
         super().__init__()
         self._engine = engine
         self.set_timeout(timeout)
+        # the keys of each of a script's stores, by the store's name
         self._spaces: dict[str, _Keys] = defaultdict(_Keys) if shares is None else shares._spaces
         self._use_space("")
-        self._views: list[SimulatedStore] = []
-        self._answered = set[int]()  # calls with their answers, since the rank last did anything else
-        self._began_s = self._left_s = -inf  # when the first and the last of these ended
+        self._views: list[SimulatedStore] = []  # keeps them alive: a PrefixStore holds only their C++ part
+        self._answered = set[int]()  # hashes of the calls with their answers, since the rank last did anything else
+        self._began_s = self._left_s = -inf  # when the first of these calls began, and when the last one ended
 
     def _use_space(self, space: str) -> None:
         keys = self._spaces[space]
@@ -54,7 +54,7 @@ class SimulatedStore(dist.Store):
 
     def view(self, timeout: timedelta = TIMEOUT) -> "SimulatedStore":
         """Return a rank's own handle on the same values."""
-        self._views.append(SimulatedStore(self._engine, timeout, self))  # a PrefixStore keeps only torch's half
+        self._views.append(SimulatedStore(self._engine, timeout, self))
         return self._views[-1]
 
     def call(self, space: str, method: str, arguments: tuple) -> Any:
@@ -91,7 +91,7 @@ class SimulatedStore(dist.Store):
     def get(self, key: str) -> bytes:
         """Return a value, after waiting until there is one."""
         self.wait([key])
-        return self._values.get(key, b"")  # a queue has none
+        return self._values.get(key, b"")  # the key of a queue has no value
 
     def wait(self, keys: Sequence[str], timeout: timedelta | None = None) -> None:
         """Wait until all keys exist.
@@ -106,6 +106,7 @@ class SimulatedStore(dist.Store):
         try:
             while missing := [key for key in keys if not self._has(key)]:  # one may be deleted before the rank wakes
                 self._engine.wait(self._written[missing[0]], f"key {missing[0]!r} of the store", timeout_s=left_s)
+                # The default timeout stays whole, since the engine treats it specially (`USUAL_S`).
                 left_s = timeout_s if timeout_s == TIMEOUT.total_seconds() else give_up_s - self._engine.current.local_s
         except TimedOut:
             message = f"wait timeout after {timeout_s * 1e3:.0f}ms of virtual time, keys: {', '.join(keys)}"

@@ -44,7 +44,7 @@ class RankWorld(_World):
 
     Args:
         fabric: connects the ranks; passed to groups when they are made.
-        device: computes for the rank; passed to groups likewise.
+        device: computes for the rank; also passed to its groups.
     """
 
     # The base class keeps these in module globals, behind properties.
@@ -59,7 +59,7 @@ class RankWorld(_World):
     def __init__(self, fabric: AnyFabric[PartT], device: AnyDevice[PartT]) -> None:
         super().__init__()
         self.fabric: AnyFabric[Any] = fabric
-        self.device: Any = device  # also read as the class that it has
+        self.device: Any = device  # typed as Any, since callers use the methods of its actual class
         self.pg_map = {}
         self.pg_names = {}
         self.pg_group_ranks = {}
@@ -77,7 +77,7 @@ class _WorldByThread:
     """
 
     def __init__(self, outside: Any) -> None:
-        vars(self).update(outside=outside, before=weakref.WeakSet(threading.enumerate()))
+        vars(self).update(outside=outside, before=weakref.WeakSet(threading.enumerate()))  # avoids `__setattr__`
 
     def world(self) -> Any:
         """Return the calling thread's world.
@@ -113,7 +113,6 @@ def isolated(seed: int, fake: bool = False) -> Iterator[None]:
     random numbers begin at `seed`.
 
     Args:
-        seed: the seed.
         fake: whether the ranks' tensors are fake.
     """
     require("simulation")
@@ -206,7 +205,7 @@ def default_group(backend: str, rank: int, num_ranks: int, store: dist.Store) ->
     """Provide a default process group of all ranks, in the world entered, until the context ends."""
     hook = sys.excepthook
     dist.init_process_group(backend, rank=rank, world_size=num_ranks, store=store)
-    sys.excepthook = hook
+    sys.excepthook = hook  # `init_process_group` has wrapped it
     try:
         yield
     finally:
@@ -215,9 +214,9 @@ def default_group(backend: str, rank: int, num_ranks: int, store: dist.Store) ->
 
 
 def _is_simulating() -> bool:
-    """Return whether the simulation still runs: it does not for a rank that was given up and ends late.
+    """Return whether the simulation still runs. It may be over for a rank that was given up and ends late.
 
-    The groups that such a rank would find are the caller's.
+    Such a rank must leave the process groups alone: they now belong to the program that has run the simulation.
     """
     return isinstance(c10d._world, _WorldByThread)
 

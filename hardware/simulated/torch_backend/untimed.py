@@ -31,7 +31,7 @@ class _Meeting:
 
 
 class UntimedCollectives:
-    """Matches the untimed collectives of all ranks. Each ends before its call returns, so a group has one at a time."""
+    """Matches the untimed collectives of all ranks. Each call blocks, so a group has only one collective at a time."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -39,7 +39,7 @@ class UntimedCollectives:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        """Take the collectives that this thread calls in the block."""
+        """Make the collectives of this thread untimed until the context ends."""
         token = _active.set(self)
         try:
             yield

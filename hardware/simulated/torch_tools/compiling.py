@@ -19,7 +19,7 @@ class NoCompiler(Exception):
 
 
 class CompilerFailed(Exception):
-    """A compiler has refused the sources, for a reason that is its first error."""
+    """A compiler has refused the sources; `reason` is its first error message."""
 
     def __init__(self, compiler: str, reason: str) -> None:
         super().__init__(compiler, reason)
@@ -47,7 +47,7 @@ def compiled(name: str, sources: Sequence[Path]) -> Path:
         file.parent.mkdir(parents=True, exist_ok=True)
         with open(file.with_name(f"{name}.lock"), "w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if not is_intact(file):
+            if not is_intact(file):  # another process may have compiled it while this one waited for the lock
                 _compile(sources, file)
     return file
 
@@ -59,7 +59,7 @@ def _compile(sources: Sequence[Path], file: Path) -> None:
     torch_folder = Path(torch.__file__).parent
     include = torch_folder / "include"
     libraries = torch_folder / "lib"
-    unfinished = file.with_suffix(f".{os.getpid()}")
+    unfinished = file.with_suffix(f".{os.getpid()}")  # renamed at the end, so that no process loads half a file
     command = [
         *(compiler, "-std=c++20", "-O1", "-fPIC", "-shared", "-w"),
         *(f"-I{include}", f"-I{include / 'torch/csrc/api/include'}"),

@@ -20,7 +20,7 @@ def replaced(
         module: a module or a class.
         meanings: the functions that are called instead, by name.
         applies: called at each call, in the calling thread.
-        classes: the classes of what is made instead of an instance, by name, so that `isinstance` is right.
+        classes: for each replaced class, by name, the class of the objects made instead, so that `isinstance` works.
     """
     with ExitStack() as patches:
         for name, inside in meanings.items():
@@ -40,9 +40,9 @@ def _make_switch(outside: Callable, inside: Callable, applies: Callable[[], bool
 
 
 def _make_switching_class(outside: type, make: Callable, inside_class: type) -> type:
-    """Return a class that is called as `make` is.
+    """Return a subclass of `outside` whose call runs `make`, and whose `isinstance` also accepts `inside_class`.
 
-    Its subclasses, some of which torch defines late, keep their own calls.
+    Subclasses of the result, some of which torch defines late, are constructed as usual.
     """
 
     class Chosen(type(outside)):  # type: ignore[misc]

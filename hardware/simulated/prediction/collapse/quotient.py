@@ -1,11 +1,11 @@
 """Shrinks the concurrent plans of symmetric groups: one transfer stands for each set of symmetric transfers.
 
-Translations (`symmetry.py`) that map a plan and its siblings to themselves, and links to links, leave a transfer and
-all its images with the same rate at all times, since max-min fair rates are unique. So one of them is solved for all,
-on one link that represents all its images. Whether the translations have this property is checked transfer by transfer
-and link by link, in the manner of an equitable partition (Godsil and Royle, Algebraic Graph Theory, 2001, section 9.3):
-every transfer of a kind crosses equally many links of each kind, and every link of a kind is crossed by equally many
-transfers of each kind.
+A *kind* is a set of transfers, or of links, that the translations of `symmetry.py` map to each other. If translations
+map a plan and its siblings to themselves, and links to links, all transfers of a kind have the same rate at all times,
+since max-min fair rates are unique. So only the first transfer of each kind is solved, on the first link of each kind.
+This condition is checked transfer by transfer and link by link, in the manner of an equitable partition (Godsil and
+Royle, Algebraic Graph Theory, 2001, section 9.3): every transfer of a kind crosses equally many links of each kind, and
+every link of a kind is crossed by equally many transfers of each kind.
 """
 
 from dataclasses import dataclass, replace
@@ -24,7 +24,7 @@ class Quotient:
     """A program with one transfer for each set of symmetric transfers.
 
     Args:
-        program: the program of the first rank of each class.
+        program: the transfers and routes for the network's solver, with one rank for each class of symmetric ranks.
         ranks: the global rank that each rank of the program represents.
         links: the links that the program uses, each the first of its kind.
     """
@@ -38,17 +38,17 @@ class LinkKinds:
     """Groups the links that translations map to each other, as far as the transfers seen so far show.
 
     Attributes:
-        first: the first link of each link's kind, shape (links,).
+        first: for each link, the lowest link of its kind, which also serves as the kind's number, shape (links,).
     """
 
     def __init__(self, wires: Wires, capacity: np.ndarray) -> None:
         self.first = np.arange(len(capacity))
-        self._used = np.zeros(len(capacity), bool)
+        self._used = np.zeros(len(capacity), bool)  # whether an earlier `join` has had the link
         self._wires = wires
         self._capacity = capacity
 
     def join(self, together: np.ndarray) -> bool:
-        """Record that links are of one kind; kinds that are in use do not change.
+        """Merge the kinds of some links, unless that would change the kind of a link that is in use.
 
         Args:
             together: links, shape (kinds, links); those in one row are of one kind.
@@ -60,11 +60,11 @@ class LinkKinds:
         links = together.ravel()
         first = self.first.copy()
         while True:  # spread the lowest link of each row to the others, until nothing changes
-            least = np.full(len(together), len(first))
-            np.minimum.at(least, rows, first[links])
+            lowest_of_row = np.full(len(together), len(first))  # begins above all links
+            np.minimum.at(lowest_of_row, rows, first[links])
             joined = first.copy()
-            np.minimum.at(joined, links, least[rows])
-            joined = joined[joined]
+            np.minimum.at(joined, links, lowest_of_row[rows])
+            joined = joined[joined]  # a link follows the first of its kind, if that one has just joined a lower kind
             if np.array_equal(joined, first):
                 break
             first = joined
@@ -82,18 +82,17 @@ def quotient(plan: Plan, siblings: np.ndarray, symmetry: Symmetry, wires: Wires,
     """Return the plan with one rank for each set of symmetric ranks; None if symmetric ranks act differently.
 
     Args:
-        plan: the plan of each group.
-        siblings: the ranks of the groups, shape (groups, ranks).
-        symmetry: the translations between ranks.
+        plan: the rounds of transfers that each group carries out.
+        siblings: the ranks of a group and of its translations, shape (groups, ranks).
         wires: the network's links.
-        kinds: the kinds of links so far, which the plan may join.
+        kinds: the kinds of links so far. This function merges those that the plan shows to be symmetric.
     """
     rounds = [_Transfers.of(step, plan, siblings, symmetry, wires) for step, _ in plan.rounds]
     if not all(transfers is not None and transfers.join(kinds) for transfers in rounds):
         return None
-    ranks = np.unique(symmetry.classes[siblings])
-    index = np.searchsorted(ranks, symmetry.classes)
-    tables = [transfers.sends(index, kinds) for transfers in rounds if transfers is not None]
+    ranks = np.unique(symmetry.classes[siblings])  # the first rank of each class, which represents it
+    program_ranks = np.searchsorted(ranks, symmetry.classes)
+    tables = [transfers.sends(program_ranks, kinds) for transfers in rounds if transfers is not None]
     if any(table is None for table in tables):
         return None
     return _assemble_quotient(plan, ranks, [table for table in tables if table is not None])
@@ -105,9 +104,9 @@ class _Transfers:
 
     Args:
         sources, destinations: global ranks, shape (kinds, translations); the first of each row represents the row.
-        payload_bytes, latency_s, most: of each kind of transfer, shape (kinds,).
+        payload_bytes, latency_s, most: of each kind, shape (kinds,); `most` is its highest possible rate in bytes/s.
         routes: the links of each transfer, shape (kinds, translations, hops), padded with -1.
-        efficiency: payload over bytes on the wire.
+        efficiency: the payload divided by the bytes on the wire.
     """
 
     sources: np.ndarray
@@ -125,64 +124,68 @@ class _Transfers:
         destinations = siblings[:, step.destinations].ravel()
         payload_bytes = np.tile(step.payload_bytes, len(siblings))
         # Transfers are of one kind if they are equal once their source is moved to the first rank of its class.
-        elements = symmetry.elements[sources]
-        offsets = symmetry.moved_back(destinations, elements)
-        kind = symmetry.classes[sources] * symmetry.num_ranks + offsets
-        order = np.lexsort((elements, kind))
+        translations = symmetry.elements[sources]
+        moved_destinations = symmetry.moved_back(destinations, translations)
+        kind = symmetry.classes[sources] * symmetry.num_ranks + moved_destinations  # one number for the pair of ranks
+        order = np.lexsort((translations, kind))  # by kind, and within a kind by translation
         if len(order) % symmetry.size:
             return None
         # Each kind must have one transfer for every translation, all with the same payload, hops and latency.
-        order = order.reshape(-1, symmetry.size)
+        order = order.reshape(-1, symmetry.size)  # (kinds, translations)
         grid = kind[order]
-        alike = (grid == grid[:, :1]).all() and (elements[order] == np.arange(symmetry.size)).all()
-        if not alike or (payload_bytes[order] != payload_bytes[order[:, :1]]).any():
+        is_complete = (grid == grid[:, :1]).all() and (translations[order] == np.arange(symmetry.size)).all()
+        if not is_complete or (payload_bytes[order] != payload_bytes[order[:, :1]]).any():
             return None
         route = wires.route(sources, destinations)
-        route[sources == destinations] = -1
-        routed_s = np.where(route >= 0, wires.latency_s[route], 0.0).sum(1)
+        route[sources == destinations] = -1  # a transfer from a rank to itself crosses no link
+        routed_s = np.where(route >= 0, wires.latency_s[route], 0.0).sum(1)  # the latency of the links alone
         latency_s = plan.latencies_s(step, routed_s.reshape(len(siblings), -1)).ravel()
         routes = route[order]
         latency_s = latency_s[order]
         if ((routes < 0) != (routes[:, :1] < 0)).any() or (latency_s != latency_s[:, :1]).any():
             return None
         most = plan.most_bytes_per_s(payload_bytes, routed_s)
-        columns = payload_bytes[order[:, 0]], latency_s[:, 0], most[order[:, 0]]
+        columns = payload_bytes[order[:, 0]], latency_s[:, 0], most[order[:, 0]]  # of each kind's first transfer
         return _Transfers(sources[order], destinations[order], *columns, routes, plan.efficiency)
 
     def join(self, kinds: LinkKinds) -> bool:
         """Record which links the translations map to each other; return whether these links could be joined."""
         by_hop = np.moveaxis(self.routes, 2, 1).reshape(-1, self.routes.shape[1])  # (kinds x hops, translations)
-        used = by_hop[by_hop[:, 0] >= 0]
+        used = by_hop[by_hop[:, 0] >= 0]  # without the padding of short routes
         return not len(used) or kinds.join(used)
 
-    def sends(self, index: np.ndarray, kinds: LinkKinds) -> "_Table | None":
+    def sends(self, program_ranks: np.ndarray, kinds: LinkKinds) -> "_Table | None":
         """Return one send for each kind; None if the links of a kind are not all crossed by equally many transfers.
 
+        If n transfers of a kind cross each link, the send's route lists that link n times, which loads it equally.
+
         Args:
-            index: the rank of the program that represents each global rank.
-            kinds: the kinds of links.
+            program_ranks: the rank of the program that represents each global rank.
         """
-        sizes = np.bincount(kinds.first, minlength=len(kinds.first))
+        links_in_kind = np.bincount(kinds.first, minlength=len(kinds.first))
         by_hop = np.sort(np.moveaxis(self.routes, 2, 1), axis=2)  # (kinds, hops, translations)
-        # the transfers per link
-        times = self.routes.shape[1] // np.maximum(1, 1 + (np.diff(by_hop, axis=2) > 0).sum(2))
-        first = np.where(by_hop[..., 0] >= 0, kinds.first[by_hop[..., 0]], -1)  # (kinds, hops)
-        used = first >= 0
-        if (times * np.where(used, sizes[first], 0) != np.where(used, self.routes.shape[1], 0)).any():
+        per_link = self.routes.shape[1] // np.maximum(1, 1 + (np.diff(by_hop, axis=2) > 0).sum(2))
+        link_kinds = np.where(by_hop[..., 0] >= 0, kinds.first[by_hop[..., 0]], -1)  # (kinds, hops)
+        used = link_kinds >= 0  # False for the padding of short routes
+        # At each hop, the transfers of a kind must cover all links of one kind, with `per_link` transfers on each.
+        if (per_link * np.where(used, links_in_kind[link_kinds], 0) != np.where(used, self.routes.shape[1], 0)).any():
             return None
-        for many in np.unique(times[used]):
-            rows = by_hop[used & (times == many)]
-            if (rows.reshape(len(rows), -1, many) != rows[:, ::many, None]).any():
+        for count in np.unique(per_link[used]):  # each sorted row must consist of runs of `count` equal links
+            rows = by_hop[used & (per_link == count)]
+            if (rows.reshape(len(rows), -1, count) != rows[:, ::count, None]).any():
                 return None
-        order = np.argsort(index[self.sources[:, 0]], kind="stable")
-        hops = np.where(used, times, 0)[order]
+
+        order = np.argsort(program_ranks[self.sources[:, 0]], kind="stable")  # a program lists its sends by source
+        repeats = np.where(used, per_link, 0)[order]
         table = np.zeros(len(order), arrays.SEND)
         table["payload_bytes"] = self.payload_bytes[order]
         table["wire_bytes"] = table["payload_bytes"] / self.efficiency
-        table["latency_s"], table["hops"] = self.latency_s[order], hops.sum(1)
+        table["latency_s"], table["hops"] = self.latency_s[order], repeats.sum(1)
         table["most"] = self.most[order]
-        table["destination"] = index[self.destinations[order, 0]]
-        return _Table(index[self.sources[order, 0]], table, np.repeat(first[order].ravel(), hops.ravel()))
+        table["destination"] = program_ranks[self.destinations[order, 0]]
+        return _Table(
+            program_ranks[self.sources[order, 0]], table, np.repeat(link_kinds[order].ravel(), repeats.ravel())
+        )
 
 
 @dataclass(frozen=True, eq=False)
@@ -191,7 +194,7 @@ class _Table:
 
     Args:
         sources: ranks of the program, shape (sends,).
-        sends: `arrays.SEND`, without the beginnings of routes.
+        sends: `arrays.SEND` records. `_assemble_quotient` fills in their field `route`.
         routes: the links of all routes, one route after the other.
     """
 
@@ -201,12 +204,12 @@ class _Table:
 
 
 def _assemble_quotient(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Quotient:
-    """Join the tables of a plan's rounds into the program of the ranks that represent all."""
+    """Join the tables of a plan's rounds into one `Program`, whose ranks are the representatives `ranks`."""
     num_ranks = len(ranks)
     rounds = []
-    expect = []
-    offsets = []
-    sends = [np.zeros(0, arrays.SEND)]
+    expect = []  # for each round, the number of transfers in which each rank takes part
+    offsets = []  # for each round, the position of each rank's first send, and the end
+    sends = [np.zeros(0, arrays.SEND)]  # `concatenate` needs an array even if there are no rounds
     begin = 0
     for table, (_, times) in zip(tables, plan.rounds, strict=True):
         destinations = table.sends["destination"]
@@ -217,7 +220,7 @@ def _assemble_quotient(plan: Plan, ranks: np.ndarray, tables: list[_Table]) -> Q
         sends.append(table.sends)
         begin += len(table.sends)
     joined = np.concatenate(sends)
-    joined["route"] = np.append(0, np.cumsum(joined["hops"]))[:-1]
+    joined["route"] = np.append(0, np.cumsum(joined["hops"]))[:-1]  # where each send's route begins in `routes`
     routes = np.concatenate([np.zeros(0, np.int64), *[table.routes for table in tables]])
     program = Program(
         replace(plan, num_ranks=num_ranks, rounds=tuple(rounds), hosts=None),

@@ -21,7 +21,7 @@ HINT = "set hardware.collapse=none"
 
 
 class CannotCollapse(UserError):
-    """Ranks differ that a prediction would simulate as one. With `hardware.collapse=none` all are simulated."""
+    """A prediction would simulate ranks as one although they differ. `hardware.collapse=none` simulates all ranks."""
 
 
 class Symmetry:
@@ -44,11 +44,11 @@ class Symmetry:
         self._shape = tuple(axis.size for axis in axes)
         steps = steps or [1] * len(axes)
         self._steps = np.array([step if axis.alike else axis.size for axis, step in zip(axes, steps, strict=True)])
-        self._moves = tuple(int(count) for count in np.array(self._shape) // self._steps)  # along each axis
+        self._moves = tuple(int(count) for count in np.array(self._shape) // self._steps)  # translations per axis
         self.num_ranks = prod(self._shape)
         self.size = prod(self._moves)
-        places = np.stack(np.unravel_index(np.arange(self.num_ranks), self._shape), 1)  # (ranks, axes)
-        moved, first = np.divmod(places, self._steps)
+        places = np.stack(np.unravel_index(np.arange(self.num_ranks), self._shape), 1)  # coordinates, (ranks, axes)
+        moved, first = np.divmod(places, self._steps)  # each rank lies `moved` steps from the first rank of its class
         self.elements = self._number_translations(moved)
         self.classes = self._find_ranks(first)
         self._places = places
@@ -71,7 +71,7 @@ class Symmetry:
             return cut.siblings(group)
         classes = self.classes[group]
         elements = self.elements[group]
-        group_elements = np.sort(elements[classes == classes[0]])
+        group_elements = np.sort(elements[classes == classes[0]])  # these must be the same for all its classes
         for first_rank in np.unique(classes):
             if not np.array_equal(np.sort(elements[classes == first_rank]), group_elements):
                 raise CannotCollapse(
@@ -79,9 +79,9 @@ class Symmetry:
                 )
         if len(group_elements) == self.size:
             return np.sort(group)[None]
-        everywhere = np.arange(self.size)
-        first = self._add_translations(everywhere[:, None], group_elements[None, :]).min(1)
-        distinct, counts = np.unique(first, return_counts=True)
+        all_elements = np.arange(self.size)  # translations that give the same sibling get the same `lowest`
+        lowest = self._add_translations(all_elements[:, None], group_elements[None, :]).min(1)
+        distinct, counts = np.unique(lowest, return_counts=True)
         if group_elements[0] != 0 or (counts != len(group_elements)).any():
             raise CannotCollapse(
                 f"collapse: ranks {_abbreviate_ranks(group)} form a group that overlaps with an equivalent one: {HINT}"
@@ -100,7 +100,7 @@ class Symmetry:
         axes = list[Axis]()
         steps = list[int]()
         for axis, step, places in zip(self.axes, self._steps.tolist(), self._places[group].T, strict=True):
-            places = np.unique(places)
+            places = np.unique(places)  # the group's coordinates on this axis; `block` is the length that they span
             block = len(places) * int(places[1] - places[0]) if axis.alike and len(places) > 1 else axis.size
             if block < axis.size and axis.size % block == 0 and max(block, step) % min(block, step) == 0:
                 axes += [replace(axis, size=axis.size // block), replace(axis, size=block)]

@@ -1,4 +1,4 @@
-"""Records equal work on fake tensors once, and replays it: the times and memory stay, the host's work goes.
+"""Records equal work on fake tensors once, and replays it. That saves host time, and gives the same times and memory.
 
     tape, device    what a rank tells its device, and a device that records and plays it
     steps           replays whole steps, which algorithms declare equal

@@ -31,8 +31,8 @@ class Library:
 
     Attributes:
         numbers: a number for each signature of a block.
-        passes: by that number and the arguments of a call, its recording, or why there is none.
-        by_position: the keys of calls that read the position of their block.
+        passes: the recording of each call, or why there is none. The key has that number and the call's arguments.
+        by_position: the keys of calls that read their block's `layer_idx`, and so need a recording for each position.
         additions: the tapes that add a gradient to an earlier one.
     """
 
@@ -78,7 +78,7 @@ class Blocks:
                     block.forward = Block(self, block)
 
     def accumulate(self, parameter: Any, like: Like, matmul_s: float | None) -> None:
-        """Store or add a parameter's complete gradient and call its hooks, as autograd's AccumulateGrad does."""
+        """Store or add a gradient of layout `like` and call the hooks, as autograd's AccumulateGrad does."""
         player = self.player
         earlier = parameter.grad
         hooks = parameter._post_accumulate_grad_hooks
@@ -94,7 +94,7 @@ class Blocks:
                     end_before()
                 self.library.additions[key] = recording.tape
             player.play(self.library.additions[key])
-            torch.autograd.graph.increment_version(earlier)
+            torch.autograd.graph.increment_version(earlier)  # as an addition in place would
         for hook in list(hooks.values()) if hooks else ():
             hook(parameter)
         end_before()
@@ -107,6 +107,7 @@ def _is_plain(parameter: Any) -> bool:
 
 
 def _find_blocks(module: nn.Module) -> Iterator[nn.Module]:
+    """Yield the outermost items of Sequentials and ModuleLists that have parameters and no FSDP module inside."""
     for child in module.children():
         is_listed = isinstance(module, nn.Sequential | nn.ModuleList) and not isinstance(child, nn.ModuleList)
         has_shards = any(is_sharded(inner) for inner in child.modules() if inner is not child)
@@ -126,22 +127,22 @@ class Block:
         self._slots = [(inner._parameters, name) for inner in module.modules() for name in inner._parameters]
         self._modules = list(module.modules())
         self._positions = positions(module)
-        self._number: int | None = None
+        self._number: int | None = None  # the number of its signature in `Library.numbers`
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Replay the forward pass if that is possible, else run it."""
         blocks = self.blocks
         forward = self.__wrapped__
-        is_free = blocks.player.device.engine.current.uncharged
+        is_uncharged = blocks.player.device.engine.current.uncharged
         is_in_backward = torch._C._current_graph_task_id() != -1
-        if blocks.called is None or is_free or not args or is_in_backward:
+        if blocks.called is None or is_uncharged or not args or is_in_backward:
             return forward(*args, **kwargs)
         in_slots = [owner[name] for owner, name in self._slots]
         parameters = [parameter for parameter in in_slots if parameter is not None and parameter.requires_grad]
         end_before(args, list(kwargs.values()))
         may_replay = blocks.replays and blocks.may_replay and not watchers.must_see_operators()
         recorded = self._find_recording(args, kwargs, parameters) if may_replay else ""
-        if isinstance(recorded, str):
+        if isinstance(recorded, str):  # there is no recording, so the block is run
             return between_ends(partial(forward, *args, **kwargs), args[0], parameters)
         if self in blocks.called and recorded.backward:
             blocks.give_up("a block is called twice in a pass, so that autograd sums its gradients first")
@@ -178,7 +179,7 @@ class Block:
         if key not in library.passes or (key in library.by_position and (key, self._positions) not in library.passes):
             with positions_read(self._module) as readers:
                 recorded = self._record_dry_run(args, kwargs, parameters)
-            library.passes[key] = library.passes[key, self._positions] = recorded
+            library.passes[key] = library.passes[key, self._positions] = recorded  # `by_position` chooses the key
             if readers:
                 library.by_position.add(key)
         return library.passes[(key, self._positions) if key in library.by_position else key]
@@ -187,6 +188,7 @@ class Block:
         return Signature(self.blocks.player.position).of_forward(self._module, self.__wrapped__)
 
     def _record_dry_run(self, args: tuple, kwargs: dict[str, Any], parameters: list[Any]) -> BlockPass | str:
+        """Record the block on new tensors in place of those in its arguments, or return why that is impossible."""
         inputs = _list_inputs(args, kwargs)
         if any(tensor is args[0] or tensor.requires_grad for tensor in inputs[1:]):
             return "several of its inputs need gradients"
@@ -217,11 +219,11 @@ class _Held:
         self.blocks = blocks
         self.found = recorded
         self.parameters = parameters
-        self.storages: dict[Release, torch.UntypedStorage] = {
+        self.storages: dict[Release, torch.UntypedStorage] = {  # each lives until the backward pass releases it
             number: tensor.untyped_storage() for number, tensor in enumerate(inputs) if number in recorded.saves
         }
-        self.stand_in: torch.UntypedStorage | None = None
-        self.saved_bytes = recorded.forward.net_bytes
+        self.stand_in: torch.UntypedStorage | None = None  # keeps the result of `watchers.collect` alive
+        self.saved_bytes = recorded.forward.net_bytes  # the activations, which the backward tapes free
 
     def __del__(self) -> None:
         """Free the activations of a pass that never went backward."""
@@ -252,9 +254,9 @@ class _Replayed(torch.autograd.Function):
         call.saved_bytes = 0
         for tape, handover in recorded.backward:
             blocks.player.play(tape)
-            if isinstance(handover, tuple):
+            if isinstance(handover, tuple):  # a parameter's gradient is complete
                 blocks.accumulate(call.parameters[handover[0]], *handover[1:])
-            elif handover is not None:
+            elif handover is not None:  # the block no longer needs this tensor
                 del call.storages[handover]
         call.storages.clear()
         return None if recorded.input_gradient is None else blocks.player.new(recorded.input_gradient), None, None

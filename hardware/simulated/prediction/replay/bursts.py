@@ -1,7 +1,7 @@
-"""Evaluates a stretch of a tape as one task of a stream, with the recurrence of devices/streams.py in one loop.
+"""Evaluates a stretch of a tape, a *burst*, as one task of a stream: one loop with the rules of devices/streams.py.
 
 Operators that follow each other are one interval of computing if the host has issued each of them before the device
-is ready for it. Collectives in a burst take the time that they take alone; links.py checks later that they were.
+is ready for it. Collectives in a burst take the time that they take on idle links; links.py checks this later.
 """
 
 from collections import Counter
@@ -41,12 +41,12 @@ class Burst:
 
     Args:
         launch_s: seconds in which the host issues a collective.
-        alone: returns what a collective takes alone.
+        alone: returns the time and the links of a collective if nothing else uses these links.
 
     Attributes:
         host_s: the seconds in which the host issues all of it.
-        counts: how often it has each collective.
-        sent_bytes: their payload.
+        counts: how often each collective occurs in the burst.
+        sent_bytes: the payload of all its collectives.
     """
 
     def __init__(self, entries: Sequence[Entry], launch_s: float, alone: Callable[[Collective], Alone | None]) -> None:
@@ -55,7 +55,7 @@ class Burst:
         self.sent_bytes = 0
         self.counts: Counter[Alone] = Counter()
         self._steps: list[_Run | _Exchange] = []
-        self._sizes: dict[Collective, tuple[int, str]] = {}
+        self._sizes: dict[Collective, tuple[int, str]] = {}  # the sent bytes and the description of each
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
             stretch = list(group)
             self._steps += (
@@ -63,6 +63,7 @@ class Burst:
             )
 
     def _add_operators(self, charges: list[Any]) -> _Run:
+        """Advance `host_s` by the launches of successive operators, and return these as one step."""
         ready_s = 0.0
         total_s = 0.0
         operators = []
@@ -101,12 +102,14 @@ class Burst:
         ends_s = dict[Collective, float]()
         lane_s = 0.0  # the end of the last collective, before which the next one cannot begin
         other_streams = [other for other in device.kernels._streams if other is not stream]
-        device.kernels._streams[stream] = None  # so that the kernels of other streams find these
+        device.kernels._streams[stream] = (
+            None  # an ordered set, in which the kernels of other streams look for this one
+        )
         for step in self._steps:
             if isinstance(step, _Run):
                 end_s = stream.end_s
                 is_alone = not other_streams or all([other.end_s <= end_s for other in other_streams])
-                if step.total_s and is_alone and end_s >= host_s + step.ready_s:
+                if step.total_s and is_alone and end_s >= host_s + step.ready_s:  # the operators run without a gap
                     stream.end_s = end_s + step.total_s
                     computed(end_s, stream.end_s)
                     continue
@@ -140,7 +143,7 @@ def compiled(
     """Return the entries, with each stretch of one stream's work that a burst can hold replaced by a burst.
 
     Args:
-        alone: returns what a collective takes alone; None if collectives stay entries.
+        alone: as in `Burst`; None to keep all collectives out of bursts.
     """
     kinds = (Charge, Start, Wait) if alone is not None and _are_alone(entries, alone) else (Charge,)
     compiled_entries: list[Burst | Entry] = []

@@ -47,7 +47,7 @@ class TapedMemory(DeviceMemory):
         self._kept: dict[int, int] = {}  # the sizes of the storages at the beginning of this step
 
     def sort(self, modules: Iterable[nn.Module]) -> None:
-        """Find `kinds` at the end of a step's backward passes, when gradients are complete and activations gone."""
+        """Update `kinds`. Call it after a step's backward passes, when gradients are complete and activations gone."""
         weights = []
         for module in modules:
             weights += [weight for weight in module._parameters.values() if weight is not None]
@@ -59,7 +59,8 @@ class TapedMemory(DeviceMemory):
         gradients_bytes = sum(self._sizes.get(key, 0) for key in gradient_keys)
         if any(leaf.requires_grad and leaf.grad is None for leaf in leaves):  # FSDP has taken the gradients
             gradients_bytes = max(0, self.now_bytes - weights_bytes - state_bytes)
-        if self._sorted_in < self.steps or weights_bytes >= self.kinds["weights"]:  # before FSDP frees a stage
+        # Among the calls in one step, keep the one with the most weights: it came before FSDP freed a stage.
+        if self._sorted_in < self.steps or weights_bytes >= self.kinds["weights"]:
             self.kinds = {"weights": weights_bytes, "gradients": gradients_bytes, "optimizer": state_bytes}
         self._sorted_in = self.steps
 
@@ -138,14 +139,14 @@ class TapedDevice(StreamDevice):
     def __init__(self, engine: Engine, pace: Pace, launch_s: float, share: float = 0.0) -> None:
         self.writing: Recording | None = None
         super().__init__(engine, pace, launch_s, share)
-        self._default.__class__ = TapedStream
+        self._default.__class__ = TapedStream  # the base class has made a plain `Stream`
         self.memory = TapedMemory()
         self.engine = engine
         self.launch_s = launch_s
 
     @contextmanager
     def recording(self, is_dry_run: bool = False, is_step: bool = False) -> Iterator[Recording]:
-        """Record the work of a block. A dry run leaves no trace on the clock, in the memory or in another recording."""
+        """Record the work in this context. A dry run leaves no trace on the clock, in memory or on another tape."""
         outer = self.writing
         peak_bytes = self.memory.peak_bytes
         old_keys = set(self.memory._sizes) if is_dry_run else set()
@@ -159,7 +160,7 @@ class TapedDevice(StreamDevice):
             self.writing = self.memory.recording = outer
             if is_dry_run:
                 self.memory.recording = None
-                for key in self.memory._sizes.keys() - old_keys:  # what it has left behind
+                for key in self.memory._sizes.keys() - old_keys:  # stop counting the storages that it has left behind
                     self.memory._change(key, 0)
                 self.memory.recording = outer
                 self.memory.peak_bytes = peak_bytes
@@ -168,7 +169,7 @@ class TapedDevice(StreamDevice):
 
     @contextmanager
     def unrecorded(self) -> Iterator[None]:
-        """Keep the calls of a block off the tape."""
+        """Keep the calls in this context off the tape."""
         recording, self.writing = self.writing, None
         try:
             yield

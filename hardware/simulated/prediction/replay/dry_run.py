@@ -2,7 +2,10 @@
 
 In a real pass, code outside the block decides how long its input, its output and their gradients live, and where the
 gradients of its parameters go. So the backward pass is recorded as several tapes. At each *handover* between two of
-them, the player releases such a tensor or accumulates a gradient.
+them, the player releases such a tensor or accumulates a gradient. Weak references show when a release is due.
+
+The graph of a dry run is `anchor -> _Ends -> block -> _Ends -> end`. The first and the last are scalars, so that only
+the block keeps its input, its output and their gradients alive. A `Like` describes a tensor without keeping it.
 """
 
 import random
@@ -39,7 +42,7 @@ class BlockPass:
         backward: the tapes of the backward pass, each with the handover that follows it, or None.
         gradient: the gradient of the output, as recorded.
         input_gradient: None if the input gets none.
-        collected_bytes: what a collecting mode has seen the forward pass keep; see watchers.py.
+        collected_bytes: the bytes that the forward pass keeps besides its output, as watchers.py measures them.
     """
 
     forward: Tape
@@ -52,23 +55,23 @@ class BlockPass:
 
 
 class DryRun:
-    """One recording of a block."""
+    """Makes one recording of a block. Its `end_before` calls end fused kernels where tapes end (kernel_ends.py)."""
 
     def __init__(self, player: Player) -> None:
         self._player = player
-        self._watched = dict[Release, weakref.ref]()
-        self._found: BlockPass | None = None
+        self._watched = dict[Release, weakref.ref]()  # the storages whose release cuts the tape
+        self._found: BlockPass | None = None  # the result, set only while the backward pass is being recorded
         self._recording: Recording
 
     def record(
         self, forward: Callable[..., Any], likes: Sequence[Like], parameters: Sequence[torch.Tensor]
     ) -> BlockPass:
-        """Return the passes of a block, given its forward pass as a function of the tensors that it takes.
+        """Record both passes of a block. Its `forward` takes the tensors that `likes` describe.
 
-        Only the first of these may need a gradient.
+        Only the first of these tensors may need a gradient.
 
         Raises:
-            NotRepeatable: if they leave something behind, or do what a tape cannot hold.
+            NotRepeatable: if the passes leave a tensor behind, or do what a tape cannot hold.
         """
         first_input = likes[0]
         scalar = first_input._replace(dtype=torch.float32, shape=torch.Size(), stride=(), storage_bytes=4, offset=0)
@@ -85,9 +88,9 @@ class DryRun:
                     self._record_backward(end, [anchor] if first_input.requires_grad else [], parameters)
             finally:
                 end_before()
-                self._cut_tape(None)
+                self._cut_tape(None)  # no handover follows the last tape
                 self._found = None
-            if self._recording.made:
+            if self._recording.made:  # storages that the passes have allocated still exist
                 raise NotRepeatable("it keeps tensors")
         return recorded
 
@@ -95,15 +98,15 @@ class DryRun:
         self, forward: Callable[..., Any], likes: Sequence[Like], anchor: torch.Tensor
     ) -> tuple[BlockPass, Any]:
         """Record the forward pass. Also return the scalar at which the backward pass begins; None if there is none."""
-        inputs = _Ends.apply(anchor, partial(self._make_watched_tensor, 0, likes[0]), self._note_input_gradient)
-        version = inputs._version
+        first_input = _Ends.apply(anchor, partial(self._make_watched_tensor, 0, likes[0]), self._note_input_gradient)
+        version = first_input._version  # changes if the block writes to its input
         recording = self._recording
         before_bytes = watchers.collected_bytes()
-        output = forward(
-            inputs, *[self._make_watched_tensor(number, layout) for number, layout in enumerate(likes) if number]
+        output = forward(  # no variable may hold the other inputs, which would keep them alive
+            first_input, *[self._make_watched_tensor(number, layout) for number, layout in enumerate(likes) if number]
         )
         end_before(output)
-        if not is_fake(output) or output._is_view() or inputs._version != version:
+        if not is_fake(output) or output._is_view() or first_input._version != version:
             raise NotRepeatable("it returns no new tensor, or changes its input")
         if torch.is_autocast_enabled("cpu") and torch.is_autocast_cache_enabled():
             held_bytes = recording.tape.net_bytes
@@ -112,24 +115,27 @@ class DryRun:
                 raise NotRepeatable("autocast keeps its weights")
         self._hand_over(output)
         recorded = BlockPass(recording.tape, Like.of(output))
+
+        # Prepare the backward pass. The memory changes meanwhile go onto a tape that is thrown away.
         recording.tape = Tape()
         recorded.collected_bytes = max(0, watchers.collected_bytes() - before_bytes - recorded.output.storage_bytes)
         self._watched["output"] = weakref.ref(output.untyped_storage(), lambda _: self._cut_tape("output"))
         end = None
         if output.requires_grad:
-            dense = torch.empty(output.shape, dtype=output.dtype, device="meta")
+            dense = torch.empty(output.shape, dtype=output.dtype, device="meta")  # assume a contiguous gradient
             recorded.gradient = recorded.output._replace(stride=dense.stride(), offset=0, storage_bytes=dense.nbytes)
-            scalar = Like.of(anchor).new
+            make_scalar = Like.of(anchor).new
             make_gradient = partial(self._make_watched_tensor, "gradient", recorded.gradient)
-            end = _Ends.apply(output, scalar, partial(_make_ignoring_gradient, make_gradient))
-        del inputs, output
+            end = _Ends.apply(output, make_scalar, partial(_make_ignoring_gradient, make_gradient))
+        del first_input, output  # a watched storage that survives this was saved for the backward pass
         recorded.saves = {name for name, storage in self._watched.items() if storage() is not None}
-        recording.tape = Tape()
+        recording.tape = Tape()  # the first tape of the backward pass
         return recorded, end
 
     def _record_backward(
         self, end: torch.Tensor, anchors: list[torch.Tensor], parameters: Sequence[torch.Tensor]
     ) -> None:
+        """Go backward from `end` without changing any `.grad`. Hooks and weak references cut the tape meanwhile."""
         hooks = []
         for number, parameter in enumerate(parameters):
             hooks.append(parameter.register_hook(partial(self._note_parameter_gradient, number)))
@@ -145,7 +151,7 @@ class DryRun:
         tensor = layout.new()
         self._player.device.memory.seen(tensor)  # so that an operator that returns it does not allocate it
         self._recording.hand_over(storage_key(tensor))
-        self._recording.tape.peak_bytes = 0
+        self._recording.tape.peak_bytes = 0  # `hand_over` has corrected only the net bytes
         self._watched[name] = weakref.ref(tensor.untyped_storage(), lambda _: self._cut_tape(name))
         return tensor
 
@@ -160,6 +166,7 @@ class DryRun:
             self._found.input_gradient = Like.of(gradient)
 
     def _hand_over(self, tensor: torch.Tensor) -> None:
+        """Take a result of the block off the tape's memory, since the player makes a new tensor in its place."""
         end_before(tensor)
         if not self._recording.hand_over(storage_key(tensor)):
             raise NotRepeatable("the block returns a tensor that it did not allocate, or one tensor twice")
@@ -190,7 +197,7 @@ def _make_ignoring_gradient(make: Callable[[], torch.Tensor], _: object) -> torc
 
 
 class _Ends(torch.autograd.Function):
-    """An end of a dry run's graph, which does not hold the tensors that pass it."""
+    """An end of a dry run's graph. Forward it returns `make()`, and backward `back(gradient)`. It saves no tensor."""
 
     @staticmethod
     @override

@@ -16,7 +16,7 @@ from hardware.simulated.prediction.replay.tensors import storage_key
 
 
 def end_before(*things: Any) -> None:
-    """End the open kernel, which writes the tensors among these things, and those in their lists, to memory."""
+    """End the kernel that is being fused. It writes the tensors in `things`, also those in lists, to memory."""
     if is_fusing():
         end_kernel(*tensors(things).values())
 
@@ -52,7 +52,7 @@ def matmul_s(gradient: torch.Tensor) -> float | None:
 
 
 def comes_from_matmul(gradient: torch.Tensor, seconds: float | None) -> torch.Tensor:
-    """Tell the meter that a matmul of `seconds` has computed this gradient, as it did the recorded one; return it."""
+    """Return the gradient, after telling the meter that a matmul of `seconds` has computed it, as in the recording."""
     matmuls = REPLACEMENTS.thread.meter._matmuls
     matmuls.clear()
     if seconds is not None:

@@ -1,7 +1,7 @@
-"""Links on which a collective can be given its known duration, without events, if nothing else uses them meanwhile.
+"""Links that a collective can *reserve*: it takes its known time, without events, if nothing else uses them meanwhile.
 
-Collectives between hosts share their network cards with a pipeline's messages. A long run reserves the cards all the
-same, and is then too fast by about the time in which both have used them. It is repeated if that is not small.
+Collectives between hosts share their network cards with a pipeline's messages. A long run reserves the cards anyway. It
+is then too fast by about the time in which both have used the cards, and is repeated if that time is not small.
 """
 
 from collections import Counter, defaultdict
@@ -54,10 +54,11 @@ class ReservedLinks(CollapsedLinks):
 
     def __init__(self, network: Network, engine: Engine, symmetry: Symmetry) -> None:
         super().__init__(network, engine, symmetry)
-        self._alone: dict[tuple[Plan, bytes], Alone | None] = {}
-        self._uses: dict[tuple[Plan, bytes], list[tuple[float, float]]] = defaultdict(list)
+        self._alone: dict[tuple[Plan, bytes], Alone | None] = {}  # a group is identified by the bytes of its ranks
+        self._uses: dict[tuple[Plan, bytes], list[tuple[float, float]]] = defaultdict(list)  # unreserved intervals
+        # the reserved intervals, by the rank that has reserved and the set of links
         self._reserved: dict[tuple[int, frozenset[int]], list[tuple[float, float]]] = defaultdict(list)
-        self._between_s = defaultdict[Hashable, float](float)  # the part of those times that is between hosts
+        self._between_s = defaultdict[Hashable, float](float)  # their seconds in collectives between hosts
         self._users: dict[int, set[bytes]] = defaultdict(set)  # the groups that have used each link
         self._shared: set[bytes] = set()  # the groups that have shared a link with another
         self._links: SolvedLinks = SolvedLinks(network, engine, symmetry.num_ranks)
@@ -68,9 +69,9 @@ class ReservedLinks(CollapsedLinks):
         return self.issued >= LONG_RUN
 
     def alone(self, plan: Plan, devices: np.ndarray) -> Alone | None:
-        """Return what a plan takes on idle links; None unless it is likely to have them to itself.
+        """Return the time and the links of a plan on an idle network; None unless it is likely to have them to itself.
 
-        That is so if its ranks end together, and lie on hosts where all ranks do the same.
+        That is likely if its ranks end together, and lie on hosts where all ranks do the same.
         """
         key = plan, devices.tobytes()
         if key not in self._alone:
@@ -83,7 +84,7 @@ class ReservedLinks(CollapsedLinks):
             for users in (self._users[link] for link in links):
                 users.add(key[1])
                 self._shared |= users if len(users) > 1 else set()
-            is_inside = not np.ptp(hosts)
+            is_inside = not np.ptp(hosts)  # all ranks are on one host
             self._alone[key] = None if taken_s is None else Alone(taken_s, links, prepared.program, is_inside)
         return self._alone[key]
 
@@ -97,7 +98,7 @@ class ReservedLinks(CollapsedLinks):
 
     def were_alone(self) -> bool:
         """Return whether no other exchange has used reserved links, or shared the device of a rank that reserved."""
-        met_s = defaultdict[int, float](float)
+        met_s = defaultdict[int, float](float)  # by rank: the estimated time in which messages met its collectives
         for (rank, reserved), intervals in self._reserved.items():
             windows = np.array(intervals)
             between_s = self._between_s[rank, reserved]
@@ -108,7 +109,7 @@ class ReservedLinks(CollapsedLinks):
                 if reserved.isdisjoint(self._prepared[key].links.tolist()) and (is_message or rank not in devices):
                     continue
                 if len(overlaps := _find_overlaps(windows, np.array(uses).reshape(-1, 2))):
-                    if not (is_message and between_s):
+                    if not (is_message and between_s):  # only messages may overlap, and only between hosts
                         return False
                     met_s[rank] += np.diff(overlaps).sum() * between_s / np.diff(windows).sum()
         return max(met_s.values(), default=0.0) <= _TOLERATED * self._env.now

@@ -1,7 +1,7 @@
 """Replays the passes over micro-batches that an algorithm has declared equal (harness/core/declarations/repeats.py).
 
 The first pass of a step is run, since it gathers parameters and allocates gradients, and so is the last if it differs.
-The second is run and recorded once, and then played for all others. Passes that are run replay their blocks.
+The second is run and recorded once, and then played for all others. Inside a pass that is run, blocks are replayed.
 """
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -57,12 +57,12 @@ class ReplayedPasses(Repeats):
             self.advance(number / len(micro_batches))
             follows_equal_size = number > 0 and len(micro_batch) == len(micro_batches[number - 1])
             is_last = last_differs and number == len(micro_batches) - 1
-            is_usual = self.blocks.replays and follows_equal_size and not is_last
+            may_replay = self.blocks.replays and follows_equal_size and not is_last
             end_before()
-            if is_usual and isinstance(tape := self._tapes.get(key), Tape):
+            if may_replay and isinstance(tape := self._tapes.get(key), Tape):
                 self.player.play(tape, is_pass=True)
                 self.replayed += 1
-            elif is_usual and key not in self._tapes:
+            elif may_replay and key not in self._tapes:
                 with self.recording() as recording, self.running():
                     yield micro_batch
                 tape_or_reason = "it keeps tensors" if recording.tape.net_bytes else recording.tape
@@ -106,8 +106,8 @@ class _ReplayedStage(StagePasses):
         self._passes = passes
         self._count = num_micro_batches
         self._splits_backward = splits_backward
-        self._parts: dict[str, tuple[Tape, Any] | str] = {}  # a tape and its result, or why there is none
-        self._replayed: dict[int, bool] = {}
+        self._parts: dict[str, tuple[Tape, Any] | str] = {}  # by part of a pass: (tape, result), or why there is none
+        self._replayed: dict[int, bool] = {}  # by micro-batch: its forward part decides whether all parts are replayed
 
     @override
     def run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
@@ -118,19 +118,19 @@ class _ReplayedStage(StagePasses):
 
     def _run(self, part: str, micro_batch: int, compute: Callable[[], Result]) -> Result:
         passes = self._passes
-        is_usual = self._passes.blocks.replays and micro_batch > 0
+        may_replay = self._passes.blocks.replays and micro_batch > 0
         end_before()
         if part == "forward":
             is_spoiled = any(isinstance(recorded, str) for recorded in self._parts.values())
-            is_whole = "forward" in self._parts and not is_spoiled
-            self._replayed[micro_batch] = is_usual and is_whole
-            passes.replayed += is_usual and is_whole
+            is_recorded = "forward" in self._parts and not is_spoiled
+            self._replayed[micro_batch] = may_replay and is_recorded
+            passes.replayed += may_replay and is_recorded
         else:
             passes.advance(micro_batch / self._count)
         if self._replayed[micro_batch]:
             return self._play(part)
         with passes.running(not self._splits_backward):  # a split backward pass walks through the graph of the blocks
-            if is_usual and part not in self._parts:
+            if may_replay and part not in self._parts:
                 return self._record(part, compute)
             return _compute_and_end_kernel(compute)
 
@@ -142,6 +142,7 @@ class _ReplayedStage(StagePasses):
         return result
 
     def _play(self, part: str) -> Any:
+        """Play the tape of a part, and return new tensors like those that its recorded run has returned."""
         recorded = self._parts.get(part, "it has not been recorded")
         player = self._passes.player
         if isinstance(recorded, str):

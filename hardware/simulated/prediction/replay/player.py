@@ -55,13 +55,13 @@ class Player:
 
     def meet(self, meet: Callable[..., dist.Work], group: SimulatedGroup, *arguments: Any, **options: Any) -> dist.Work:
         """Record a collective, and call it through `meet`, which is the original `SimulatedGroup._meet`."""
-        call, _, kind, payload_bytes, *root = arguments
+        call, _, kind, payload_bytes, *root = arguments  # the root is optional
         end_before(call.inputs, call.outputs)
         position = self.position(group)
         if options or position is None or not call.is_fake:
             self.device.spoil(f"it calls {call}")
             return meet(group, *arguments, **options)
-        matched = [Like.of(tensor).new() for tensor in call.matched]
+        matched = [Like.of(tensor).new() for tensor in call.matched]  # the tape must not keep the originals alive
         inputs = [Like.of(tensor).new() for tensor in call.inputs]
         taped_call = replace(call, matched=matched, inputs=inputs, outputs=(), factor=None)
         collective = Collective(position, taped_call, kind, payload_bytes, root[0] if root else 0)
@@ -92,7 +92,8 @@ class Player:
         """Give the device the work of a tape.
 
         Args:
-            is_pass: whether the tape has all that the rank does meanwhile, so that its collectives may be alone.
+            is_pass: whether the tape is a whole pass or a stage's part of one. The rank then does nothing else
+                meanwhile, so that its collectives may reserve their links.
         """
         device = self.device
         device.memory.play(tape)
@@ -102,7 +103,7 @@ class Player:
         recording = device.writing
         if recording is not None and is_pass:
             recording.tape.entries.append(Pass(current, tape))
-        elif recording is not None:
+        elif recording is not None:  # copy the entries, with the current stream in place of None
             recording.tape.entries += [type(entry)(entry[0] or current, *entry[1:]) for entry in tape.entries]
         device.writing = None
         try:
@@ -112,6 +113,7 @@ class Player:
             device.writing = recording
 
     def _compile_tape(self, tape: Tape, reserves: bool) -> list[Any]:
+        """Return a tape's entries, joined into bursts (bursts.py) unless the device has slowdowns or jitter."""
         if not self.device.pace.is_even:
             return tape.entries
         if (key := (reserves, reserves and self._fabric.links.is_long_run)) not in tape.compiled:
@@ -143,10 +145,11 @@ class Player:
                 begun[entry.collective].wait()
             elif isinstance(entry, Record):
                 begun[entry.event] = stream.mark()
-            else:
+            else:  # a `Follow`
                 stream.put(begun[entry.event])
 
     def _issue_burst(self, burst: Burst, stream: Stream) -> None:
+        """Charge the host for all launches of a burst now, and queue the device's work as one task of the stream."""
         engine = self.device.engine
         fabric = self._fabric
         host_s = engine.current.now()
@@ -165,7 +168,7 @@ class Player:
         return list(self._world.pg_map)[collective.group]
 
     def _time_alone(self, collective: Collective) -> Alone | None:
-        """Return what a collective takes alone; see `ReservedLinks.alone`."""
+        """Return a collective's time on idle links (`ReservedLinks.alone`); None if it may not reserve them."""
         key = collective.group, collective.kind, collective.payload_bytes, collective.root, collective.call.targets
         if key not in self._alone_by_call:
             fabric = self._fabric

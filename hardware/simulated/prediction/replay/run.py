@@ -40,8 +40,8 @@ class Replay:
     Args:
         applies: whether tensors are fake, and `can_replay` holds.
         replays: whether work is replayed. If not, all work is run, and the passes are only followed.
-        reserves: see `Player`.
-        rotates: see `CollapsedLinks.rotate`.
+        reserves: whether collectives that are likely to have their links to themselves bypass the network's events.
+        rotates: whether ranks within a host also count as symmetric; see `CollapsedLinks.rotate`.
 
     Attributes:
         ranks: the passes of each simulated rank.
@@ -113,8 +113,8 @@ class Replay:
             passes = thread.passes
             blocks = thread.passes.blocks
             blocks.find(module)
-            # The hooks of DDP's reducer hang on autograd's nodes, where a replayed block does not reach them.
             blocks.called = set()
+            # The hooks of DDP's reducer hang on autograd's nodes, where a replayed block does not reach them.
             blocks.may_replay = passes.replays_blocks and not isinstance(module, DistributedDataParallel)
             try:
                 return call(module, *args, **kwargs)

@@ -57,7 +57,7 @@ class Signature:
         if isinstance(thing, set | frozenset):
             return frozenset([self.of(member) for member in thing])
         if id(thing) in self._seen:
-            return "again", self._seen[id(thing)][0]
+            return "again", self._seen[id(thing)][0]  # its number in the order of visits, which also ends cycles
         if len(self._seen) > _MOST_OBJECTS:
             raise NotRepeatable("it refers to too many objects")
         self._seen[id(thing)] = len(self._seen), thing
@@ -78,7 +78,7 @@ class Signature:
             return self.of((thing.__func__, thing.__self__))
         if isinstance(thing, FunctionType):
             closure = thing.__closure__ or ()
-            cells = [cell.cell_contents for cell in closure if not repr(cell).endswith("empty>")]
+            cells = [cell.cell_contents for cell in closure if not repr(cell).endswith("empty>")]  # empty ones raise
             return thing.__code__, self.of((cells, thing.__defaults__, thing.__kwdefaults__))
         if isinstance(thing, torch.Tensor) or type(thing).__module__.startswith("torch.distributed"):
             raise NotRepeatable(f"it refers to a {type(thing).__name__}")
@@ -122,7 +122,7 @@ def positions(module: nn.Module) -> tuple:
 
 @contextmanager
 def positions_read(module: nn.Module) -> Iterator[list[nn.Module]]:
-    """Yield a list of the submodules whose `POSITION` is read in a block."""
+    """Yield a list, which collects the submodules whose `POSITION` is read until the context ends."""
     readers: list[nn.Module] = []
 
     def read(reader: nn.Module) -> Any:
@@ -132,7 +132,7 @@ def positions_read(module: nn.Module) -> Iterator[list[nn.Module]]:
     spy = property(read, lambda owner, value: vars(owner).update({POSITION: value}))
     with ExitStack() as stack:
         for kind in {type(inner) for inner in module.modules() if POSITION in vars(inner)}:
-            if POSITION in vars(kind):
+            if POSITION in vars(kind):  # the class has the attribute itself, so assume that it is read
                 readers.append(module)
             else:
                 stack.enter_context(patch(kind, POSITION, spy, may_be_missing=True))  # only instances have it

@@ -138,7 +138,7 @@ class Recording:
             raise NotRepeatable(why)
 
     def changed(self, key: int, before_bytes: int, after_bytes: int) -> None:
-        """Note the new size of a storage. A dry run leaves out the storages that it has not made."""
+        """Note the new size of a storage. A dry run ignores the storages that existed before it."""
         if not before_bytes or key in self.made:
             self.made[key] = after_bytes
             if not after_bytes:
@@ -156,6 +156,6 @@ class Recording:
         self.tape.hold(net_bytes - inner.tape.peak_bytes)
 
     def hand_over(self, key: int) -> bool:
-        """Take a storage off the tape, whose player makes a tensor in its place; return whether it was made here."""
+        """Stop counting a storage, since the player makes a tensor in its place; return whether it was made here."""
         self.tape.net_bytes -= (nbytes := self.made.pop(key, 0))
         return nbytes > 0

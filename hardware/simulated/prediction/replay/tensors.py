@@ -25,7 +25,7 @@ class Like(NamedTuple):
         return cls(tensor.shape, *place, *kind, tensor.fake_device, tensor.fake_mode)
 
     def new(self) -> torch.Tensor:
-        """Return a tensor with a storage of its own, which needs no gradient. No clock and no memory sees it."""
+        """Return a tensor with a new storage, which needs no gradient. Neither time nor memory is charged for it."""
         with torch._C._DisableTorchDispatch():
             meta = torch.empty_strided(self.shape, self.stride, dtype=self.dtype, device="meta")
             if self.offset or meta.untyped_storage().nbytes() != self.storage_bytes:
