@@ -296,19 +296,19 @@ class CacheLines:
         self._own: dict[int, CoreCache] = {}  # by core, for models that only one rank uses
         is_wide = num_cores > WORD_BITS or memory.cores_per_complex is not None
         self.native = Lines(
-            np.zeros(0, LINE),
-            np.zeros((num_cores, 0, 0), np.uint64),
-            np.zeros(0, np.int64),
-            np.full(num_cores, NOWHERE),
-            np.array([0 if is_wide else self._mask_remote_cores(rank, ranks) for rank in ranks], np.uint64),
-            np.array(fetch_s),
-            np.array([[memory.forgotten_s(rank, owner) for owner in ranks] for rank in ranks]),
-            np.array([memory.same_socket_s, memory.cross_socket_s], float),
-            float(memory.outstanding_misses),
-            float(memory.outstanding_clashes),
-            float(memory.outstanding_atomics),
-            memory.migrates,
-            np.zeros((0, -(-num_cores // WORD_BITS)), np.uint64) if is_wide else None,
+            state=np.zeros(0, LINE),
+            cached=np.zeros((num_cores, 0, 0), np.uint64),
+            set_of=np.zeros(0, np.int64),
+            passed=np.full(num_cores, NOWHERE),
+            remote=np.array([0 if is_wide else self._mask_remote_cores(rank, ranks) for rank in ranks], np.uint64),
+            fetch_s=np.array(fetch_s),
+            forgotten_s=np.array([[memory.forgotten_s(rank, owner) for owner in ranks] for rank in ranks]),
+            claim_s=np.array([memory.same_socket_s, memory.cross_socket_s], float),
+            outstanding_misses=float(memory.outstanding_misses),
+            outstanding_clashes=float(memory.outstanding_clashes),
+            outstanding_atomics=float(memory.outstanding_atomics),
+            migrates=memory.migrates,
+            wide=np.zeros((0, -(-num_cores // WORD_BITS)), np.uint64) if is_wide else None,
         )
 
     def add(self, num_bytes: int, node: int | None) -> int:

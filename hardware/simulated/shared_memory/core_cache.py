@@ -119,10 +119,8 @@ class CoreCache:
         place = model.data_ptr(), model.nbytes
         if place not in self._models:
             count = -(-model.nbytes // self._line_bytes)  # rounds up
-            self._models[place] = (
-                self._num_lines,
-                sets_of(count, self._cached.shape[1], self._line_bytes, self._num_lines),
-            )
+            sets = sets_of(count, self._cached.shape[1], self._line_bytes, seed=self._num_lines)
+            self._models[place] = self._num_lines, sets
             self._num_lines += count
         first, sets = self._models[place]
         shift = (self._line_bytes // model.itemsize).bit_length() - 1  # log2 of the parameters in a line

@@ -151,9 +151,9 @@ class SharedModels:
         samples: torch.Tensor,
         learning_rate: float,
         access: Access,
-        salt: int,
+        salt: int,  # the seed of the chunk's random numbers
     ) -> None:
-        """Run a chunk of samples on a shared model, and charge its time. `salt` seeds the chunk's random numbers."""
+        """Run a chunk of samples on a shared model as the current activity, and charge its time."""
         engine = self._engine
         engine.sync()
         if len(samples) == 0:
@@ -388,7 +388,6 @@ class SharedModels:
         )
         self._engine.events += 3 * (int(tally["updates"]) - updates_before)  # each update reads, writes and stores
         if rank != memory_records.NOBODY:
-            self._engine.at(
-                float(self._workers["finish_s"][rank]), rank, partial(self._engine.happen, self._ends[rank])
-            )
+            finish_s = float(self._workers["finish_s"][rank])
+            self._engine.at(finish_s, rank, partial(self._engine.happen, self._ends[rank]))
         self._schedule()

@@ -69,9 +69,8 @@ def check_sparse(by: Reduction, tensors: Sequence[Tensor], library: str) -> None
         raise RuntimeError(f"all_reduce of sparse tensors must be made by gloo, got {library}: make them dense")
     if by.name != "SUM" or len(tensors) != 1 or tensors[0].layout != torch.sparse_coo:
         words = ", ".join(map(described, tensors))
-        raise RuntimeError(
-            f"all_reduce of sparse tensors must be ReduceOp.SUM of one COO tensor, got {by.name} of {words}"
-        )
+        rule = "must be ReduceOp.SUM of one COO tensor"
+        raise RuntimeError(f"all_reduce of sparse tensors {rule}, got {by.name} of {words}")
 
 
 def check_memory(operation: str, tensor: Tensor, library: str) -> None:
@@ -82,9 +81,8 @@ def check_memory(operation: str, tensor: Tensor, library: str) -> None:
         ValueError: if NCCL would refuse the tensor.
     """
     if library == "gloo" and tensor.dtype not in GLOO_DTYPES:
-        raise RuntimeError(
-            f"{operation}: gloo refuses {described(tensor)} (Invalid scalar type): give it another dtype"
-        )
+        remedy = "give it another dtype"
+        raise RuntimeError(f"{operation}: gloo refuses {described(tensor)} (Invalid scalar type): {remedy}")
     takes_any_order = library == "nccl" or operation in _DENSE
     if tensor.is_contiguous() or (_is_dense(tensor) and takes_any_order):
         return
@@ -107,9 +105,8 @@ def check_message(operation: str, tensor: Tensor, library: str) -> None:
         RuntimeError: if the tensor is strided.
     """
     if library == "gloo" and not tensor.is_contiguous():
-        raise RuntimeError(
-            f"{operation}: gloo refuses strided tensors, got {described(tensor)}: give it a contiguous one"
-        )
+        remedy = "give it a contiguous one"
+        raise RuntimeError(f"{operation}: gloo refuses strided tensors, got {described(tensor)}: {remedy}")
 
 
 def check_equal(operation: str, tensors: Sequence[Tensor], library: str) -> None:

@@ -70,9 +70,8 @@ class SimulatedStore(dist.Store):
         answer = getattr(self, method)(*arguments)
         if (answered := hash(repr((space, method, arguments, answer)))) in self._answered:
             if (polled_s := activity.local_s - self._began_s) > ENDLESS_S:
-                self._engine.fail(
-                    f"deadlock: {activity.name} polls a store with {method}{arguments}, which never changes"
-                )
+                message = f"deadlock: {activity.name} polls a store with {method}{arguments}, which never changes"
+                self._engine.fail(message)
             activity.charge(max(ROUND_TRIP_S, SLOWING * polled_s))
         self._answered.add(answered)
         self._left_s = activity.local_s

@@ -164,7 +164,8 @@ class _Transfers:
         """
         links_in_kind = np.bincount(kinds.first, minlength=len(kinds.first))
         by_hop = np.sort(np.moveaxis(self.routes, 2, 1), axis=2)  # (kinds, hops, translations)
-        per_link = self.routes.shape[1] // np.maximum(1, 1 + (np.diff(by_hop, axis=2) > 0).sum(2))
+        distinct_links = 1 + (np.diff(by_hop, axis=2) > 0).sum(2)  # (kinds, hops)
+        per_link = self.routes.shape[1] // np.maximum(1, distinct_links)
         link_kinds = np.where(by_hop[..., 0] >= 0, kinds.first[by_hop[..., 0]], -1)  # (kinds, hops)
         used = link_kinds >= 0  # False for the padding of short routes
         # At each hop, the transfers of a kind must cover all links of one kind, with `per_link` transfers on each.
@@ -183,9 +184,8 @@ class _Transfers:
         table["latency_s"], table["hops"] = self.latency_s[order], repeats.sum(1)
         table["most"] = self.most[order]
         table["destination"] = program_ranks[self.destinations[order, 0]]
-        return _Table(
-            program_ranks[self.sources[order, 0]], table, np.repeat(link_kinds[order].ravel(), repeats.ravel())
-        )
+        routes = np.repeat(link_kinds[order].ravel(), repeats.ravel())
+        return _Table(program_ranks[self.sources[order, 0]], table, routes)
 
 
 @dataclass(frozen=True, eq=False)

@@ -58,9 +58,10 @@ class Burst:
         self._sizes: dict[Collective, tuple[int, str]] = {}  # the sent bytes and the description of each
         for is_charge, group in groupby(entries, lambda entry: isinstance(entry, Charge)):
             stretch = list(group)
-            self._steps += (
-                [self._add_operators(stretch)] if is_charge else self._add_exchanges(stretch, launch_s, alone)
-            )
+            if is_charge:
+                self._steps.append(self._add_operators(stretch))
+            else:
+                self._steps += self._add_exchanges(stretch, launch_s, alone)
 
     def _add_operators(self, charges: list[Any]) -> _Run:
         """Advance `host_s` by the launches of successive operators, and return these as one step."""

@@ -76,7 +76,7 @@ class Replay:
         done = self._machine.counters["samples"]
         if not self.ranks:
             return done
-        batches = program.preflight.batch_of(0, program.workers(self._machine.num_ranks))[1]
+        _, batches = program.preflight.batch_of(0, program.workers(self._machine.num_ranks))
         step_samples = program.algorithm.batch_size * batches
         steps = sum(passes.steps_done for passes in self.ranks) / len(self.ranks)
         return min(program.budget_samples, max(done, int(step_samples * steps)))
@@ -145,9 +145,8 @@ class Replay:
             yield
             return
         library = self._libraries.setdefault(id(self._machine.compute_of(rank)), Library())
-        passes = ReplayedPasses(
-            Blocks(Player(rank, current_world(), self._reserves), library, self._give_up, self._replays)
-        )
+        player = Player(rank, current_world(), self._reserves)
+        passes = ReplayedPasses(Blocks(player, library, self._give_up, self._replays))
         self.ranks.append(passes)
         self._thread.passes = passes
         try:
