@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from harness.commands.fidelity.suites import Case
 
 EPOCH = "perf/time_per_epoch_s"
-CALIBRATIONS = {
+CALIBRATIONS = {  # the two predictions of each case (see measuring.py), with their descriptions
     "stored": "the stored calibration",
     "meanwhile": "the operators' prices alone, from a calibration between the real runs",
 }
@@ -49,7 +49,7 @@ class Result:
 
     @property
     def is_prediction(self) -> bool:
-        """Whether the twin predicts something. With one worker it has timed all that it simulates."""
+        """Whether the simulated time is a prediction. With one worker, the twin has measured the whole run instead."""
         return "measured/is_whole_run" not in self.simulated["stored"]
 
     def error(self, calibration: str) -> float:
@@ -104,7 +104,7 @@ def _describe_errors(results: Sequence[Result], calibration: str) -> str:
 
 
 def _describe_rankings(results: Sequence[Result], calibration: str) -> Iterator[str]:
-    """Yield for each problem how well the simulator ranks the algorithms, and the regret of its first choice."""
+    """Yield for each problem how well the simulator ranks the algorithms, and how much time its first choice loses."""
     by_detail = defaultdict[str, list[Result]](list)
     for result in results:
         by_detail[result.case.detail].append(result)

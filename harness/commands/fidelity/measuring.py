@@ -70,7 +70,7 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
     """Run a suite, and write the runs to the subfolders `real`, `stored` and `meanwhile` of `folder`.
 
     Args:
-        begin_s: the `time.monotonic` from which the suite's time counts, apart from a first calibration.
+        begin_s: the `time.monotonic` from which `suite.limit_s` counts. The time of a first calibration is not counted.
     """
     real = [Runs(case, "cpu", folder / "real", number) for number, case in enumerate(suite.cases)]
     left_s = suite.limit_s - (time.monotonic() - begin_s) - everything.FITTING_S
@@ -82,7 +82,7 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
         real = [Runs(case, "cpu", folder / "real", number, transport) for number, case in enumerate(suite.cases)]
     begin_s = time.monotonic()
     stored = _predict_cases(suite.cases, folder / "stored", transport, progress)
-    until_s = begin_s + left_s - SPARE * (time.monotonic() - begin_s)
+    until_s = begin_s + left_s - SPARE * (time.monotonic() - begin_s)  # leaves time to predict all cases again
     calibration = everything.Calibration()
     _take_turns(suite, real, calibration, until_s, progress)
     with stored_calibration.at(folder / "calibration.yaml"):

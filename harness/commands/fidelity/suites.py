@@ -93,9 +93,9 @@ class Suite:
         ]
 
 
-ROWS = "logistic_regression"
+ROWS = "logistic_regression"  # the problem for the algorithms that do not run on digits_mlp here
 WIDE = "problem.hidden_sizes=[512,512]"
-SPEEDUP = "baseline=auto"
+SPEEDUP = "baseline=auto"  # a case with this setting also gets a baseline, and so a speedup
 _EPOCHS = {  # each algorithm's budget on digits_mlp
     **dict.fromkeys(("ddp", "local_sgd", "diloco", "zero1_plain", "parallel_3d", "gossip", "choco_sgd", "ad_psgd"), 10),
     **dict.fromkeys(("streaming_diloco", "async_diloco"), 10),

@@ -29,7 +29,7 @@ _SWITCHES = {
     "--fake",
     *(spelling for name in torchrun_flags.SWITCHES for spelling in torchrun_flags.spellings(name)),
 }
-_COUNTS = re.compile(r"--(num-workers|nproc[-_]per[-_]node)\b")
+_COUNTS = re.compile(r"--(num-workers|nproc[-_]per[-_]node)\b")  # the flags that set the number of ranks
 
 Layout = tuple[int | None, int | None, int | Literal["auto"] | None]  # ranks, nodes, ranks of a node
 
@@ -89,7 +89,7 @@ def launches(arguments: Sequence[str]) -> list[Options]:
 
 
 def _merge_foreign_flags(foreign: launchers.Translated, flags: Sequence[str], overrides: Sequence[str]) -> list[str]:
-    """Return the flags with which another launcher's script runs. If that launcher counts the ranks, it decides.
+    """Merge our flags with those translated from another launcher's command, whose number of ranks replaces ours.
 
     Raises:
         UserError: with the command to type, if the launcher would do more than start the ranks.
@@ -128,7 +128,7 @@ def _check_arguments(parsed: argparse.Namespace, overrides: Sequence[str]) -> No
 
 
 def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[Layout]:
-    """Return the numbers of ranks as far as the command line gives them."""
+    """Return the `Layout` of each run. A number that the command line leaves open is None."""
     counts = {"--num-workers": parsed.num_workers, "--nproc-per-node": parsed.nproc_per_node, "--nnodes": parsed.nnodes}
     count_flags = [flag for flag, value in counts.items() if value is not None]
     is_overridden = any(override.lstrip("+").startswith("hardware.num_workers=") for override in overrides)

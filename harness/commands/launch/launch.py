@@ -87,7 +87,7 @@ def launch(
     """Execute one run, record it in a folder and print its summary; return the summary, and its failure if any.
 
     Args:
-        baseline: the summary of the run to compute a speedup against; empty for the run itself, None for no speedup.
+        baseline: the summary to compute a speedup against; {} if this run is its own baseline, None for no speedup.
     """
     info = setup.info
     options = setup.options
@@ -100,7 +100,7 @@ def launch(
             info = _resize_run(setup, last.num_spawned, record)
         rows = metrics.history(attempts, has_values=not options.fake)
         summary = metrics.summary(attempts, rows, options, info.num_workers)
-        summary |= info.stamp(info.tags[3:]) | {"time/wall_s": time.perf_counter() - began_s}
+        summary |= info.stamp(info.tags[3:]) | {"time/wall_s": time.perf_counter() - began_s}  # the tag "fake", if any
         if baseline is not None and last.failure is None:
             summary |= metrics.speedup(summary, baseline or summary, options.scaling)
         outcome = _make_outcome(last, rows, summary, options)
@@ -148,6 +148,7 @@ def _resize_run(setup: ScriptSetup, num_ranks: int, record: Record | None) -> Ru
 
 
 def _execute(setup: ScriptSetup) -> list[Attempt]:
+    """Run the script, and return its attempts: the first execution and any restarts. A failure is returned in them."""
     hardware = setup.hardware
     info = setup.info
     try:

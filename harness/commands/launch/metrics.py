@@ -1,4 +1,7 @@
-"""Compute the history and the summary of a script's run, with the keys that docs/reference/metrics.md defines."""
+"""Compute the history and the summary of a script's run, with the keys that docs/reference/metrics.md defines.
+
+A run has one attempt, and another for each restart. A spawn is a group of ranks that the script has started itself.
+"""
 
 import math
 from collections import defaultdict
@@ -25,7 +28,7 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     A key that is logged twice between two steps begins a further row. Values that are not finite are left out.
 
     Args:
-        has_values: whether logged numbers mean anything.
+        has_values: whether the numbers that the script has logged are real; False with fake tensors.
     """
     attempts = _add_earlier_spawns(attempts)
     losses = _find_loss_keys(attempts)
@@ -38,7 +41,7 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
         for step, (begin_s, end_s) in enumerate(pairwise([0.0, 0.0, *attempt.steps_s])):  # step 0 is the start
             if step:
                 rows.append({"progress/update": before + step, "time/run_s": attempt.start_s + end_s})
-                if step > 1:
+                if step > 1:  # the first step also warms up, so it is not measured
                     rows[-1][STEP] = end_s - begin_s
             for logged in logs[step]:
                 values = dict(_rename_values(finite(logged.values), losses))

@@ -114,7 +114,7 @@ def _calibrate_for(hardware: DictConfig) -> None:
 def _apply_layout(hardware: DictConfig, options: Options) -> Options:
     """Put the numbers of ranks into the hardware's settings, and return the options with these numbers."""
     if "pinning" in hardware and not any(override.startswith("hardware.pinning=") for override in options.overrides):
-        hardware.pinning = False  # as under torchrun
+        hardware.pinning = False  # torchrun does not pin ranks to cores either
     per_host = OmegaConf.select(hardware, "network.devices_per_host")
     per_node = options.ranks_per_node
     if per_node == "auto":
@@ -161,7 +161,7 @@ def _describe_run(options: Options, hardware: Hardware, config: DictConfig, swee
         "seed": options.seed,
         "runs_dir": config.runs_dir,
     }
-    tags = [name, options.hardware, PROBLEM]
+    tags = [name, options.hardware, PROBLEM]  # `resized` and launch.py read these by their positions
     if options.fake:
         tags.append("fake")
     return RunInfo(

@@ -12,7 +12,7 @@ from harness.records.metrics import Summary
 STEP = "perf/step_s"
 PERIOD = "perf/period"
 MEAN_OF = "perf/mean_of_steps"
-STARTUP = 2  # steps that send more than later ones: DistributedDataParallel rebuilds its buckets in the second
+STARTUP = 2  # the first steps, which send more than later ones: DDP rebuilds its buckets in the second
 NEGLIGIBLE = 0.02  # the fraction of the time by which steps with unusual communication may be slower than the others
 
 
@@ -21,10 +21,10 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
 
     Args:
         steps_s: the times of the steps of all attempts, without the first of each.
-        is_cut: whether the script was stopped, so that later steps may differ from those seen.
+        is_cut: whether --steps has stopped the script, so that later steps might have differed from those seen.
     """
     by_median: Summary = {STEP: median(steps_s)}
-    first = min(STARTUP, len(last.steps_s) - 1)
+    first = min(STARTUP, len(last.steps_s) - 1)  # the index of the first step whose traffic is compared
     sent_by_rank = [steps[first:] for steps in last.sent if steps]
     sent = list(zip(*sent_by_rank, strict=False))  # by step, then by rank
     times_s = [end_s - begin_s for begin_s, end_s in pairwise(last.steps_s[first - 1 :])][: len(sent)]
@@ -34,7 +34,7 @@ def step_time(steps_s: Sequence[float], last: Attempt, is_cut: bool) -> Summary:
     groups = groups_in(chain.from_iterable(sent_by_rank))
     if is_cut and not are_connected(groups, num_ranks, num_ranks):
         return _warn_of_unknown_time(last, "some ranks sent nothing to the others")
-    period = find_period(sent)
+    period = find_period(sent)  # the number of steps after which the traffic repeats
     if period == 1:
         return by_median
     if period is not None:

@@ -16,7 +16,7 @@ SCALINGS = {
     "weak": "each rank adds a batch to a step (--scaling weak)",
     "strong": "ranks divide the work of a step (--scaling strong)",
 }
-LISTED = 5  # operators, and places that read values, that are printed; summary.json has all
+LISTED = 5  # the most places that are printed where the script read a fake tensor's value; summary.json has all
 
 
 def show(console: Console, summary: Summary, timeline: str, files: str, tracking: str, tracker: str = "W&B") -> None:

@@ -7,7 +7,7 @@ from argparse import SUPPRESS, ArgumentParser, Namespace
 from hardware.launcher.common.options import Agent
 from harness.errors import UserError, require
 
-SWITCHES = ("standalone", "module", "no-python", "run-path", "virtual-local-rank")
+SWITCHES = ("standalone", "module", "no-python", "run-path", "virtual-local-rank")  # the flags without a value
 HELP = {
     "nproc-per-node": "ranks on each node, or auto, gpu or cpu for all that a node has; or a list",
     "nnodes": "number of nodes, or MIN:MAX; or a list",
@@ -19,11 +19,11 @@ UNUSED = (  # flags that mean nothing on simulated hardware, and are passed on t
     *("rdzv-conf", "node-rank", "local-addr", "start-method", "event-log-handler", "logs-specs", "numa-binding"),
     "signals-to-handle",
 )
-OF_LOG_FILES = (
+OF_LOG_FILES = (  # flags for torchrun's log files, which are accepted and ignored with a note
     *("log-dir", "redirects", "duplicate-stdout-filters", "duplicate-stderr-filters"),
     "log-line-prefix-template",
 )
-OF_AGENTS = (
+OF_AGENTS = (  # flags for torchrun's agents, the processes that start and watch the ranks of each node
     *("max-restarts", "monitor-interval", "shutdown-timeout", "role", "standalone", "virtual-local-rank"),
     *("rdzv-backend", "rdzv-endpoint", "rdzv-id", "master-addr", "master-port", *UNUSED),
 )
@@ -53,7 +53,7 @@ def add_flags(parser: ArgumentParser) -> None:
 
 
 def agent_of(given: Namespace) -> Agent:
-    """Return the settings of the agents.
+    """Return the settings of torchrun's agents, from the parsed command line.
 
     Raises:
         UserError: for a value that torchrun would refuse, and for a program that is not Python's.
@@ -91,11 +91,11 @@ def agent_of(given: Namespace) -> Agent:
 
 
 def _parse_number(flag: str, text: str | None, default: float) -> float:
-    """Return a value of the type of its default."""
+    """Parse a flag's value as a number >= 0 of the same type as `default`, which is returned if there is no value."""
     try:
         value = default if text is None else type(default)(text)
     except ValueError:
-        value = math.nan
+        value = math.nan  # this fails the check below
     kind = "whole number" if isinstance(default, int) else "number"
     require(0 <= value < 1e9, flag, f"must be a {kind} >= 0", text)
     return value

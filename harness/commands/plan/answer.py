@@ -21,7 +21,7 @@ from harness.terminal.predicted import error_range
 
 _DAY_S = 86_400
 _REASONS = 3  # the most reasons that are printed for layouts that were refused
-_LEFT = ("", "sharding", "checkpointing", "bottleneck")  # columns of words
+_LEFT = ("", "sharding", "checkpointing", "bottleneck")  # the columns of words, which are aligned left
 
 
 def title(question: Question) -> str:
@@ -33,7 +33,7 @@ def title(question: Question) -> str:
     total = sum(weight.numel() for weight in weights)
     trainable = sum(weight.numel() for weight in weights if weight.requires_grad)
     size = f"{_abbreviate(total)} parameters" + (f", {_abbreviate(trainable)} trainable" if trainable < total else "")
-    first_ranks = [0, *sorted(hardware.compute_from_rank), question.gpus]
+    first_ranks = [0, *sorted(hardware.compute_from_rank), question.gpus]  # where each kind of GPU begins, and the end
     names = [getattr(device.gpu, "name", "GPU") for device in hardware.devices]
     kinds = zip(names, first_ranks, first_ranks[1:], strict=False)
     gpus = " + ".join(f"{end - begin} x {name}" for name, begin, end in kinds)
@@ -238,7 +238,7 @@ def cells(entry: dict[str, Any], among: Sequence[dict[str, Any]] = ()) -> dict[s
     """Return the figures of a layout as text, by the heading of their column.
 
     Args:
-        among: the other layouts of its table, which has context and expert parallelism only if one of them uses it.
+        among: the other layouts of its table. The columns "context" and "expert" appear only if some layout uses them.
     """
     stages = f" x{entry['stages']}" if entry["stages"] > 1 else ""
     row = {"data": f"{entry['data']}", "tensor": f"{entry['tensor']}", "pipeline": f"{entry['pipeline']}{stages}"}

@@ -1,4 +1,4 @@
-"""Estimates the seconds of a layout's step from the probes and the bandwidths of the network."""
+"""Estimates the seconds of a layout's step from the probes (see model.py) and the bandwidths of the network."""
 
 import math
 from typing import Any, NamedTuple
@@ -11,7 +11,7 @@ from harness.commands.plan.weights import Count, experts_of
 
 
 class _Links(NamedTuple):
-    """A GPU's bytes per second inside its host and out of it, and the GPUs of a host."""
+    """The bytes per second that a GPU can send inside its host and to other hosts, and the number of GPUs in a host."""
 
     inside: float
     outside: float
@@ -23,20 +23,20 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
     network = _find_links(hardware, layout, "all_gather", slowdown)
     ranks = model.fullest_ranks(layout.pipeline, layout.stages)
     flops_frac = max(rank.flops_frac for rank in model.ranks(layout.pipeline, layout.stages))
-    trainable = max((rank.weights.trainable for rank in ranks), key=sum)
+    trainable = max((rank.weights.trainable for rank in ranks), key=sum)  # of the rank that trains the most parameters
     num_local = sum(local(trainable, layout))
-    # The forward and backward pass of one micro-batch takes as long as the GPU, the host or the pipeline's link.
+    # A pass is one micro-batch forward and backward. The slowest of GPU, host and pipeline link decides its time.
     samples = layout.micro_batch / layout.context
     sample_s, fixed_s = model.pass_s(layout.checkpointing)
     computing_s = flops_frac * samples * sample_s / layout.tensor + fixed_s * num_local / model.sizes[0]
-    hidden_bytes = samples * model.boundary_bytes / layout.tensor
+    hidden_bytes = samples * model.boundary_bytes / layout.tensor  # a GPU's part of the hidden states
     pass_s = computing_s + flops_frac * hidden_bytes * _in_layers_s(model, network, layout)
     pass_s = max(pass_s, flops_frac * model.host_s(layout.checkpointing), _sending_s(network, layout, hidden_bytes))
     # The data parallel replicas exchange gradients, and weights if these are sharded.
     weight_bytes = model.bytes_each["weights"]
     gradient_bytes = model.bytes_each["gradients"]
     byte_s = _data_s(network, layout, trainable)
-    data_s = (weight_bytes + gradient_bytes) * byte_s
+    data_s = (weight_bytes + gradient_bytes) * byte_s  # scatter the gradients, and gather the weights
     summing_s = 2 * gradient_bytes * _data_s(_find_links(hardware, layout, "all_reduce", slowdown), layout, trainable)
     if layout.sharding == "none":
         data_s = summing_s - _hidden_s(model, hardware, layout, summing_s, pass_s)
@@ -44,16 +44,16 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
         data_s = summing_s + weight_bytes * byte_s
     if layout.sharding == "full" and layout.pipeline == 1:  # FSDP gathers twice and reduces once in every pass
         moving_s = data_s + weight_bytes * byte_s
-        data_s = 0.0
+        data_s = 0.0  # this traffic runs beside the pass, and takes `device_share` of the GPU meanwhile
         pass_s = max(pass_s + getattr(hardware.protocol, "device_share", 0.0) * moving_s, moving_s)
     num_updated = num_local if layout.sharding == "none" else shard(trainable, layout)
     update_s = model.optimizer_s * num_updated / model.sizes[0]
-    # A pipeline adds the passes in which it fills and drains.
+    # A pipeline adds the passes in which it fills and drains. `Estimates` divides by the result, so it is never 0.
     return (layout.micro_batches + (layout.pipeline - 1) / layout.stages) * pass_s + data_s + update_s + 1e-9
 
 
 def _hidden_s(model: Model, hardware: Any, layout: Layout, summing_s: float, pass_s: float) -> float:
-    """Return the seconds of the gradients' all-reduce that the last backward pass hides. That is 2/3 of a pass."""
+    """Return the seconds of the gradients' all-reduce that overlap the last backward pass, which is 2/3 of a pass."""
     may_overlap = layout.pipeline == layout.context == layout.expert == 1
     if not (may_overlap and getattr(model.question.algorithm, "overlap_gradients", False)):
         return 0.0
@@ -63,23 +63,24 @@ def _hidden_s(model: Model, hardware: Any, layout: Layout, summing_s: float, pas
 def _in_layers_s(model: Model, network: _Links, layout: Layout) -> float:
     """Return the seconds of the collectives in all layers of a pass, for each byte of a GPU's hidden states."""
     experts = experts_of(model.question.setup.problem)
-    passes = 3 if layout.checkpointing else 2
-    summing_s = 0.8 * 4 * layout.tensor * _gathering_s(network, layout.tensor, 1)  # two all-reduces, partly overlapped
-    heads_s = 2 * _exchanging_s(network, layout.context, layout.tensor)  # queries and results; keys are fewer
+    passes = 3 if layout.checkpointing else 2  # forward, backward, and any recomputation
+    # Tensor parallelism has two all-reduces, each like two all-gathers of the unsplit states. 0.8 allows for overlap.
+    tensor_s = 0.8 * 4 * layout.tensor * _gathering_s(network, layout.tensor, 1)
+    context_s = 2 * _exchanging_s(network, layout.context, layout.tensor)  # for queries and results; keys are fewer
     if model.question.algorithm.context_attention == "ring":  # keys and values go around, mostly behind attention
-        heads_s = 0.2 * layout.context * _gathering_s(network, layout.context, layout.tensor)
+        context_s = 0.2 * layout.context * _gathering_s(network, layout.context, layout.tensor)
     inside, outside, per_host = network
-    routing_s = 2 * experts.chosen * _exchanging_s(network, layout.expert, 1)
-    if model.question.algorithm.expert_dispatch == "per_token":  # once to each host, and from there to each GPU
+    routing_s = 2 * experts.chosen * _exchanging_s(network, layout.expert, 1)  # to each of a token's experts, and back
+    if model.question.algorithm.expert_dispatch == "per_token":  # a token goes once to each host, and then to each GPU
         hosts = math.ceil(layout.expert / per_host)
-        near = min(layout.expert, per_host)
+        near = min(layout.expert, per_host)  # the group's GPUs in one host
         between_s = _count_reached(hosts, experts.chosen) * (hosts - 1) / hosts / outside
         routing_s = 2 * (between_s + _count_reached(layout.expert, experts.chosen) * (near - 1) / near / inside)
-    return passes * (len(model.layers) * (summing_s + heads_s) + experts.layers * routing_s)
+    return passes * (len(model.layers) * (tensor_s + context_s) + experts.layers * routing_s)
 
 
 def _count_reached(places: int, choices: int) -> float:
-    """Return the expected number of places among some random choices."""
+    """Return how many different places (hosts or GPUs) are expected among `choices` uniformly random picks."""
     return places * (1 - (1 - 1 / places) ** choices)
 
 
@@ -99,29 +100,29 @@ def _sending_s(network: _Links, layout: Layout, size_bytes: float) -> float:
 
 
 def _gathering_s(network: _Links, size: int, stride: int) -> float:
-    """Return the seconds for each byte that a group gathers or scatters, whose ranks lie `stride` apart."""
+    """Return the seconds per byte of an all-gather or a reduce-scatter among `size` ranks that lie `stride` apart."""
     inside, outside, per_host = network
     rate = inside if size * stride <= per_host else min(inside, outside * max(1, per_host // stride))
     return (size - 1) / size / rate
 
 
 def _exchanging_s(network: _Links, size: int, stride: int) -> float:
-    """Return the seconds for each byte of a group's all-to-all. Each GPU sends its own bytes to other hosts."""
+    """Return the seconds per byte of an all-to-all among `size` ranks that lie `stride` apart. No GPU relays bytes."""
     inside, outside, per_host = network
-    near = min(size, max(1, per_host // stride))
+    near = min(size, max(1, per_host // stride))  # the group's GPUs in one host
     return max((near - 1) / inside, (size - near) / outside) / size
 
 
 def _find_links(hardware: Any, layout: Layout, kind: str, slowdown: float) -> _Links:
-    """Return the rates for a kind of collective among a layout's replicas, as measured if they were."""
+    """Return the rates for a kind of collective among a layout's replicas. Measured rates replace the network's."""
     network = hardware.network
     outside = getattr(network, "bandwidth_bytes_per_s", math.inf)
     inside = getattr(network, "inside_bandwidth_bytes_per_s", outside)
     outside = getattr(network, "device_bytes_per_s", outside)  # if the GPUs of a host share one NIC
     per_host = getattr(network, "devices_per_host", 1)
     measured = getattr(hardware.protocol, "timings", ())
-    if near := select_timings(measured, kind, 1, per_host):
+    if near := select_timings(measured, kind, 1, per_host):  # measured within one host
         inside = interpolate_timings(near, per_host, math.inf)[1]
-    if far := select_timings(measured, kind, 2, 2 * per_host):
+    if far := select_timings(measured, kind, 2, 2 * per_host):  # measured across hosts
         outside = interpolate_timings(far, layout.replicas, math.inf)[1] / far[0].ranks_per_host
     return _Links(inside, outside / slowdown, per_host)

@@ -1,7 +1,7 @@
 """Estimates the host's work for simulating a layout, by which a search limits its own time without reading a clock.
 
-The unit is about a second of one core. Each rank's first passes are run, which costs by the tensor. The others are
-replayed, which costs by the collective, unless collectives have their links to themselves.
+The unit is about a second of one core. The simulator runs each rank's first passes, at a cost for each parameter
+tensor. It replays the later passes, at a cost for each collective, which is much lower if no two of them share a link.
 """
 
 import math
@@ -20,11 +20,11 @@ _RANK = 0.4  # the effort for a simulated rank, which builds its model
 _STAGE_PASS = 0.006  # the effort for a micro-batch in a pipeline's stage
 _COLLECTIVE = 0.0008  # the further effort for a collective that is simulated one by one
 _COLLECTIVE_ALONE = 0.0001  # the effort for any collective, even if it has its links to itself
-_RUN_PASSES = 3  # the first of each step, and one that is recorded
+_RUN_PASSES = 3  # the passes that are not replayed: the first of each of the two steps, and one that is recorded
 
 
 def budget(question: Question, top: int) -> float:
-    """Return the effort that a search may spend. It grows with the root of the number of GPUs."""
+    """Return the effort that a search for the `top` best layouts may spend. It grows with the root of the GPU count."""
     return _BUDGET * max(1.0, top / _TOP) * math.sqrt(max(1.0, question.gpus / _GPUS))
 
 
@@ -33,13 +33,13 @@ def effort(model: Model, layout: Layout) -> float:
     per_host = getattr(model.question.hardware.network, "devices_per_host", 1)
     passes = 2 * layout.micro_batches  # a prediction simulates two steps
     is_sharded = layout.sharding == "full"
-    gathers = is_sharded and layout.pipeline == 1
-    # These are the collectives of a pass in each layer, and the further ones in each layer with experts.
-    in_layer = 8 * (layout.tensor > 1) + 4 * (layout.context - 1) + 3 * gathers
-    routing = 10 * (layout.expert > 1) + 10 * (layout.expert > per_host)
-    collectives = len(model.layers) * in_layer + experts_of(model.question.setup.problem).layers * routing
-    shares_links = gathers or (layout.pipeline > 1 and layout.gpus // layout.pipeline % per_host > 0)
-    one_by_one = passes if shares_links else min(passes, _RUN_PASSES)
-    sending = passes * layout.pipeline * layout.stages * _STAGE_PASS if layout.pipeline > 1 else 0.0
-    running = model.num_tensors * (_FSDP_TENSOR if is_sharded else _TENSOR) + _RANK * (layout.pipeline + 1)
-    return running + sending + collectives * (one_by_one * _COLLECTIVE + passes * _COLLECTIVE_ALONE)
+    gathers_each_pass = is_sharded and layout.pipeline == 1  # in a pipeline, FSDP keeps a stage gathered
+    # Count the collectives of one pass. Tensor parallelism, context parallelism and FSDP add some to every layer.
+    per_layer = 8 * (layout.tensor > 1) + 4 * (layout.context - 1) + 3 * gathers_each_pass
+    routing = 10 * (layout.expert > 1) + 10 * (layout.expert > per_host)  # the further ones in a layer with experts
+    collectives = len(model.layers) * per_layer + experts_of(model.question.setup.problem).layers * routing
+    shares_links = gathers_each_pass or (layout.pipeline > 1 and layout.gpus // layout.pipeline % per_host > 0)
+    slow_passes = passes if shares_links else min(passes, _RUN_PASSES)  # their collectives are simulated one by one
+    pipeline_effort = passes * layout.pipeline * layout.stages * _STAGE_PASS if layout.pipeline > 1 else 0.0
+    model_effort = model.num_tensors * (_FSDP_TENSOR if is_sharded else _TENSOR) + _RANK * (layout.pipeline + 1)
+    return model_effort + pipeline_effort + collectives * (slow_passes * _COLLECTIVE + passes * _COLLECTIVE_ALONE)

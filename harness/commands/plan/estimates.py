@@ -69,14 +69,14 @@ class Estimates:
 
 
 def _classify_for_time(layout: Layout) -> tuple[Hashable, ...]:
-    """Return the keys of ever wider classes of layouts whose estimates of time have the same error."""
+    """Return the keys of a layout's classes, from narrow to wide. Estimates of time in a class have a similar error."""
     in_layers = layout.tensor, layout.context, layout.expert, layout.sharding == "full"
     mesh = in_layers, layout.data, layout.pipeline
-    return (mesh, layout.stages), mesh, in_layers, None
+    return (mesh, layout.stages), mesh, in_layers, None  # None is the class of all layouts
 
 
 def _classify_for_memory(layout: Layout) -> tuple[Hashable, ...]:
-    """Return the keys of ever wider classes of layouts whose estimates of memory have the same error."""
+    """Return the keys of a layout's classes, narrow and wide. Estimates of memory in a class have a similar error."""
     degrees = layout.tensor, layout.context, layout.expert, layout.pipeline, layout.stages
     kind = layout.sharding == "full", layout.checkpointing
     return (kind, degrees), (kind, *(degree > 1 for degree in degrees))

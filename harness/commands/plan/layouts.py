@@ -21,7 +21,7 @@ from harness.terminal.commands import typed
 Sharding = Literal["none", "optimizer", "full"]  # on the data axis: nothing, optimizer state (ZeRO-1), all (FSDP)
 CHECKPOINTING = (False, "selective", True)
 STAGES = (1, 2)  # pipeline stages of a GPU: 1F1B, and interleaved 1F1B
-_STEPS = 2  # the first creates the optimizer's state, and all later ones take as long as the second
+_STEPS = 2  # steps of a prediction: the first creates the optimizer's state, and all later ones are like the second
 _MOST_TENSOR = 8  # the largest tensor degree on a network without devices_per_host
 
 
@@ -144,6 +144,7 @@ def _list_meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]
 
 
 def _degrees(question: Question, axis: str, searched: list[int]) -> list[int]:
+    """Return the degrees to try on an axis: `searched`, unless the user or the preset has fixed the degree."""
     degree = getattr(question.algorithm.mesh, axis)
     return searched if degree is None or question.searches(f"mesh.{axis}") else [degree]
 

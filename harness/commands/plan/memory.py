@@ -1,4 +1,4 @@
-"""Estimates the peak memory of a layout's fullest GPU from the probes, rank by rank."""
+"""Estimates the peak memory of a layout's fullest GPU from the probes (see model.py), for each rank of its pipeline."""
 
 from functools import cache
 from typing import NamedTuple
@@ -18,8 +18,8 @@ class Peak(NamedTuple):
 
     Args:
         state_bytes: weights, gradients and the optimizer's state.
-        passing_bytes: the rest.
-        logits_bytes: the part of the rest that the logits and the loss take.
+        passing_bytes: the temporary memory at the peak: activations and gathered layers, or what the update needs.
+        logits_bytes: the part of `passing_bytes` that the logits and the loss take.
     """
 
     state_bytes: float
@@ -58,8 +58,9 @@ class Memory:
         return max(peaks, key=lambda peak: peak.state_bytes + peak.passing_bytes)
 
     def _estimate_rank_peak(self, layout: Layout, rank: Rank) -> Peak:
+        """Return a rank's peak, which occurs in the loss, in a block's backward pass or in the optimizer's update."""
         model = self._model
-        samples = layout.micro_batch / layout.context
+        samples = layout.micro_batch / layout.context  # context parallelism gives a GPU a part of each sample
         state_bytes, gathered_bytes, update_bytes = self._estimate_state(layout, rank)
         kept_per_sample, backward_per_sample = model.activations(rank, layout.checkpointing)
         micro_batch_bytes = samples * self._split(layout, kept_per_sample, len(rank.layers))
@@ -75,7 +76,7 @@ class Memory:
         return Peak(state_bytes, passing_bytes, loss_bytes if loss_bytes > backward_bytes else 0.0)
 
     def _estimate_state(self, layout: Layout, rank: Rank) -> tuple[float, float, float]:
-        """Return the bytes that stay, those of layers that FSDP has gathered, and the optimizer's temporary ones."""
+        """Return three sizes in bytes: the lasting state, the layers that FSDP gathers, and the update's buffers."""
         trainable, frozen = rank.weights
         bytes_each = self._model.bytes_each
         num_local = sum(local(trainable, layout))
@@ -96,7 +97,7 @@ class Memory:
         return state_bytes, block * (3 * weight + gradient) + 2 * root * weight, update_bytes + largest * gradient
 
     def _split(self, layout: Layout, whole_bytes: float, layers: int) -> float:
-        """Return a GPU's part of one sample's activations in this many layers."""
+        """Return what tensor parallelism leaves on one GPU of a sample's activations in this many layers."""
         if layout.tensor == 1 or self._splits_sequence(layout.tensor, layout.context):
             return whole_bytes / layout.tensor
         replicated = min(whole_bytes, _REPLICATED * layers * self._model.boundary_bytes)
@@ -104,10 +105,11 @@ class Memory:
 
     def _count_in_flight(self, layout: Layout, rank: Rank) -> float:
         """Return for how many micro-batches a rank keeps the activations of all its layers."""
-        ahead = layout.pipeline - 1 - rank.number
+        ahead = layout.pipeline - 1 - rank.number  # the number of later ranks
         stages = layout.stages
         if layout.pipeline > 1 and isinstance(self._algorithm.pipeline_schedule, GPipe) and stages == 1:
             return layout.micro_batches
+        # These are the forward passes of single stages before the first backward pass, in 1F1B or interleaved 1F1B.
         passes = ahead + 1 if stages == 1 else 2 * ahead + (stages - 1) * layout.pipeline + 1
         return min(passes / stages, layout.micro_batches)
 

@@ -1,4 +1,8 @@
-"""What the estimates know of a model: its sizes, and what a few samples cost on one GPU of the simulator."""
+"""The facts about a model from which memory.py and durations.py estimate its layouts.
+
+Sizes come from the model's shapes. Times and activations come from probes: a probe is a simulation of one micro-batch
+on one GPU. Probes of two batch sizes separate the cost of each sample from the fixed cost.
+"""
 
 import operator
 from collections.abc import Hashable, Iterator, Mapping
@@ -26,14 +30,14 @@ _OPTIMIZER_BYTES = 36  # memory traffic of a step for each trainable parameter, 
 
 
 def probe(samples: int, checkpointing: bool | str) -> Layout:
-    """Return the layout of one micro-batch on one GPU."""
+    """Return the layout of a probe, which is one micro-batch of this many samples on one GPU."""
     return Layout(1, 1, 1, samples, 1, "none", checkpointing)
 
 
 def on_one_gpu(question: Question) -> Question:
-    """Return the question for one GPU of the first kind."""
-    plain: dict[str, Any] = {"stragglers": {}, "slowdowns": {}, "deaths": {}, "compute_from_rank": {}}
-    hardware = replace(question.hardware, num_workers=1, **plain)
+    """Return the question that probes answer. Its cluster is one GPU of the first kind, without delays or faults."""
+    undisturbed: dict[str, Any] = {"stragglers": {}, "slowdowns": {}, "deaths": {}, "compute_from_rank": {}}
+    hardware = replace(question.hardware, num_workers=1, **undisturbed)
     return replace(question, setup=replace(question.setup, hardware=hardware), is_probe=True)
 
 
@@ -41,8 +45,8 @@ class Rank(NamedTuple):
     """A rank of a pipeline, or a GPU that has all layers.
 
     Args:
-        layers: its positions in `Model.layers`.
-        largest: the weights of the largest of them.
+        layers: the indices of its layers in `Model.layers`.
+        largest: the weights of its largest layer.
         flops_frac: its share of the model's flops.
     """
 
@@ -56,11 +60,11 @@ class Rank(NamedTuple):
 
 @dataclass(frozen=True)
 class Model:
-    """A model and its probes, which are predictions of one micro-batch on one GPU.
+    """A model and the results of its probes.
 
     Args:
-        probes: by the kind of checkpointing, the prediction of one sample.
-        larger: the prediction of `MORE_SAMPLES` samples, with the first of these kinds.
+        probes: for each kind of activation checkpointing, the result of a probe with one sample.
+        larger: the result of a probe with `MORE_SAMPLES` samples, and with the first kind of checkpointing.
     """
 
     question: Question
@@ -81,7 +85,7 @@ class Model:
 
     @cached_property
     def bytes_each(self) -> dict[str, float]:
-        """The bytes of a weight, and for a trainable one those of its gradient, optimizer state and update."""
+        """The bytes per parameter: "weights" for each one; "gradients", "optimizer" and "update" per trainable one."""
         kinds = self.larger.memory_by_kind
         trainable, frozen = self.sizes
         per_trainable = {kind: kinds[kind] / trainable for kind in ("gradients", "optimizer")}
@@ -101,6 +105,7 @@ class Model:
         this_kind_s = _computing_s(self.probes[checkpointing])
         sample_s = max(more_s - one_s, 0.0) / (MORE_SAMPLES - 1)
         fixed_s = max(one_s - sample_s - self.optimizer_s, 0.0)
+        # Scale both parts by the effect of this kind of checkpointing, compared with the first kind.
         factor = max(1 + (this_kind_s - one_s) / max(sample_s + fixed_s, 1e-9), 0.5)
         return factor * sample_s, factor * fixed_s
 
@@ -110,7 +115,7 @@ class Model:
         return max(probed.step_s - self.optimizer_s, 0.0) * 0.8 if probed["host_frac"] > 0.05 else 0.0
 
     def loss_bytes(self, samples: float) -> float:
-        """Return the memory that the head and the loss need for this many samples."""
+        """Return the memory that the head and the loss need for this many samples, extrapolated from two probes."""
         one_bytes, more_bytes = (_get_pass_memory(probed).loss_bytes for probed in (self._first, self.larger))
         slope = min(max(more_bytes - one_bytes, 0.0) / (MORE_SAMPLES - 1), one_bytes)
         return one_bytes + slope * (samples - 1)
@@ -121,7 +126,7 @@ class Model:
         if len(rank.layers) == len(self.layers):
             return memory.all_kept_bytes, max(memory.backward_bytes.values(), default=0.0)
         if (key := (rank.layers, checkpointing)) not in self._known:
-            sizes = [self._weights[layer].total for layer in rank.layers]
+            sizes = [self._weights[layer].total for layer in rank.layers]  # a probe tells blocks apart by their sizes
             backward_bytes = max(memory.backward_bytes.get(size, 0.0) for size in sizes)
             self._known[key] = sum(memory.kept_bytes.get(size, 0.0) for size in sizes), backward_bytes
         return self._known[key]
@@ -134,7 +139,7 @@ class Model:
 
     @cached_property
     def boundary_bytes(self) -> float:
-        """The bytes of one sample between two layers."""
+        """The bytes of one sample's hidden states between two layers, taken in the middle of the model."""
         if len(self.layers) == 1:
             return 0.0
         boundaries = outlines(self.question.setup.problem, 1)  # type: ignore[arg-type]
@@ -142,7 +147,7 @@ class Model:
 
     @cached_property
     def logits_bytes(self) -> float:
-        """The bytes of one sample's output of a chain; 0 if its loss is computed in chunks."""
+        """The bytes of the last layer's output for one sample; 0 if the loss is computed in chunks."""
         problem: Any = self.question.setup.problem
         is_chunked = getattr(problem, "loss_chunk_tokens", None) is not None
         return 0.0 if is_chunked else outlines(problem, 1)[-1].shape.numel() * self.bytes_each["weights"]
@@ -154,7 +159,7 @@ class Model:
 
     @cached_property
     def gathered(self) -> tuple[Weights, Weights]:
-        """The largest block that FSDP gathers by itself, and what it keeps gathered during a pass."""
+        """The weights of the largest block that FSDP gathers separately, and those of the root, outside such blocks."""
         problem = self.question.setup.problem
         blocks = find_untied_blocks(find_blocks(model := shapes_of(problem), problem)[1], model)
         inside = weights_of(problem, blocks)
@@ -169,7 +174,7 @@ class Model:
         return self._known[key]
 
     def fullest_ranks(self, pipeline: int, stages: int) -> list[Rank]:
-        """Return the ranks that may need the most memory: an earlier one keeps more micro-batches."""
+        """Return the ranks that may need the most memory. Of two equal ranks, the earlier keeps more micro-batches."""
         if (key := ("fullest", pipeline, stages)) not in self._known:
             ranks = self.ranks(pipeline, stages)
             fullest = []
@@ -211,25 +216,25 @@ class Model:
 
     @cached_property
     def _known(self) -> dict[Hashable, Any]:
-        return {}
+        return {}  # the cache of `activations`, `ranks` and `fullest_ranks`
 
     @property
     def _first(self) -> Prediction:
-        return self.probes[self.larger.layout.checkpointing]
+        return self.probes[self.larger.layout.checkpointing]  # the probe that differs from `larger` only in its size
 
 
 def _holds_as_much(rank: Rank, other: Rank) -> bool:
-    counts = zip(sum(rank.weights, ()), sum(other.weights, ()), strict=True)
+    counts = zip(sum(rank.weights, ()), sum(other.weights, ()), strict=True)  # `sum` joins trainable and frozen counts
     return len(rank.layers) >= len(other.layers) and all(count >= other_count for count, other_count in counts)
 
 
 def _get_pass_memory(probed: Prediction) -> PassMemory:
-    """Return the memory of a probe's pass. All that a model without blocks needs counts as kept."""
+    """Return the memory of a probe's pass. For a model without blocks, all activations count as kept."""
     return probed.pass_memory or PassMemory({}, {}, probed.memory_by_kind["activations"], 0.0)
 
 
 def _update_bytes(probed: Prediction) -> float:
-    """Return the optimizer's temporary memory. A probe's peak is that of the first block's backward pass, and later."""
+    """Return the temporary memory of the optimizer's update; 0 if it does not clearly exceed a block's."""
     if (memory := probed.pass_memory) is None:
         return 0.0
     block_bytes = max(memory.kept_bytes.values()) + max(memory.backward_bytes.values())

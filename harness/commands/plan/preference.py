@@ -7,7 +7,7 @@ from typing import NamedTuple
 TIGHT = 0.1  # fraction of a GPU's memory; with less free, fragmentation or a framework's buffers may end a run
 RISK = 0.15  # fraction of a step that is given up to avoid a layout with a `risk`
 AMPLE = 0.6  # the fraction above which more free memory is of no use
-# All memory is worth this fraction of a step: doubling a micro-batch takes at least 15% of memory, and gains up to 3%.
+# A GPU's whole memory is worth this fraction of a step. Doubling a micro-batch takes 15% or more, and gains up to 3%.
 WORTH = 0.2
 USUAL_ERROR = 0.05  # fraction of a step within which layouts tie if their error is unknown
 MANY_GPUS = 128  # from here on, a network that was not measured is in doubt

@@ -45,12 +45,12 @@ class _Mark:
 
 
 class Watcher:
-    """Reads the device's memory between blocks. The run's peak is then only that after the last of them."""
+    """Reads and resets the device's peak memory between blocks. So the run's own peak covers only its last part."""
 
     def __init__(self) -> None:
-        self._marks: list[_Mark] = []
+        self._marks: list[_Mark] = []  # one for each block of the current pass, in forward order
         self._loss_bytes = 0
-        self._goes_backward = False
+        self._goes_backward = False  # whether the backward pass has begun
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -93,7 +93,7 @@ class Watcher:
             output.register_hook(partial(self._before_backward, memory, len(self._marks)))
 
     def _before_backward(self, memory: DeviceMemory, next_block: int, _: torch.Tensor) -> None:
-        """Record the peak of the backward pass that has just ended: first the loss's, and then the next block's."""
+        """Record the peak of the part that has just run backward: the loss at first, and later block `next_block`."""
         if not self._goes_backward:
             self._loss_bytes = memory.peak_bytes - self._marks[-1].now_bytes
             self._goes_backward = True

@@ -23,10 +23,10 @@ MOST_SIMULATED = 12  # simulations of a search, unless more layouts are to be pr
 MOST_GPUS = 2**14  # the largest cluster that is tried if nothing fits
 _MARGIN = 0.97  # factor of an estimated time, which allows for estimates that are a little too slow
 _HOPELESS = 1.5  # a layout that is estimated to need this many times a GPU's memory is not looked at again
-_CLEARLY = 0.03  # the fraction by which an estimate must beat all others to deserve more effort
+_CLEARLY = 0.03  # the fraction by which an estimate must beat all others to deserve more effort (see effort.py)
 _LARGEST = 0.6  # the fraction of the remaining effort that a layout may take if it promises to be the fastest by far
 _CHOICES = 64  # how many of the most promising layouts may be simulated next
-_UNLIKE = 6  # how many of them give way to one of another family
+_UNLIKE = 6  # among this many of the best, a layout is preferred if no other of its family is being simulated
 _FRUGAL = 4  # how many of the smallest layouts are simulated before a cluster counts as too small
 
 
@@ -131,14 +131,14 @@ class _Allowed:
 
 @dataclass
 class _Search:
-    """The search on one cluster. Results are read in the order of their start, so that timing decides nothing."""
+    """The search on one cluster. It reads results in the order in which they were started, so it is reproducible."""
 
     question: Question
     estimates: Estimates
     predict_all: Predict
-    found: Found
-    left: list[Layout]
-    done: Callable[[], None]
+    found: Found  # receives the results
+    left: list[Layout]  # the layouts that have been neither started nor refused
+    done: Callable[[], None]  # called after each simulation, to advance the progress bar
     _running: deque[tuple[Layout, Iterator[Prediction | str]]] = field(default_factory=deque)
 
     def simulate_fastest(self, top: int, most: int, everything: bool) -> None:
@@ -162,7 +162,7 @@ class _Search:
 
     def simulate_most_frugal(self, among: Sequence[Layout]) -> None:
         """Simulate the layouts of the least memory, until one fits."""
-        for _ in range(_FRUGAL // 2):
+        for _ in range(_FRUGAL // 2):  # each round simulates two layouts
             ranked = sorted(self._select_untried(among), key=self.estimates.memory_bytes)
             for _ in range(0 if self.found.fitting else min(2, len(ranked))):
                 ranked.remove(layout := self._choose_new_family(ranked))
@@ -192,7 +192,7 @@ class _Search:
     def _choose_next(self, among: Sequence[Layout], top: int, most: int) -> Layout | None:
         """Return the most promising layout that the search can afford; None if it should not simulate another now."""
         begun = self._list_begun()
-        lacking = top - len(self.found.fitting) - len(self._running)
+        lacking = top - len(self.found.fitting) - len(self._running)  # how many more are needed to print `top` layouts
         limit = 2 * most if lacking > 0 else most
         if len(begun) >= limit or not (ranked := self._list_promising(among, top)):
             return None
@@ -221,7 +221,7 @@ class _Search:
         return sorted([*(prediction.step_s for prediction in self.found.fitting), *running_s])
 
     def _list_promising(self, among: Sequence[Layout], top: int) -> list[Layout]:
-        """Return the best layouts whose estimates beat one of the `top` fastest, or may make them the first choice."""
+        """Return the untried layouts, best first, that may be among the `top` fastest, or may win a tie for first."""
         fitting = self.found.fitting
         times_s = self._times_s()
         bound_s = times_s[top - 1] / _MARGIN if len(times_s) >= top else math.inf
@@ -251,7 +251,7 @@ class _Search:
         return self.estimates.step_s(self.question, layout)
 
     def _choose_new_family(self, ranked: Sequence[Layout]) -> Layout:
-        """Return the first layout whose family is not being simulated, since that corrects the family's estimates."""
+        """Return the first layout of a family that is not running, since a running one will correct its estimates."""
         running = {_get_family(layout) for layout, _ in self._running}
         return next((layout for layout in ranked if _get_family(layout) not in running), ranked[0])
 
@@ -273,6 +273,7 @@ class _Search:
 
 
 def _get_family(layout: Layout) -> tuple:
+    """Return the key of a layout's family, whose members differ only in micro-batches, checkpointing and ZeRO-1."""
     return layout.tensor, layout.pipeline, layout.sharding == "full", layout.stages, layout.context, layout.expert
 
 

@@ -24,9 +24,9 @@ class Prediction:
     """The simulator's result for a layout.
 
     Args:
-        metrics: by key of docs/reference/metrics.md.
-        settings: what its command needs besides the layout.
-        pass_memory: what a probe has found.
+        metrics: the simulation's metrics, by the keys of docs/reference/metrics.md.
+        settings: the overrides that `twinclock run` needs for this prediction, besides those of the layout.
+        pass_memory: the memory of each block, if this simulation is a probe (see model.py).
         network_s, has_slow_pipeline: see `Standing`.
     """
 
@@ -100,7 +100,7 @@ class Prediction:
 def refusal(question: Question, layout: Layout) -> str:
     """Return why `twinclock run` refuses a layout; "" if it does not."""
     try:
-        _ = _build_setup(question, layout).preflight
+        _ = _build_setup(question, layout).preflight  # reading this property raises the refusal
     except UserError as error:
         return str(error)
     return ""
@@ -113,7 +113,7 @@ def predict(question: Question, layout: Layout) -> Prediction | str:
     except TwinclockError as error:
         if not isinstance(error, CannotCollapse) or question.gpus > _MOST_UNCOLLAPSED:
             return str(error)
-    uncollapsed = replace(question.setup, hardware=replace(question.hardware, collapse="none"))
+    uncollapsed = replace(question.setup, hardware=replace(question.hardware, collapse="none"))  # simulate every rank
     prediction = predict(replace(question, setup=uncollapsed), layout)
     return prediction if isinstance(prediction, str) else replace(prediction, settings=("hardware.collapse=none",))
 

@@ -34,7 +34,7 @@ class Experts(NamedTuple):
 
 
 class Count(NamedTuple):
-    """Numbers of parameters: those that every GPU of a stage has, that tensor parallelism splits, and of experts."""
+    """Numbers of parameters: `whole` on each GPU of a stage, `split` by tensor parallelism, and those of experts."""
 
     whole: int = 0
     split: int = 0
@@ -68,7 +68,7 @@ def experts_of(problem: Problem) -> Experts:
 def weights_of(problem: Problem, modules: Iterable[nn.Module]) -> Weights:
     """Count the parameters of modules of `shapes_of(problem)`. A tied one counts once."""
     kinds = _classify_parameters(problem)
-    counts = {True: [0, 0, 0], False: [0, 0, 0]}
+    counts = {True: [0, 0, 0], False: [0, 0, 0]}  # the fields of a `Count`, by whether the parameters are trainable
     for parameter in nn.ModuleList(modules).parameters():
         counts[parameter.requires_grad][kinds.get(parameter, 0)] += parameter.numel()
     return Weights(Count(*counts[True]), Count(*counts[False]))

@@ -28,7 +28,7 @@ class Report(Callback):
     Attributes:
         arguments: the command line's arguments, as typed.
         failed: the number of runs that did not finish.
-        hands_on: whether Hydra gets the error too, and raises it in the end.
+        hands_on: whether a run's error is passed on to Hydra, which raises it with its traceback (HYDRA_FULL_ERROR).
         owns_process: whether the process does nothing but these runs, so that it may hide GPUs that they do not need.
         sweep_folder: the folder of the sweep that has ended, if any.
     """
@@ -47,7 +47,7 @@ class Report(Callback):
         number: int | None = None,
         command_id: str | None = None,
     ) -> None:
-        """Accept the settings that each job of a sweep reads from the configuration, in its own process."""
+        """Ignore the settings that Hydra passes. Each job of a sweep reads them from `hydra.callbacks.report`."""
 
     def on_run_start(self, config: DictConfig, **kwargs: Any) -> None:
         """Hide unneeded GPUs, and give a folder that is named by settings the values that the run will use."""
@@ -68,7 +68,7 @@ class Report(Callback):
         if isinstance(error, MISTAKES):
             say(sentence(error), getattr(error, "details", ""))
             if not self.hands_on:
-                job_return.status = JobStatus.COMPLETED
+                job_return.status = JobStatus.COMPLETED  # otherwise Hydra would raise the error that was just printed
                 job_return.return_value = None
 
     def on_multirun_start(self, config: DictConfig, **kwargs: Any) -> None:
@@ -81,7 +81,7 @@ class Report(Callback):
         settings = [*(f"{key}={value}" for key, value in params.items()), *typed]
         if self.owns_process:
             hide_devices_from_runs(settings, partial(GlobalHydra.instance().config_loader().load_sweep_config, config))
-        varies = varying(parsed(settings))
+        varies = varying(parsed(settings))  # the swept keys, each with the length of its longest value
         report = config.hydra.callbacks.report
         with open_dict(report):  # a copy of an earlier version's config.yaml lacks these keys
             report.directory = str(Path(config.hydra.sweep.dir).resolve())

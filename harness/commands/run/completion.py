@@ -36,7 +36,7 @@ def complete(main: Callable[[], None]) -> None:
         if not space or command != "run":
             return
         os.environ["COMP_LINE"] = f"twinclock {rest}"
-    for study in folders(line.split())[1:2]:
+    for study in folders(line.split())[1:2]:  # the first of the user's own config folders, if there is one
         sys.argv.insert(1, f"--config-dir={study.expanduser()}")
     # An unfinished line may have any mistake, and a message would be printed into the line that is being typed.
     with suppress(Exception, SystemExit), redirect_stderr(io.StringIO()):

@@ -1,8 +1,8 @@
 """Lets the fork server of a run's workers import torch while the main process does. It imports nothing heavy.
 
-Most real runs have worker processes, and so has a twin that times a real step. The run has not been built yet, so its
-settings only suggest whether it needs them. After a wrong guess, the server starts when it is needed, or ends unused
-with the command.
+Most real runs have worker processes. So does a twin (a simulation of this machine) that times a real step. The run has
+not been built yet, so its settings only suggest whether it needs them. After a wrong guess, the server starts when it
+is needed, or ends unused with the command.
 """
 
 from collections.abc import Iterator

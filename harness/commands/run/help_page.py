@@ -28,12 +28,12 @@ from harness.settings.option_files import (
 )
 from harness.terminal.commands import typed
 
-# the sections of config.yaml that have their own help page
+# Each of the next four tuples names the sections of config.yaml that share a help page.
 LASTING = ("evaluate_on", "evaluate_replicas", "weights", "checkpoint", "faults")
-LIMITS = ("budget", "target")  # these sections also have their own help page, except for the settings in USUAL
+LIMITS = ("budget", "target")
 LOADING = ("loader",)
 MEASURED = ("measured",)
-USUAL = ("budget.epochs", "target.loss")
+USUAL = ("budget.epochs", "target.loss")  # these settings of LIMITS are also on the first screen
 FIRST = """\
 twinclock: parallel and distributed training, for real and in virtual time.
   {run} algorithm=hogwild hardware=numa2                on this machine's cores
@@ -95,7 +95,7 @@ def _format_first_screen() -> str:
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
     on_other_pages = LIMITS + LASTING + LOADING + MEASURED
-    all_rows = _read_sections(("",))
+    all_rows = _read_sections(("",))  # every name begins with ""
     common = {name: row for name, row in all_rows.items() if name in USUAL or not name.startswith(on_other_pages)}
     column = len(commands["run"]) + 49  # where the descriptions of the first commands begin
     return FIRST.format(groups=_format_table(groups), settings=_format_table(common), column=column, **commands)

@@ -54,7 +54,7 @@ def command_line(main: Callable[[], None]) -> None:
 
 
 def _find_own_world(arguments: Sequence[str]) -> World | None:
-    """Return the world that this process is a rank of. Under srun a preset or a resumed run may choose the hardware."""
+    """Return the group of ranks that this process joins, or None. Under srun, that depends on the run's hardware."""
     world = find_world(os.environ)
     here = os.getcwd()
     may_submit = any(re.match("hydra/launcher=submitit|resume=(?!auto$)", argument) for argument in arguments)
@@ -64,11 +64,12 @@ def _find_own_world(arguments: Sequence[str]) -> World | None:
         return None  # the sweep is typed in an interactive job, and submitit starts the ranks of its jobs
     if is_sweep(arguments) or asks_for_help(arguments):
         return joined_world(os.environ, arguments)
+    # A preset or a resumed run may choose the hardware, so compose the run and name its hardware in the arguments.
     with suppress(*MISTAKES):  # the run reports these mistakes later
         arguments = continued(list(map(quoted, arguments)), says=False)
         if (config := composed_as_typed(arguments)) is not None:
             arguments = [*arguments, f"hardware={config.hardware._target_}".lower()]
-    os.chdir(here)
+    os.chdir(here)  # `continued` may have changed the directory
     return joined_world(os.environ, arguments)
 
 
@@ -203,6 +204,6 @@ def beginning(config: DictConfig | None = None) -> Iterator[None]:
             import_without_collecting("harness.commands.run.start")
         yield
     except KeyboardInterrupt as interrupt:
-        if not str(interrupt):
+        if not str(interrupt):  # the interrupt of a run that has begun carries a message
             delete_run_folder()
         raise

@@ -31,7 +31,7 @@ from harness.runner.resume.stored_settings import restore_settings
 from harness.runner.setup import Setup
 from harness.state.parameters import Slot
 
-DRY_RUN_RESULTS = Decoder(
+DRY_RUN_RESULTS = Decoder(  # the classes that a rank accepts in the results of rank 0's dry runs
     ModelFacts,
     DryRunMode,
     Traits,

@@ -57,9 +57,9 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
 
 def _drop_obsolete(saved: Sequence[str], typed: Sequence[str], changed_keys: set[str]) -> list[str]:
     """Return the saved arguments without the settings that a newly chosen option, such as an algorithm, lacks."""
-    groups = tuple(f"{key.replace('/', '.')}." for key in changed_keys if "." not in key)
+    groups = tuple(f"{key.replace('/', '.')}." for key in changed_keys if "." not in key)  # such as "algorithm."
     doubtful = [word for word in filter(is_override, saved) if _get_key(word).replace("/", ".").startswith(groups)]
-    dropped = list(doubtful)
+    dropped = list(doubtful)  # at first, all saved settings within the changed groups
 
     def composes() -> bool:
         return composed_as_typed([*(word for word in saved if word not in dropped), *typed]) is not None

@@ -36,8 +36,8 @@ def show_sweep(directory: Path) -> None:
     except NoAnswer as error:
         console.say(f"note: {error}")
         slurm_states = {}
-    ended = read_jobs(directory, slurm_states)
-    support = read_jobs(directory / SUPPORT, slurm_states)
+    ended = read_jobs(directory, slurm_states)  # the journal's entries, which include jobs that are still on Slurm
+    support = read_jobs(directory / SUPPORT, slurm_states)  # the jobs on Slurm that calibrate, or train baselines
     entries = [*ended.values(), *support.values()]
     is_running = bool(has_live_holder(directory)) or any(job.is_open for job in entries)
     states = {number: f"; {job.result}" for number, job in ended.items() if job.is_open}
@@ -80,7 +80,7 @@ def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict
 
 
 def _is_repeated(job: journal.Ended, folder: Path) -> bool:
-    # The last sign of life of a killed job counts for minutes, so Slurm knows better.
+    # A killed job's lock looks alive for minutes, so an end that Slurm has confirmed (`is_settled`) takes precedence.
     return job.status != "finished" and not job.is_settled and bool(has_live_holder(folder))
 
 

@@ -54,7 +54,7 @@ def call_in_jobs(
 
 
 def _collect_results(waiting: dict[int, Any]) -> Iterator[tuple[int, Any]]:
-    """Remove each job from a dictionary when it has ended, and yield its index with its result or its error."""
+    """Remove each job from `waiting` when it has ended, and yield its index with its result or its error."""
     Terminal().say(f"waiting for Slurm: {', '.join(job.job_id for job in waiting.values())}")
     for job_states in states.keep_asking(
         lambda: states.ask_states([job.job_id for job in waiting.values()], os.getuid()),
@@ -68,6 +68,7 @@ def _collect_results(waiting: dict[int, Any]) -> Iterator[tuple[int, Any]]:
 
 
 def _call(function: Callable[[], Any]) -> Any:
+    """Call a function inside its job on Slurm. Our errors are returned instead of raised."""
     from submitit.core.utils import UncompletedJobError  # noqa: PLC0415 - an optional package
 
     signal.signal(signal.SIGTERM, interrupt)  # submitit would ignore scancel until Slurm kills the job

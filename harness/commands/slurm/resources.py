@@ -8,11 +8,11 @@ from typing import Any
 from hardware.real.world.world import first_host
 from harness.hidden_devices import keeps_devices
 
-HAS_LOST_GPUS = "has_lost_gpus"  # a key of the fitted settings that is not for submitit
+HAS_LOST_GPUS = "has_lost_gpus"  # our own key in the fitted settings: whether the launcher's GPUs were all removed
 
 
 def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpus: int | None = None) -> dict[str, Any]:
-    """Return the settings for one job. All that concern GPUs are then among its `additional_parameters`.
+    """Return the launcher's settings for one job, with all those for GPUs moved into `additional_parameters`.
 
     Args:
         has_ranks: whether the job has the launcher's nodes and tasks. Otherwise it has one task.
@@ -23,7 +23,7 @@ def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpu
     flags = {key: settings.pop(key) for key in gpu_keys if launcher[key]}
     flags |= {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
     flags |= {name.removeprefix("SBATCH_").lower(): value for name, value in find_gpu_variables().items()}
-    if most_gpus == 0 and keeps_devices():
+    if most_gpus == 0 and keeps_devices():  # the user wants every process to see a GPU
         most_gpus = 1
     settings[HAS_LOST_GPUS] = most_gpus == 0 and bool(find_gpus(flags))
     if not has_ranks:

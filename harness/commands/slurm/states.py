@@ -36,10 +36,10 @@ class State(NamedTuple):
 
 
 def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, State]:
-    """Return the state of each job by its id, or raise `NoAnswer`. Asking for one user's jobs spares the controller."""
+    """Return the state of each job by its id, or raise `NoAnswer`. Naming the user lessens the controller's load."""
     if not job_ids:
         return {}
-    arrays = "--jobs=" + ",".join(sorted({job_id.partition("_")[0] for job_id in job_ids}))
+    arrays = "--jobs=" + ",".join(sorted({job_id.partition("_")[0] for job_id in job_ids}))  # "7_2" is in array 7
     states = {}
     question = ["squeue", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays]
     lines = _call(*question, f"--user={user_id}")
@@ -69,7 +69,7 @@ def cancel_jobs(job_ids: Collection[str]) -> None:
 
 
 def keep_asking(ask: Callable[[], Answer], have_ended: Callable[[], bool] = lambda: False) -> Iterator[Answer | None]:
-    """Yield answers for ever, with growing pauses. While Slurm gives none, yield None after one note.
+    """Yield the result of `ask` for ever, with growing pauses. While it fails, yield None, and print one note.
 
     Args:
         have_ended: tells from files whether the jobs have ended, which cuts a pause short.

@@ -1,4 +1,4 @@
-"""Submits functions through submitit, with the settings of Hydra's launcher. Its own `launch` returns no ids."""
+"""Submits functions through submitit, with the settings of Hydra's launcher, whose own `launch` returns no job ids."""
 
 import os
 import re
@@ -23,6 +23,7 @@ ONE_CPU = (
     "workers: set it to the number of workers"
 )
 TIME_LIMIT = "it came within hydra.launcher.signal_delay_s of its time limit: raise hydra.launcher.timeout_min"
+# submitit takes these settings under their own names, and all others with the prefix "slurm_".
 _COMMON = ("name", "timeout_min", "mem_gb", "nodes", "cpus_per_task", "gpus_per_node", "tasks_per_node")
 _OF_SITE = ("SLURM_CONF", "SLURM_CLUSTERS", "SLURM_JWT", "SBATCH_")  # these describe no job, but how to submit one
 
@@ -32,7 +33,7 @@ class QueueFull(UserError):
 
 
 def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], after: Sequence[str] = ()) -> Iterator[Any]:
-    """Submit functions in arrays as long as Slurm accepts, and yield submitit's job for each, in their order.
+    """Submit functions in job arrays of the largest size that Slurm accepts, and yield submitit's jobs in order.
 
     Args:
         settings: the result of `fit_resources`.
@@ -48,7 +49,7 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
     flags["requeue" if all(allows_requeue) else "no_requeue"] = True  # with JobRequeue=0, a job must ask to be requeued
     dependencies = list(filter(None, [flags.get("dependency"), *after]))
     is_limited = settings["array_parallelism"] < len(tasks)  # Slurm applies this limit to each array
-    earlier: list[str] = []
+    earlier: list[str] = []  # to keep that limit overall, each array depends on the one before
     size = len(tasks)
     while tasks:
         size = min(size, len(tasks))
@@ -63,7 +64,7 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
         except (RuntimeError, NameError, ValueError) as error:
             reason = " ".join(str(error).partition("Valid param")[0].split())
             limit = re.search(r"\w*(Max|Grp)Submit\w*", reason)  # such as QOSMaxSubmitJobPerUserLimit
-            if size > 1 and (limit or "Invalid job array" in reason):  # the answer above MaxArraySize
+            if size > 1 and (limit or "Invalid job array" in reason):  # Slurm says so above its MaxArraySize
                 size //= 2
             elif limit:
                 raise QueueFull(f"Slurm accepts no more of your jobs for now ({limit[0]})") from error
@@ -78,7 +79,7 @@ def _submit_array(settings: dict[str, Any], tasks: Sequence[Callable[[], Any]]) 
     import submitit  # noqa: PLC0415 - an optional package
 
     del settings[HAS_LOST_GPUS]
-    gpu_variables = find_gpu_variables()  # only sbatch must not see them, since a baseline counts its run's GPUs
+    gpu_variables = find_gpu_variables()  # hidden from sbatch, but set in the job: a baseline counts its run's GPUs
     exports = [f"export {name}={shlex.quote(value)}" for name, value in gpu_variables.items()]
     settings["setup"] = [*exports, *(settings["setup"] or ())]
     folder = settings.pop("submitit_folder")

@@ -1,8 +1,8 @@
 """Trains the baselines of a real run in another job of its sweep, and gives the run its speedups.
 
-The baseline's job writes `FILE` into the run's folder. Both jobs first write their results and then look for the
-other's, so the one that ends last joins them. That needs the user's code, which the ending of a sweep never imports.
-The ending sends the joined summary to W&B, and deletes the file.
+The baseline's job writes `FILE` into the run's folder. Each of the two jobs first writes its results and then looks for
+the other's, so the later one joins them: it adds the speedups to the run's summary. The ending of the sweep cannot do
+that, since it never imports the user's code. It only sends the joined summary to W&B, and deletes the file.
 """
 
 import json
@@ -62,8 +62,8 @@ def lacks_baseline(folder: Path) -> bool:
 
 
 def run_and_join(config: DictConfig) -> Summary:
-    """Do a run without its baselines, and join them if their job has ended. Return the summary before that."""
-    trained = []
+    """Do a run without its baselines, and join them if their job has ended. Return the summary before the join."""
+    trained = []  # receives the run's setup, if the run gets as far as training
 
     def train(setup: Setup, *arguments: Any) -> Outcome:
         trained.append(setup)
@@ -92,7 +92,7 @@ def train_baselines(config: DictConfig) -> None:
         content = {"command_id": setup.invocation.sweep.command_id, "problem_id": identify_problem(setup)}
         for role in ROLES:
             reference = getattr(references, role)
-            content[role] = reference and vars(reference) | {"setup": None}
+            content[role] = reference and vars(reference) | {"setup": None}  # None if this role has no baseline
         record.attach(FILE, lambda path: path.write_text(to_json(content), encoding="utf-8"))
         refusal = join_baselines(setup)
     if references.baseline and references.baseline.extent == "none":

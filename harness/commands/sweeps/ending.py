@@ -70,7 +70,7 @@ def review_slurm_jobs(directory: Path, console: Terminal) -> bool:
 
 
 def find_open_sweeps(parent: Path) -> list[Path]:
-    """Return the sweeps in a `runs_dir`, or in a folder of sweeps, whose jobs Slurm may still have or lacks."""
+    """Return the sweeps in a `runs_dir` or a folder of sweeps that have unsubmitted jobs, or may have jobs on Slurm."""
     directories = []
     for file in sorted([*parent.glob(f"*/{journal.FILE}"), *parent.glob(f"sweeps/*/{journal.FILE}")]):
         jobs = journal.read(file.parent) | journal.read(file.parent / SUPPORT)
@@ -83,7 +83,7 @@ def find_open_sweeps(parent: Path) -> list[Path]:
 def end_runs(paths: Sequence[str], console: Terminal, is_sweep: bool = False) -> None:
     """Rank the runs of some folders, and give their records the ranking's speedups. One sweep also gets a report."""
     runs, skipped = read_runs(paths)
-    reported = set()  # the reasons of failed jobs are in their lines
+    reported = set()  # folders that need no note about being skipped, since their jobs' lines give the reason
     for directory in map(Path, paths):
         jobs = list(journal.read(directory).values())
         reported |= {(directory / job.folder).resolve() for job in jobs if job.status != "finished"}

@@ -42,22 +42,22 @@ def fit_settings(
 ) -> list[Fitted[Built]]:
     """Return the combinations without the settings that their options lack.
 
-    Those that become equal appear once. Those that were typed several times, as with `seed=0,0,0`, appear as often.
-    If no combination that can run has a setting, the setting is a mistake, and the result holds only refusals.
+    Combinations that become equal appear once. One that was typed several times, as with `seed=0,0,0`, stays repeated.
+    A setting that no runnable combination has is a mistake, and the result then holds only refusals.
 
     Args:
         combinations: the overrides of each combination.
         attempt: builds a run, given its overrides and its index in the result, or raises one of `MISTAKES`.
         may_omit: False to refuse a combination that lacks a setting.
     """
-    attempts: dict[tuple[str, ...], tuple[Fitted[Built], str]] = {}
-    distinct: dict[tuple[tuple[str, ...], int], Fitted[Built]] = {}
+    attempts: dict[tuple[str, ...], tuple[Fitted[Built], str]] = {}  # the cached results of `_try_overrides`
+    distinct: dict[tuple[tuple[str, ...], int], Fitted[Built]] = {}  # by the remaining overrides and the repetition
     counts = Counter[tuple[str, ...]]()
     for typed in map(tuple, combinations):
         counts[typed] += 1
         overrides = typed
         lacking: dict[str, str] = {}
-        while True:
+        while True:  # drop the unknown key and the keys below it, and try again
             if overrides not in attempts:
                 attempts[overrides] = _try_overrides(overrides, len(distinct), attempt)
             fitted, unknown = attempts[overrides]

@@ -38,7 +38,7 @@ def run_job(config: DictConfig, key: str, raises: bool = False, as_rank: Callabl
 
     Args:
         raises: whether a failure is raised instead, which ends the sweep.
-        as_rank: gets the function that runs the job, if a launcher may have started several tasks for it.
+        as_rank: calls the function that runs the job, in a launcher's job that may have several tasks (see ranks.py).
     """
     if is_local(Invocation.current().hydra):
         return _run_job(config, key, raises)
@@ -47,7 +47,7 @@ def run_job(config: DictConfig, key: str, raises: bool = False, as_rank: Callabl
 
 
 def share_claims_of_sweep() -> AbstractContextManager[None]:
-    """Return a context in which the jobs of a launcher share their claims, as those in the sweep's own pool do."""
+    """Return a context in which a launcher's jobs claim shared work through a file, as the sweep's own pool does."""
     sweep = Invocation.current().sweep
     if sweep is None or are_claims_shared():
         return nullcontext()
@@ -75,13 +75,13 @@ def _run_job(config: DictConfig, key: str, raises: bool) -> float:
 
 
 def _run_or_reuse(config: DictConfig, screen: Console | None) -> tuple[Summary, int | None]:
-    """Return the summary of a job, and the number of the job whose training it has timed, if it has not trained."""
+    """Return a job's summary, and the number of the job whose training it has reused; None if it has trained itself."""
     number = _get_number(Invocation.current().hydra)
-    if Invocation.current().part == RUN_PART:
+    if Invocation.current().part == RUN_PART:  # another job trains this run's baselines
         from harness.commands.sweeps.baseline_jobs import run_and_join  # noqa: PLC0415 - only jobs on Slurm need it
 
         return run_and_join(config), None
-    waiting = begin_job(number)
+    waiting = begin_job(number)  # None unless this job shares its training with others
     if waiting is None:
         return run_config(config, screen), None
     from harness.commands.sweeps.taped_job import TapedJob  # noqa: PLC0415 - other jobs need no tapes

@@ -6,7 +6,7 @@ from typing import Any
 from hardware.real.world.world import FIRST_PORT, PORTS, SUBMITIT, World, plan_world
 from harness.errors import require
 
-CLAIMS = ".claims-"  # with the id of a command, the file in its sweep through which a launcher's jobs share their work
+CLAIMS = ".claims-"  # a command's id follows; a launcher's jobs claim shared work through this file in their sweep
 _PLUGIN = "hydra_plugins.hydra_submitit_launcher.submitit_launcher."
 
 

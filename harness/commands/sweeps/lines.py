@@ -26,7 +26,7 @@ def print_job(directory: Path, ended: Ended, width: int, console: Terminal | Non
 @cache
 def _get_printed_errors(directory: Path) -> dict[str, int]:
     """Return the errors that this process has printed for a sweep, each with the first job that had it."""
-    return {}
+    return {}  # `cache` keeps this dict, and `print_job` fills it
 
 
 def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> Iterator[str]:
@@ -37,7 +37,7 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
     by_folder = {run.directory.resolve(): run for run in runs}
     finished = [job for job in jobs if job.status == "finished"]
     finished.sort(key=lambda job: job.number)
-    groups: dict[tuple[str, str], dict[Ended, str]] = {}
+    groups: dict[tuple[str, str], dict[Ended, str]] = {}  # each job's own text, by label and text without details
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
         for label, text in _read_notes(run) if run else ():

@@ -84,10 +84,11 @@ class Matcher:
         return set[str]().union(*self._values)
 
     def _find_equal(self, job: SavedJob) -> list[int]:
-        """Return the indices of the combinations that are a saved job in other words."""
+        """Return the indices of the combinations that mean the same as a saved job, although their overrides differ."""
         settings = self._restore_settings(job)
         if settings is not None:
             return self._by_settings.get(_hash_values(settings), [])
+        # The job cannot be built. Of the combinations that agree with it, take those that add the most default values.
         typed = read_values(job.overrides)
         recorded = self._read_record(job)
         by_score: dict[int, list[int]] = {}
@@ -102,13 +103,13 @@ class Matcher:
         return by_score[max(by_score)] if by_score else []
 
     def _restore_settings(self, job: SavedJob) -> Settings | None:
-        """Return a saved job's settings. A newly typed one has its recorded value, since defaults may have changed."""
+        """Return a saved job's settings. Keys that only the new command types keep the job's recorded values."""
         runs_dir = [override for override in self._combinations[0].overrides if not decides_runs(override)]
         overrides = [*filter(decides_runs, job.overrides), *runs_dir]
         settings = self._find_settings(overrides)
         if settings is None:
             return None
-        recorded = self._read_record(job)
+        recorded = self._read_record(job)  # the defaults may have changed since the job ran
         for key in sorted((self._typed_keys & settings.keys()) - read_values(job.overrides).keys()):
             value = written(recorded, key)
             if value == settings[key] or is_hidden(value):
@@ -139,7 +140,7 @@ class Matcher:
         keys = _list_differences(then, now)
         if not keys:
             return "cannot be built as before"
-        key = min(keys, key=lambda key: key not in typed and key not in self._typed_keys)  # the others follow from it
+        key = min(keys, key=lambda key: key not in typed and key not in self._typed_keys)  # typed keys cause the rest
         return f"has {_describe_value(then, key)} and this command has {_describe_value(now, key)}"
 
 

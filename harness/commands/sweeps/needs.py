@@ -25,7 +25,7 @@ class Needs:
     """The resources and the other jobs that a job needs on Slurm.
 
     Args:
-        ranks: whether it takes the launcher's nodes and tasks as its ranks. If the job could not be built, it may.
+        ranks: whether it takes the launcher's nodes and tasks as its ranks; assumed if the job could not be built.
         cpus: whether its workers take the CPUs of its one task.
         calibration: whether its hardware has the constants of a compute node.
         baseline: a key that jobs share if one job trains their baselines; "" if it needs no such job.
@@ -52,7 +52,7 @@ def find_needs(config: DictConfig, setup: Setup) -> Needs:
         setup.machine.check_size()
     is_measured = bool(setup.calibration) and not stored_calibration.is_named()
     needs = Needs(setup.hardware.joins_world, needs_cpus(setup), is_measured, gpus=find_most_gpus(config))
-    # Without files nothing could be joined, and an objective is needed when the run ends.
+    # A baseline can come from another job only through files, and only if the run's objective is not a speedup.
     can_wait = setup.tracking.writes_files and not is_speedup(str(config.get("objective")))
     if not (can_wait and needs_timings(setup) and setup.settings.baseline in (*FOUND, "tuned")):
         return needs

@@ -45,7 +45,7 @@ def check_direction(config: DictConfig, direction: object) -> None:
             best = f"{config.target.mode}imize"
         elif is_rising(key):
             best = "maximize"
-    if direction is not None and best not in str(direction):
+    if direction is not None and best not in str(direction):  # for an unknown metric `best` is "", which always passes
         setting = f"hydra.sweeper.direction={getattr(direction, 'name', direction)}"
         fix = f"use hydra.sweeper.direction={best}"
         raise UserError(f"{setting} would search for the worst value of objective={key}: {fix}")

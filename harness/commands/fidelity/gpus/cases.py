@@ -12,7 +12,7 @@ LARGE = (
     "problem.key_value_heads=8 problem.context=256 problem.synthetic_characters=1000000 problem.evaluated_samples=1 "
     "problem.minibatch_size=16 problem.minibatch_learning_rate=0.01 budget.steps=24"
 )
-# The updates that a read sees cannot be replayed. So each gradient covers all samples, and is applied under a lock.
+# A replay cannot repeat which updates Hogwild's reads saw. So each gradient covers all samples, and uses a lock.
 _LOCKED = (
     "problem=least_squares problem.samples=8 problem.features=4 budget.steps=4 algorithm.batch_size=8 "
     "algorithm.locking=global_mutex"
@@ -21,7 +21,7 @@ _DEEP = f"{SMALL} problem.hidden_sizes=[16,16,16,16,16,16,16]"
 _ADAMW = "algorithm/optimizer=adamw"
 _SMALL_STEPS = "algorithm.learning_rate=0.001"
 _CLIENTS = "algorithm.num_clients=8 algorithm.participation=0.5 algorithm.local_epochs=1"
-_CHOSEN = ("tracking", "runs_dir", "baseline", "replay", "resume", "hydra.run.dir")
+_CHOSEN = ("tracking", "runs_dir", "baseline", "replay", "resume", "hydra.run.dir")  # a user may not set these
 
 
 @dataclass(frozen=True)

@@ -156,7 +156,7 @@ class Check:
     def _run(
         self, name: str, title: str, settings: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
     ) -> Path:
-        """Run a command in a folder called `name`, and return the folder."""
+        """Run a command in the folder `name`, and return it. Raise `_Failed` unless the exit status is `status`."""
         places = f"runs_dir={self._folder}", f"hydra.run.dir={self._folder / name}"
         self._run_command(name, title, [*_drop_repeats(settings), *places], status, meanwhile)
         return self._folder / name

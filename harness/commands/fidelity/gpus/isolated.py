@@ -17,7 +17,7 @@ from runpy import run_path
 from harness.environment.parent import die_with_parent
 from twinclock_imports import ROOT
 
-LOOK_S = 0.02
+LOOK_S = 0.02  # the interval at which a running process is polled
 STACKS = signal.SIGURG  # asks the process for the stacks of its threads; a run does not use this signal
 
 
@@ -53,7 +53,7 @@ def isolated(
 
     Args:
         log: the file for the process's output.
-        meanwhile: called repeatedly while the process runs.
+        meanwhile: called repeatedly while the process runs. The default, `tuple`, does nothing.
     """
     log.parent.mkdir(parents=True, exist_ok=True)
     log.write_bytes(b"")

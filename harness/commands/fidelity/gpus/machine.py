@@ -24,6 +24,7 @@ _FILES = {  # options of hardware/compute, by a pattern of the name that the dri
     r"\bT4\b": "t4",
     r"\bV100\b": "v100",
 }
+# For any other GPU, the option of hardware/compute by CUDA's compute capability.
 _NEAREST = {7.0: "v100", 7.5: "t4", 8.0: "a100", 8.6: "rtx4090", 9.0: "h100", 10.0: "b200", 12.0: "rtx4090"}
 PCIE_BYTES_PER_S = 2.4e10  # PCIe 4 x16, as in conf/hardware/sim_pcie_a100.yaml
 
@@ -59,7 +60,7 @@ class Machine:
         """Return the overrides of the simulated twin."""
         compute = f"hardware/compute={self._known or self._nearest}"
         links = [f"hardware.network.devices_per_host={max(8, len(self.devices))}"]
-        if re.search(r"\bNV\d+\b", self.topology):
+        if re.search(r"\bNV\d+\b", self.topology):  # some GPUs are connected by NVLink
             return ["hardware=sim_dgx", compute, *links]
         links += [f"hardware.network.inside_bandwidth_bytes_per_s={PCIE_BYTES_PER_S:.0f}"]
         return ["hardware=sim_pcie_a100", compute, *links]
