@@ -55,9 +55,8 @@ def _run_suite(suite: Suite, begin_s: float) -> None:
     for result in results:
         if result.is_prediction:
             error = result.error("stored")
-            cases.append(
-                accuracy.Case(result.case.algorithm, result.case.problem, result.num_workers, error, result.spread)
-            )
+            case = result.case
+            cases.append(accuracy.Case(case.algorithm, case.problem, result.num_workers, error, result.spread))
     accuracy.keep(cases)
 
 

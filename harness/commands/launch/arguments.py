@@ -136,9 +136,8 @@ def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[
         raise UserError(f"{count_flags[0]} and hardware.num_workers both set the number of ranks: give one of them")
     if parsed.num_workers is not None:
         if count_flags[1:]:
-            raise UserError(
-                f"--num-workers and {count_flags[1]} both set the number of ranks: give --nnodes and --nproc-per-node"
-            )
+            fix = "give --nnodes and --nproc-per-node"
+            raise UserError(f"--num-workers and {count_flags[1]} both set the number of ranks: {fix}")
         rank_counts = _parse_numbers("--num-workers", parsed.num_workers)
         if parsed.standalone:
             return [(num_ranks, 1, num_ranks) for num_ranks in rank_counts]

@@ -50,7 +50,8 @@ def launch_all(asked: Sequence[Options]) -> None:
     if sweep is None:
         (setup,) = setups
         folder = "-".join([f"{now:%H-%M-%S-%f}", *setup.info.tags[:2]]).replace("/", "_")
-        if failure := launch(setup, setup.runs_dir / f"{now:%Y-%m-%d}" / folder, console)[1]:
+        _, failure = launch(setup, setup.runs_dir / f"{now:%Y-%m-%d}" / folder, console)
+        if failure:
             raise failure
     else:
         _launch_sweep(setups, setups[0].runs_dir / "sweeps" / sweep, console)
@@ -175,8 +176,7 @@ def _write_timeline(last: Attempt, path: str | None) -> tuple[str, UserError | N
     try:
         written = write(Path(path))
     except OSError as error:
-        return "", UserError(
-            f"--timeline {path} cannot be written ({error.strerror}): {find_remedy(error)}choose another"
-        )
+        fix = f"{find_remedy(error)}choose another"
+        return "", UserError(f"--timeline {path} cannot be written ({error.strerror}): {fix}")
     part = "" if written.until_s == inf else f", only those that begin before {written.until_s:.6g} s"
     return f"{path}: {written.events} events{part}, for ui.perfetto.dev", None

@@ -91,9 +91,8 @@ def _describe_traffic(summary: Summary) -> str:
     sizes = {"a step": "comm/bytes_per_update", "in all": "comm/bytes_total"}
     sent = ", ".join(f"{_format_bytes(summary[key])} {words}" for words, key in sizes.items() if key in summary)
     if sent and "sim/busiest_link" in summary:
-        sent += (
-            f"; busiest link {summary['sim/busiest_link']}, in use {summary['sim/busiest_link_frac']:.0%} of the time"
-        )
+        link = summary["sim/busiest_link"]
+        sent += f"; busiest link {link}, in use {summary['sim/busiest_link_frac']:.0%} of the time"
     return sent
 
 

@@ -73,12 +73,12 @@ def agent_of(given: Namespace) -> Agent:
     is_static = (given.rdzv_backend or "static") == "static" and not given.standalone
     endpoint = given.rdzv_endpoint if is_static else None  # a static rendezvous is at the master's address
     host, _, port = (endpoint or "").partition(":")
+    max_restarts = int(_parse_number("--max-restarts", given.max_restarts, defaults.max_restarts))
+    timeout_s = _parse_number("--shutdown-timeout", given.shutdown_timeout, int(defaults.shutdown_timeout_s))
     return Agent(
-        max_restarts=int(_parse_number("--max-restarts", given.max_restarts, defaults.max_restarts)),
+        max_restarts=max_restarts,
         monitor_interval_s=interval_s,
-        shutdown_timeout_s=_parse_number(
-            "--shutdown-timeout", given.shutdown_timeout, int(defaults.shutdown_timeout_s)
-        ),
+        shutdown_timeout_s=timeout_s,
         is_elastic=not is_static,
         role=given.role or defaults.role,
         run_id=given.rdzv_id or defaults.run_id,

@@ -107,7 +107,8 @@ class Answer:
         entries = self.entries()[: self.top] or [self.entry(self.found.nearest)]
         ranks = self.ranks()[: self.top]
         if self.found.larger is not None:
-            entries.append(self.entry(self.found.larger[1], self.found.larger[0]))
+            larger_question, prediction = self.found.larger
+            entries.append(self.entry(prediction, larger_question))
         if not self.found.fitting:  # the rows are then labelled by the sizes of their clusters
             ranks = [counted(_count_gpus(entry), "GPU") for entry in entries]
         commands = [f"{rank.rstrip('=')}: {entry['command']}" for rank, entry in zip(ranks, entries, strict=True)]
@@ -152,9 +153,8 @@ class Answer:
             verdict = f"The {self._ties} fastest (=) are a tie" if self._ties > 1 else "No tie"
             sentences.append(f"{verdict}: {error}.")
         if fastest.has_slow_pipeline and not first.has_slow_pipeline:
-            sentences.append(
-                "Ties with a pipeline come last: on this many GPUs, this framework's were slower than predicted."
-            )
+            reason = "on this many GPUs, this framework's were slower than predicted"
+            sentences.append(f"Ties with a pipeline come last: {reason}.")
         elif first is not fastest and first is self._first_as_modelled:
             slower = f"is {first.step_s / fastest.step_s - 1:.1%} slower than the fastest"
             free = f"leaves {first.free_frac:.0%} of the memory free instead of {fastest.free_frac:.0%}"

@@ -25,10 +25,11 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
     flops_frac = max(rank.flops_frac for rank in model.ranks(layout.pipeline, layout.stages))
     trainable = max((rank.weights.trainable for rank in ranks), key=sum)  # of the rank that trains the most parameters
     num_local = sum(local(trainable, layout))
+    num_trainable, _ = model.sizes
     # A pass is one micro-batch forward and backward. The slowest of GPU, host and pipeline link decides its time.
     samples = layout.micro_batch / layout.context
     sample_s, fixed_s = model.pass_s(layout.checkpointing)
-    computing_s = flops_frac * samples * sample_s / layout.tensor + fixed_s * num_local / model.sizes[0]
+    computing_s = flops_frac * samples * sample_s / layout.tensor + fixed_s * num_local / num_trainable
     hidden_bytes = samples * model.boundary_bytes / layout.tensor  # a GPU's part of the hidden states
     pass_s = computing_s + flops_frac * hidden_bytes * _in_layers_s(model, network, layout)
     pass_s = max(pass_s, flops_frac * model.host_s(layout.checkpointing), _sending_s(network, layout, hidden_bytes))
@@ -37,7 +38,8 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
     gradient_bytes = model.bytes_each["gradients"]
     byte_s = _data_s(network, layout, trainable)
     data_s = (weight_bytes + gradient_bytes) * byte_s  # scatter the gradients, and gather the weights
-    summing_s = 2 * gradient_bytes * _data_s(_find_links(hardware, layout, "all_reduce", slowdown), layout, trainable)
+    all_reduce_links = _find_links(hardware, layout, "all_reduce", slowdown)
+    summing_s = 2 * gradient_bytes * _data_s(all_reduce_links, layout, trainable)  # a scatter, and then a gather
     if layout.sharding == "none":
         data_s = summing_s - _hidden_s(model, hardware, layout, summing_s, pass_s)
     elif layout.sharding == "optimizer" and getattr(model.question.algorithm, "all_reduce_gradients", False):
@@ -47,7 +49,7 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
         data_s = 0.0  # this traffic runs beside the pass, and takes `device_share` of the GPU meanwhile
         pass_s = max(pass_s + getattr(hardware.protocol, "device_share", 0.0) * moving_s, moving_s)
     num_updated = num_local if layout.sharding == "none" else shard(trainable, layout)
-    update_s = model.optimizer_s * num_updated / model.sizes[0]
+    update_s = model.optimizer_s * num_updated / num_trainable
     # A pipeline adds the passes in which it fills and drains. `Estimates` divides by the result, so it is never 0.
     return (layout.micro_batches + (layout.pipeline - 1) / layout.stages) * pass_s + data_s + update_s + 1e-9
 
@@ -122,7 +124,7 @@ def _find_links(hardware: Any, layout: Layout, kind: str, slowdown: float) -> _L
     per_host = getattr(network, "devices_per_host", 1)
     measured = getattr(hardware.protocol, "timings", ())
     if near := select_timings(measured, kind, 1, per_host):  # measured within one host
-        inside = interpolate_timings(near, per_host, math.inf)[1]
+        _, inside = interpolate_timings(near, per_host, math.inf)  # the bus bandwidth of the largest payloads
     if far := select_timings(measured, kind, 2, 2 * per_host):  # measured across hosts
         outside = interpolate_timings(far, layout.replicas, math.inf)[1] / far[0].ranks_per_host
     return _Links(inside, outside / slowdown, per_host)

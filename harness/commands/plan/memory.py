@@ -70,7 +70,8 @@ class Memory:
         if layout.pipeline > 1:  # a stage also holds its inputs, and its output while it recomputes that
             inputs = layout.stages * self._count_in_flight(layout, rank)
             kept_bytes += samples * inputs * self._split(layout, model.boundary_bytes, 1)
-            loss_bytes += samples * model.logits_bytes * (rank.is_last and bool(layout.checkpointing))
+            if rank.is_last and layout.checkpointing:
+                loss_bytes += samples * model.logits_bytes
         loss_bytes /= layout.tensor if model.splits_logits else 1
         passing_bytes = max(kept_bytes + max(backward_bytes, loss_bytes) + gathered_bytes, update_bytes)
         return Peak(state_bytes, passing_bytes, loss_bytes if loss_bytes > backward_bytes else 0.0)
@@ -88,13 +89,15 @@ class Memory:
         whole_bytes = num_local * (weight + gradient) + sum(local(frozen, layout)) * weight
         if layout.sharding != "full":
             return state_bytes + whole_bytes, 0.0, update_bytes
-        state_bytes += updated * (gradient + weight * (not self._algorithm.master_weights))
+        shard_weight = 0 if self._algorithm.master_weights else weight  # master weights count as the optimizer's state
+        state_bytes += updated * (gradient + shard_weight)
         largest = sum(local(rank.largest.trainable, layout))
         if layout.pipeline > 1:  # FSDP keeps a stage gathered, and reduces gradients after its schedule
             return state_bytes + whole_bytes - updated * gradient, largest * weight, update_bytes + largest * gradient
         state_bytes += weight * (shard(frozen, layout) if self._algorithm.shard_frozen else sum(local(frozen, layout)))
         block, root = (sum(local(weights.trainable, layout)) for weights in self._model.gathered)
-        return state_bytes, block * (3 * weight + gradient) + 2 * root * weight, update_bytes + largest * gradient
+        gathered_bytes = block * (3 * weight + gradient) + 2 * root * weight  # the copies that exist at the same time
+        return state_bytes, gathered_bytes, update_bytes + largest * gradient
 
     def _split(self, layout: Layout, whole_bytes: float, layers: int) -> float:
         """Return what tensor parallelism leaves on one GPU of a sample's activations in this many layers."""

@@ -197,7 +197,7 @@ class Model:
         for number in range(pipeline):
             rank_stages = schedule.held(number, pipeline) if pipeline > 1 else [0]
             rank_parts = [parts[stage] for stage in rank_stages if stage < len(parts)]
-            layers = tuple(layer for part in rank_parts for layer in part) or (0,)
+            layers = tuple(layer for part in rank_parts for layer in part) or (0,)  # an empty rank counts as layer 0
             largest = max((self._weights[layer] for layer in layers), key=lambda weights: weights.total)
             flops_frac = sum(flops[layer] for layer in layers) / max(sum(flops), 1.0)
             weights = weights_of(problem, [self.layers[layer] for layer in layers])
@@ -238,7 +238,8 @@ def _update_bytes(probed: Prediction) -> float:
     if (memory := probed.pass_memory) is None:
         return 0.0
     block_bytes = max(memory.kept_bytes.values()) + max(memory.backward_bytes.values())
-    return closing_bytes if (closing_bytes := probed.memory_by_kind["activations"]) > 2 * block_bytes else 0.0
+    final_bytes = probed.memory_by_kind["activations"]  # `Watcher` leaves the peak from the first block's backward on
+    return final_bytes if final_bytes > 2 * block_bytes else 0.0
 
 
 def _computing_s(prediction: Prediction) -> float:

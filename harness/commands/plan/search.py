@@ -122,7 +122,8 @@ class _Allowed:
             pipeline = 2
         for key in ((tensor, 1, 1), (1, 1, pipeline), (1, context, 1)):
             if key not in self._reasons:
-                smallest = Layout(1, key[0], key[2], 1, key[2], "none", False, context=key[1])
+                tensors, contexts, ranks = key  # at most one of these degrees is above 1
+                smallest = Layout(1, tensors, ranks, 1, ranks, "none", False, context=contexts)
                 self._reasons[key] = refusal(question.with_gpus(smallest.gpus), smallest)
             if self._reasons[key]:
                 return self._reasons[key]
@@ -302,7 +303,6 @@ def _explain_no_layout(question: Question, outcome: Found) -> UserError:
         return UserError(f"no layout on {question.gpus} GPUs can be predicted: {outcome.refused.most_common(1)[0][0]}")
     size = f" in micro-batches of {question.micro_batch}" if question.micro_batch else ""
     pins = "".join(f", with {setting}" for setting in question.settings if setting.startswith("algorithm.mesh"))
-    return UserError(
-        f"no layout divides --global-batch {question.global_batch}{size} and hardware.num_workers={question.gpus} "
-        f"evenly{pins}: choose a global batch such as {question.gpus * (question.micro_batch or 1)}, or other degrees"
-    )
+    sizes = f"--global-batch {question.global_batch}{size} and hardware.num_workers={question.gpus}"
+    fix = f"choose a global batch such as {question.gpus * (question.micro_batch or 1)}, or other degrees"
+    return UserError(f"no layout divides {sizes} evenly{pins}: {fix}")

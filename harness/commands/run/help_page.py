@@ -89,9 +89,8 @@ def _format_first_screen() -> str:
     top_groups = {group for group in GROUPS if "/" not in group}
     defaults = {group: name or "null" for group, name in read_defaults(text) if group in top_groups}
     defaults["problem"] = problem_for(defaults["algorithm"])
-    groups: Rows = {
-        group: (None, " ".join(dict.fromkeys([name, *list_files(group)]))) for group, name in defaults.items()
-    }
+    options = {group: dict.fromkeys([name, *list_files(group)]) for group, name in defaults.items()}  # default first
+    groups: Rows = {group: (None, " ".join(names)) for group, names in options.items()}
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
     on_other_pages = LIMITS + LASTING + LOADING + MEASURED

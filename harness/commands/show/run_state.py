@@ -26,10 +26,7 @@ def list_progress(record: Record) -> list[tuple[str, str]]:
     if describe_state(record) == RUNNING:
         progress = progress or "no evaluation so far; its baselines, if any, train first"
         progress = ", ".join(filter(None, [progress, describe_time_left(rows, clock)]))
-    return [
-        ("progress", progress or "no evaluation is recorded"),
-        ("metrics", describe_last_metrics(rows)),
-    ]
+    return [("progress", progress or "no evaluation is recorded"), ("metrics", describe_last_metrics(rows))]
 
 
 def summarize_progress(record: Record) -> str:

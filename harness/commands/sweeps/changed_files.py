@@ -15,8 +15,6 @@ def explain_changed_files(folders: Sequence[Path], runs_dir: Path) -> str:
         changed += changes.find(folder, {})
     if not changed:
         return ""
-    return (
-        f"{name_files(changed)} changed after finished jobs ran, and these jobs are not trained again: the comparison "
-        "shows the versions in separate rows, and a new sweep without resume= trains all seeds with the new code and "
-        "data"
-    )
+    change = f"{name_files(changed)} changed after finished jobs ran, and these jobs are not trained again"
+    fix = "a new sweep without resume= trains all seeds with the new code and data"
+    return f"{change}: the comparison shows the versions in separate rows, and {fix}"

@@ -36,19 +36,14 @@ def verdict(result: Result) -> str:
 
 def report(machine: Machine, results: Sequence[Result]) -> str:
     """Return the report of the cases so far."""
-    kinds = Counter(
-        f"{gpu.name}, {gpu.memory_bytes / 2**30:.0f} GiB, capability {gpu.capability}" for gpu in machine.devices
-    )
+    gpus = [f"{gpu.name}, {gpu.memory_bytes / 2**30:.0f} GiB, capability {gpu.capability}" for gpu in machine.devices]
     lines = ["# twinclock fidelity hardware=gpus", "", "| case | algorithm | GPUs | result |", "|---|---|---|---|"]
     for result in results:
         outcome = verdict(result).replace("|", "/")
         lines += [f"| {result.case.family} | {result.case.option} | {result.num_gpus or ''} | {outcome} |"]
-    lines += [
-        "",
-        f"Values are the final weights in float64, which agree if none differs from the CPU's by {TOLERANCE:g}.",
-    ]
-    lines += ["A predicted time of +10% is a tenth longer than the real one.", "", "## Machine"]
-    lines += [f"- GPUs: {count} x {kind}" for kind, count in kinds.items()]
+    on_values = f"Values are the final weights in float64, which agree if none differs from the CPU's by {TOLERANCE:g}."
+    lines += ["", on_values, "A predicted time of +10% is a tenth longer than the real one.", "", "## Machine"]
+    lines += [f"- GPUs: {count} x {kind}" for kind, count in Counter(gpus).items()]
     lines += [f"- {name}: {value}" for name, value in machine.facts.items()]
     lines += [f"- simulated twin: `{' '.join(machine.twin())}`", *(f"- note: {doubt}" for doubt in machine.doubts())]
     if machine.topology:
