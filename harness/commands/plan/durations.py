@@ -36,30 +36,30 @@ def step_s(model: Model, hardware: Any, layout: Layout, slowdown: float = 1.0) -
     # The data parallel replicas exchange gradients, and weights if these are sharded.
     weight_bytes = model.bytes_each["weights"]
     gradient_bytes = model.bytes_each["gradients"]
-    byte_s = _data_s(network, layout, trainable)
-    data_s = (weight_bytes + gradient_bytes) * byte_s  # scatter the gradients, and gather the weights
+    per_byte_s = _replica_exchange_s(network, layout, trainable)
+    exchange_s = (weight_bytes + gradient_bytes) * per_byte_s  # scatter the gradients, and gather the weights
     all_reduce_links = _find_links(hardware, layout, "all_reduce", slowdown)
-    summing_s = 2 * gradient_bytes * _data_s(all_reduce_links, layout, trainable)  # a scatter, and then a gather
+    all_reduce_s = 2 * gradient_bytes * _replica_exchange_s(all_reduce_links, layout, trainable)  # scatter, then gather
     if layout.sharding == "none":
-        data_s = summing_s - _hidden_s(model, hardware, layout, summing_s, pass_s)
+        exchange_s = all_reduce_s - _overlapped_s(model, hardware, layout, all_reduce_s, pass_s)
     elif layout.sharding == "optimizer" and getattr(model.question.algorithm, "all_reduce_gradients", False):
-        data_s = summing_s + weight_bytes * byte_s
+        exchange_s = all_reduce_s + weight_bytes * per_byte_s
     if layout.sharding == "full" and layout.pipeline == 1:  # FSDP gathers twice and reduces once in every pass
-        moving_s = data_s + weight_bytes * byte_s
-        data_s = 0.0  # this traffic runs beside the pass, and takes `device_share` of the GPU meanwhile
-        pass_s = max(pass_s + getattr(hardware.protocol, "device_share", 0.0) * moving_s, moving_s)
+        fsdp_s = exchange_s + weight_bytes * per_byte_s
+        exchange_s = 0.0  # this traffic runs beside the pass, and takes `device_share` of the GPU meanwhile
+        pass_s = max(pass_s + getattr(hardware.protocol, "device_share", 0.0) * fsdp_s, fsdp_s)
     num_updated = num_local if layout.sharding == "none" else shard(trainable, layout)
     update_s = model.optimizer_s * num_updated / num_trainable
     # A pipeline adds the passes in which it fills and drains. `Estimates` divides by the result, so it is never 0.
-    return (layout.micro_batches + (layout.pipeline - 1) / layout.stages) * pass_s + data_s + update_s + 1e-9
+    return (layout.micro_batches + (layout.pipeline - 1) / layout.stages) * pass_s + exchange_s + update_s + 1e-9
 
 
-def _hidden_s(model: Model, hardware: Any, layout: Layout, summing_s: float, pass_s: float) -> float:
+def _overlapped_s(model: Model, hardware: Any, layout: Layout, all_reduce_s: float, pass_s: float) -> float:
     """Return the seconds of the gradients' all-reduce that overlap the last backward pass, which is 2/3 of a pass."""
     may_overlap = layout.pipeline == layout.context == layout.expert == 1
     if not (may_overlap and getattr(model.question.algorithm, "overlap_gradients", False)):
         return 0.0
-    return min((1 - getattr(hardware.protocol, "device_share", 0.0)) * summing_s, 2 / 3 * pass_s)
+    return min((1 - getattr(hardware.protocol, "device_share", 0.0)) * all_reduce_s, 2 / 3 * pass_s)
 
 
 def _in_layers_s(model: Model, network: _Links, layout: Layout) -> float:
@@ -67,12 +67,12 @@ def _in_layers_s(model: Model, network: _Links, layout: Layout) -> float:
     experts = experts_of(model.question.setup.problem)
     passes = 3 if layout.checkpointing else 2  # forward, backward, and any recomputation
     # Tensor parallelism has two all-reduces, each like two all-gathers of the unsplit states. 0.8 allows for overlap.
-    tensor_s = 0.8 * 4 * layout.tensor * _gathering_s(network, layout.tensor, 1)
-    context_s = 2 * _exchanging_s(network, layout.context, layout.tensor)  # for queries and results; keys are fewer
+    tensor_s = 0.8 * 4 * layout.tensor * _all_gather_s(network, layout.tensor, 1)
+    context_s = 2 * _all_to_all_s(network, layout.context, layout.tensor)  # for queries and results; keys are fewer
     if model.question.algorithm.context_attention == "ring":  # keys and values go around, mostly behind attention
-        context_s = 0.2 * layout.context * _gathering_s(network, layout.context, layout.tensor)
+        context_s = 0.2 * layout.context * _all_gather_s(network, layout.context, layout.tensor)
     inside, outside, per_host = network
-    routing_s = 2 * experts.chosen * _exchanging_s(network, layout.expert, 1)  # to each of a token's experts, and back
+    routing_s = 2 * experts.chosen * _all_to_all_s(network, layout.expert, 1)  # to each of a token's experts, and back
     if model.question.algorithm.expert_dispatch == "per_token":  # a token goes once to each host, and then to each GPU
         hosts = math.ceil(layout.expert / per_host)
         near = min(layout.expert, per_host)  # the group's GPUs in one host
@@ -86,11 +86,11 @@ def _count_reached(places: int, choices: int) -> float:
     return places * (1 - (1 - 1 / places) ** choices)
 
 
-def _data_s(network: _Links, layout: Layout, trainable: Count) -> float:
+def _replica_exchange_s(network: _Links, layout: Layout, trainable: Count) -> float:
     """Return the seconds in which a GPU gathers or scatters one byte for each of its trainable parameters."""
     dense, of_experts = local(trainable, layout)
-    dense_s = dense * _gathering_s(network, layout.replicas, layout.tensor)
-    return dense_s + of_experts * _gathering_s(network, expert_replicas(layout), layout.expert)
+    dense_s = dense * _all_gather_s(network, layout.replicas, layout.tensor)
+    return dense_s + of_experts * _all_gather_s(network, expert_replicas(layout), layout.expert)
 
 
 def _sending_s(network: _Links, layout: Layout, size_bytes: float) -> float:
@@ -98,17 +98,17 @@ def _sending_s(network: _Links, layout: Layout, size_bytes: float) -> float:
     if (ranks := layout.pipeline) == 1:
         return 0.0
     messages = 2 * layout.stages - 1 if ranks == 2 else layout.stages  # of two ranks, gradients take the same link
-    return messages * size_bytes * _gathering_s(network, ranks, layout.replicas * layout.tensor) * ranks / (ranks - 1)
+    return messages * size_bytes * _all_gather_s(network, ranks, layout.replicas * layout.tensor) * ranks / (ranks - 1)
 
 
-def _gathering_s(network: _Links, size: int, stride: int) -> float:
+def _all_gather_s(network: _Links, size: int, stride: int) -> float:
     """Return the seconds per byte of an all-gather or a reduce-scatter among `size` ranks that lie `stride` apart."""
     inside, outside, per_host = network
     rate = inside if size * stride <= per_host else min(inside, outside * max(1, per_host // stride))
     return (size - 1) / size / rate
 
 
-def _exchanging_s(network: _Links, size: int, stride: int) -> float:
+def _all_to_all_s(network: _Links, size: int, stride: int) -> float:
     """Return the seconds per byte of an all-to-all among `size` ranks that lie `stride` apart. No GPU relays bytes."""
     inside, outside, per_host = network
     near = min(size, max(1, per_host // stride))  # the group's GPUs in one host
