@@ -70,8 +70,8 @@ class Memory:
         if layout.pipeline > 1:  # a stage also holds its inputs, and its output while it recomputes that
             inputs = layout.stages * self._count_in_flight(layout, rank)
             kept_bytes += samples * inputs * self._split(layout, model.boundary_bytes, 1)
-            if rank.is_last and layout.checkpointing:
-                loss_bytes += samples * model.logits_bytes
+            recomputes_logits = rank.is_last and bool(layout.checkpointing)
+            loss_bytes += samples * model.logits_bytes * recomputes_logits
         loss_bytes /= layout.tensor if model.splits_logits else 1
         passing_bytes = max(kept_bytes + max(backward_bytes, loss_bytes) + gathered_bytes, update_bytes)
         return Peak(state_bytes, passing_bytes, loss_bytes if loss_bytes > backward_bytes else 0.0)
@@ -83,17 +83,18 @@ class Memory:
         num_local = sum(local(trainable, layout))
         weight = bytes_each["weights"]
         gradient = bytes_each["gradients"]
-        updated = num_local if layout.sharding == "none" else shard(trainable, layout)
-        state_bytes = updated * bytes_each["optimizer"]
-        update_bytes = updated * bytes_each["update"]
+        num_updated = num_local if layout.sharding == "none" else shard(trainable, layout)
+        state_bytes = num_updated * bytes_each["optimizer"]
+        update_bytes = num_updated * bytes_each["update"]
         whole_bytes = num_local * (weight + gradient) + sum(local(frozen, layout)) * weight
         if layout.sharding != "full":
             return state_bytes + whole_bytes, 0.0, update_bytes
         shard_weight = 0 if self._algorithm.master_weights else weight  # master weights count as the optimizer's state
-        state_bytes += updated * (gradient + shard_weight)
+        state_bytes += num_updated * (gradient + shard_weight)
         largest = sum(local(rank.largest.trainable, layout))
         if layout.pipeline > 1:  # FSDP keeps a stage gathered, and reduces gradients after its schedule
-            return state_bytes + whole_bytes - updated * gradient, largest * weight, update_bytes + largest * gradient
+            lasting_bytes = state_bytes + whole_bytes - num_updated * gradient
+            return lasting_bytes, largest * weight, update_bytes + largest * gradient
         state_bytes += weight * (shard(frozen, layout) if self._algorithm.shard_frozen else sum(local(frozen, layout)))
         block, root = (sum(local(weights.trainable, layout)) for weights in self._model.gathered)
         gathered_bytes = block * (3 * weight + gradient) + 2 * root * weight  # the copies that exist at the same time
