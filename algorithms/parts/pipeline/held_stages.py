@@ -74,10 +74,9 @@ class HeldStages:
     def no_input_gradient(self, number: int) -> None:
         """Raise an error if a stage's input got no gradient, unless the optimizer treats that like a zero gradient."""
         if not self.plain_sgd:
-            effect = (
-                "which earlier stages cannot distinguish from zeros: freeze their parameters, or use algorithm=fsdp"
-            )
-            raise UserError(f"a batch has given the input of pipeline stage {number} no gradient, {effect}")
+            cause = f"a batch has given the input of pipeline stage {number} no gradient"
+            fix = "freeze their parameters, or use algorithm=fsdp"
+            raise UserError(f"{cause}, which earlier stages cannot distinguish from zeros: {fix}")
 
 
 class _Copy(nn.Module):
@@ -124,9 +123,8 @@ class CutModel:
             mark_head_(problem, self.model)
             with self._meta_model.with_zeros() if self._meta_model else nullcontext():
                 chain = chain_of(self.model, inputs_like(problem, 1, META).shape[1:], problem.opened_layers)
-            stages = split_into_stages(
-                chain, num_stages, measured or count_costs(find_units(chain), balance, problem, samples)
-            )
+            costs = measured or count_costs(find_units(chain), balance, problem, samples)
+            stages = split_into_stages(chain, num_stages, costs)
             self._lengths = [len(stage) for stage in stages]
             self._num_frozen = next(number for number, stage in enumerate(stages) if trainable(stage))
 

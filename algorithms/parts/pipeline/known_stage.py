@@ -184,14 +184,15 @@ class KnownStage(PipelineStage):
     def _forward_unpadded(self, inputs: torch.Tensor, unpadded: Sequence[torch.Tensor]) -> torch.Tensor:
         if not unpadded:  # the micro-batch is all padding
             return torch.zeros_like(self._output, device=self.device)
-        region = slice(len(unpadded[0])) if self.is_first else tuple(map(slice, unpadded[0].shape))
+        unpadded_input, unpadded_output = unpadded
+        region = slice(len(unpadded_input)) if self.is_first else tuple(map(slice, unpadded_input.shape))
         outputs = self._forward(inputs[region])
         if self.is_last:
             return outputs
         padding: list[int] = []  # `pad` takes two numbers for each dimension, and begins with the last dimension
-        for full, size in zip(self._output.shape, unpadded[1].shape, strict=True):
+        for full, size in zip(self._output.shape, unpadded_output.shape, strict=True):
             padding = [0, full - size, *padding]
-        return pad(cast_outputs(outputs, unpadded[1]), padding)
+        return pad(cast_outputs(outputs, unpadded_output), padding)
 
     @override
     def _post_metadata_inference_cleanup(self) -> None:

@@ -37,7 +37,8 @@ algorithm.batch_size=4
     changes = [f"{names.prefix}.micro_batches={next_fit}"] if next_fit != micro_batches else []
     if next_fit > batch_size:
         changes.append(f"algorithm.batch_size={next_fit}")
-    fixes = [f"{names.prefix}.micro_batches={number}" for number in smaller_fits[-1:]] + [" ".join(changes)]
+    fixes = [f"{names.prefix}.micro_batches={number}" for number in smaller_fits[-1:]]  # the largest one, if any
+    fixes.append(" ".join(changes))
     rule = f"must be {order.rule(num_workers)}, and at most algorithm.batch_size={batch_size}"
     raise UserError(f"{names.prefix}.micro_batches {rule}, got {micro_batches}: set {', or '.join(fixes)}")
 
@@ -49,8 +50,9 @@ def check_batch_norm(problem: Problem, micro_batches: int, batch_size: int) -> l
             f"BatchNorm layer {problem.traits.batch_norm} needs 2 samples in each of {micro_batches} micro-batches, "
             f"got algorithm.batch_size={batch_size}: set algorithm.batch_size={2 * micro_batches}"
         )
-    changed = trace_of(problem).changed_buffers[: 1 if micro_batches > 1 else 0]  # one buffer serves as an example
-    return [f"{name} is updated for each micro-batch, as with algorithm.accumulate={micro_batches}" for name in changed]
+    example = trace_of(problem).changed_buffers[:1]  # the warning names only one buffer
+    effect = f"is updated for each micro-batch, as with algorithm.accumulate={micro_batches}"
+    return [f"{name} {effect}" for name in example] if micro_batches > 1 else []
 
 
 def suggest_fewer_activations(

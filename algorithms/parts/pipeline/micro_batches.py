@@ -171,8 +171,9 @@ class Passes:
 
     def _compute_next_loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return a micro-batch's term of the loss of its batch. Torch calls this in micro-batch order."""
-        last = self._prepared[self._size][1][-1]
-        return last.loss(partial(self._compute_loss_term, outputs, targets, *next(self._counts)))
+        _, stages = self._prepared[self._size]
+        number, count = next(self._counts)
+        return stages[-1].loss(partial(self._compute_loss_term, outputs, targets, number, count))
 
     def _compute_loss_term(self, outputs: torch.Tensor, targets: torch.Tensor, number: int, count: int) -> torch.Tensor:
         """Return the loss of a micro-batch without its padding, weighted by its fraction of the batch."""

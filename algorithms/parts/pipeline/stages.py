@@ -97,7 +97,7 @@ def find_units(model: nn.Sequential) -> list[nn.Sequential]:
     begins = [0]
     for before, index in pairwise(with_parameters):
         flattens = [between for between in range(before + 1, index) if isinstance(layers[between], nn.Flatten)]
-        begins.append((flattens or [index])[0])
+        begins.append(flattens[0] if flattens else index)
     return [nn.Sequential(*layers[begin:end]) for begin, end in pairwise([*begins, len(layers)])]
 
 

@@ -28,7 +28,8 @@ class SentBuffers(Stateful):
 
     def __init__(self, model: nn.Module) -> None:
         saved = model.state_dict(keep_vars=True)
-        rewritten = watched.rewritten() if (watched := watched_parameters()) else ()
+        watched = watched_parameters()
+        rewritten = watched.rewritten() if watched else ()  # the frozen parameters that forward passes change
         parameters = [(name, parameter) for name, parameter in model.named_parameters() if name in rewritten]
         sent = {}
         for name, tensor in [*model.named_buffers(), *parameters]:
@@ -63,9 +64,8 @@ class SentBuffers(Stateful):
         if not self._sizes:
             return message
         vector, attached = split_bytes(message, len(message) - self.nbytes)
-        for mean, dtype, data in zip(
-            self._blended, self._dtypes, attached.split(list(self._sizes.values())), strict=True
-        ):
+        buffer_bytes = attached.split(list(self._sizes.values()))
+        for mean, dtype, data in zip(self._blended, self._dtypes, buffer_bytes, strict=True):
             values = data.clone().view(dtype).view_as(mean).to(mean.dtype)
             if mean.is_floating_point() and weight < 1:
                 values = torch.where(mean.isfinite(), mean.lerp(values, weight), values)  # masks may hold -inf

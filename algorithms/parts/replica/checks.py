@@ -22,12 +22,14 @@ def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequ
     whole_layout(problem)  # this caches the layout on the problem, which carries it to the workers
     used = {axis.name for axis in axes if axis.size > 1}
     if algorithm.servers():  # servers get unsharded models from each replica's leader
-        for name in trace_of(problem).changed_buffers if "pipeline" in used else ():
+        if "pipeline" in used and (changed := trace_of(problem).changed_buffers):
             fix = "set algorithm.inner.mesh.pipeline=1, or use algorithm=local_sgd"
-            raise UserError(f"the buffer {name} of a pipeline stage would not reach the server's model: {fix}")
+            raise UserError(f"the buffer {changed[0]} of a pipeline stage would not reach the server's model: {fix}")
         return
-    for name, setting in vars(algorithm).items() if used else ():
-        if isinstance(setting, Optimizer) and name != "optimizer":
+    if not used:  # a replica of one worker has no shards
+        return
+    for name, setting in vars(algorithm).items():
+        if isinstance(setting, Optimizer) and name != "optimizer":  # that one is the inner optimizer
             _check_elementwise(name, setting)
         if isinstance(setting, Compression) and not setting.is_exact:
             _check_copies(f"algorithm/{name}", problem, used, cuts_flat)
@@ -51,10 +53,10 @@ def _check_elementwise(name: str, optimizer: Optimizer) -> None:
 def _check_copies(field: str, problem: Problem, used: set[str], cuts_flat: bool) -> None:
     """Refuse lossy compression where two workers of a replica would compress the same weights."""
     effect = f"{field} would make the copies of"
-    for name in tied_names(problem) if "pipeline" in used else ():
-        raise UserError(
-            f"{effect} the tied parameter {name} differ: set algorithm.inner.mesh.pipeline=1, or {field}=none"
-        )
+    if "pipeline" in used:
+        for name in tied_names(problem):
+            fix = f"set algorithm.inner.mesh.pipeline=1, or {field}=none"
+            raise UserError(f"{effect} the tied parameter {name} differ: {fix}")
     if cuts_flat and {"tensor", "data"} <= used:
         fix = "set algorithm.inner.shard_data=true in place of algorithm.inner.distributed_optimizer=true"
         raise UserError(f"{effect} parameters that tensor parallelism does not split differ: {fix}")

@@ -25,7 +25,8 @@ def fragments_of(names: Sequence[str], count: int, strided: bool) -> list[list[s
     blocks = [list(block) for _, block in groupby(names, _find_block_name)]
     fragments: list[list[str]] = [[] for _ in blocks[:count]]
     for number, block in enumerate(blocks):
-        fragments[number % len(fragments) if strided else number * len(fragments) // len(blocks)] += block
+        index = number % len(fragments) if strided else number * len(fragments) // len(blocks)
+        fragments[index] += block
     return fragments
 
 

@@ -108,7 +108,8 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     def step_samples(self, num_workers: int) -> int:
         """Return the number of samples in one step of one replica."""
         size = self.inner.size(num_workers)
-        return self.batch_size * Preflight(self.inner.axes(self, size)).batch_of(0, size)[1]
+        _, num_batches = Preflight(self.inner.axes(self, size)).batch_of(0, size)
+        return self.batch_size * num_batches
 
     def steps_of_replica(self, problem: Problem, num_workers: int, epochs: float) -> int:
         """Return the number of steps that each replica takes in `epochs` epochs, if all are equally fast."""

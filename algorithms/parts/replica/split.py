@@ -158,7 +158,8 @@ class SplitReplica(Replica):
         for piece, rows in zip(self.weights.pieces, self.weights.split(vector), strict=True):
             parameter = piece.parameter
             full = piece.parameter.gather(piece.gather(rows))
-            if passes_on and parameter.tied_ranks[:1] in ((), (self._worker.rank,)):
+            is_first_holder = parameter.tied_ranks[:1] in ((), (self._worker.rank,))  # one stage adds a tied parameter
+            if passes_on and is_first_holder:
                 whole[parameter.offset : parameter.offset + full.numel()] = full.flatten()
         if passes_on and len(stages) > 1:  # adding -0.0 changes no value
             dist.reduce(whole, stages[0], group=self.mesh.group("pipeline"))

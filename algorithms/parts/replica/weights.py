@@ -41,11 +41,11 @@ class Piece:
     def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> "Piece":
         """Return this worker's piece of a tensor, divided further over each group that does not shard it yet."""
         piece = cls(parameter, held)
-        # a flat shard's length differs among workers
-        is_flat = any(isinstance(shard, FlatShard) for shard in parameter.shards)
+        if any(isinstance(shard, FlatShard) for shard in parameter.shards):  # its length differs among workers
+            return piece
         if (replicas := parameter.expert_replicas) is not None:  # only the experts' replicas hold the same experts
             groups = [replicas] if replicas.size() > 1 else []
-        for group in () if is_flat else groups:
+        for group in groups:
             if all(shard.group is not group for shard in parameter.shards) and held.numel():
                 piece = replace(piece, cuts=[*piece.cuts, DimShard(group, 0, len(piece.take(torch.atleast_1d(held))))])
         return piece
@@ -134,9 +134,8 @@ class Weights:
 
     def split(self, vector: torch.Tensor) -> list[torch.Tensor]:
         """Return a view of each parameter's rows in a vector."""
-        return [
-            vector[slot.start : slot.stop].view(shape) for slot, shape in zip(self.layout, self.shapes, strict=True)
-        ]
+        slots_and_shapes = zip(self.layout, self.shapes, strict=True)
+        return [vector[slot.start : slot.stop].view(shape) for slot, shape in slots_and_shapes]
 
     def indices(self) -> torch.Tensor:
         """Return the index of each element in the unsplit flat model, int64."""

@@ -91,7 +91,8 @@ class Rungs(Jobs):
     def report(self, job: Job, loss: float) -> None:
         self._losses[job.trial] = loss
         if len(self._losses) == self._awaited and self._budgets:
-            self._begin_rung(rank_trials(self._losses)[: self.sizes[len(self.sizes) - len(self._budgets)]])
+            next_rung = len(self.sizes) - len(self._budgets)
+            self._begin_rung(rank_trials(self._losses)[: self.sizes[next_rung]])
 
     def _begin_rung(self, trials: Sequence[int]) -> None:
         budget = self._budgets.pop(0)

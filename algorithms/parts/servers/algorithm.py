@@ -81,9 +81,8 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         rule = "must be 1 unless algorithm/inner is none or all_reduce, as split gradients are gathered after the pass"
-        require(
-            self.push_buckets == 1 or self.inner.has_whole_models, "algorithm.push_buckets", rule, self.push_buckets
-        )
+        allows_buckets = self.push_buckets == 1 or self.inner.has_whole_models
+        require(allows_buckets, "algorithm.push_buckets", rule, self.push_buckets)
         combining = find_combining(self)
         rule = f"must be 1 with algorithm/combining={type(combining).__name__}, which does not declare is_elementwise"
         require(self.num_servers == 1 or combining.is_elementwise, "algorithm.num_servers", rule, self.num_servers)

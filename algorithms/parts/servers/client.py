@@ -44,9 +44,8 @@ class ServerConnection:
         self._pull_every = pull_every
         self._counts = {"pushes": 0}
         self._shards = dict(enumerate(shards, worker.num_workers))
-        self._layouts = {
-            server: layout_of_shard(layout, shard.start, shard.stop) for server, shard in self._shards.items()
-        }
+        server_shards = self._shards.items()
+        self._layouts = {server: layout_of_shard(layout, shard.start, shard.stop) for server, shard in server_shards}
         self._weights = {server: weights[shard] for server, shard in self._shards.items()}
         self._senders = {server: compressor.sender(worker.generator) for server in self._shards}
         codes = [LEAVES, GOES_ON, LISTS_UNUSED]
@@ -144,17 +143,16 @@ class ServerConnection:
         if gradient is not self._gradient:
             self._gradient = gradient
             self._parts = {server: gradient[shard] for server, shard in self._shards.items()}
-        return [
-            self._send_push(code, self._senders[server].encode(part), server) for server, part in self._parts.items()
-        ]
+        parts = self._parts.items()
+        return [self._send_push(code, self._senders[server].encode(part), server) for server, part in parts]
 
     def _send_push(self, code: int, payload: torch.Tensor, server: int) -> dist.Work | None:
         return dist.isend(announce(join_bytes(self._headers[code], payload), code), server)
 
     def _make_filler(self, part: torch.Tensor) -> torch.Tensor:
-        return (
-            part if self._compressor.is_exact else part.new_zeros(self._compressor.num_bytes(part), dtype=torch.uint8)
-        )
+        if self._compressor.is_exact:  # any payload of the right size will do
+            return part
+        return part.new_zeros(self._compressor.num_bytes(part), dtype=torch.uint8)
 
     def _send_unused(self, unused: Collection[str]) -> Works:
         """Start sending each server one flag per parameter of its shard, which is set if the parameter was unused."""

@@ -28,12 +28,10 @@ class CombiningServer(Server):
 
     @override
     def apply_push(self, learning_rate: float) -> None:
-        rule = (
-            f"must be mean if a server steps along single pushes, got {type(find_combining(self._algorithm)).__name__}"
-        )
-        raise UserError(
-            f"algorithm/combining {rule}: call collect_push and apply_mean, or use algorithm/combining=mean"
-        )
+        name = type(find_combining(self._algorithm)).__name__
+        rule = f"must be mean if a server steps along single pushes, got {name}"
+        fix = "call collect_push and apply_mean, or use algorithm/combining=mean"
+        raise UserError(f"algorithm/combining {rule}: {fix}")
 
     @override
     def _keep_push(self, gradient: torch.Tensor) -> None:

@@ -88,7 +88,8 @@ class Correspondence:
         if not self._mortal or self._next_source is not None:
             return None
         try:
-            self._next_source = self._coming[0][1]()
+            _, wait = self._coming[0]
+            self._next_source = wait()
         except PeersDied as error:
             if error.is_pending:
                 self._num_abandoned += 1

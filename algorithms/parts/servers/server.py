@@ -144,7 +144,8 @@ class Server(Stateful):
             if self._counts and self._version > version:  # done after the answers, so that no worker has to wait for it
                 self._worker.observe(self._weights, samples=0)
             if sender is not None:
-                self._own_steps[sender] = self._own_steps[sender] + self._version - version if self._skips_pull else 0
+                new_steps = self._version - version  # a sender that skips its pull takes these steps locally too
+                self._own_steps[sender] = self._own_steps[sender] + new_steps if self._skips_pull else 0
                 self._expect_push(sender)
         self._workers.close()
 

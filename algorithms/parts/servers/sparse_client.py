@@ -24,12 +24,11 @@ class SparseConnection(ServerConnection):
         layout = replica.whole_layout
         super().__init__(worker, Uncompressed(), weights, layout, shards, replica=replica, pull_every=pull_every)
         tables = worker.program.sparse_tables
-        self._held = {
-            server: SparseShard(weights[shard], shard, layout, tables) for server, shard in self._shards.items()
-        }
-        self._heads = {
-            server: weights.new_zeros(shard.head_bytes, dtype=torch.uint8) for server, shard in self._held.items()
-        }
+        self._held: dict[int, SparseShard] = {}  # this worker's view of each server's shard
+        self._heads: dict[int, torch.Tensor] = {}  # the buffer for the first message of each server's answer
+        for server, shard in self._shards.items():
+            self._held[server] = SparseShard(weights[shard], shard, layout, tables)
+            self._heads[server] = weights.new_zeros(self._held[server].head_bytes, dtype=torch.uint8)
 
     @override
     def receive_weights(self) -> torch.Tensor:

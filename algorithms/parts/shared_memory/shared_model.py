@@ -95,9 +95,8 @@ class SharedModelAlgorithm(Algorithm):
         if self.releases_gil(problem):
             assert problem.kernel is not None
             rule = "must be as_given, as this kernel's coordinates cannot be renumbered"
-            require(
-                self.layout == "as_given" or self._can_renumber(problem.kernel), "algorithm.layout", rule, self.layout
-            )
+            is_possible = self.layout == "as_given" or self._can_renumber(problem.kernel)
+            require(is_possible, "algorithm.layout", rule, self.layout)
             notes = [*self._note_full_replication(problem.kernel), *self._note_overshoot(num_workers)]
             return Preflight(notes=notes, unused=self._find_unused_settings())
         rule = "needs a native kernel (algorithm.batch_size=1, and a problem that has one, on CPUs)"

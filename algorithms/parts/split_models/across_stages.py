@@ -80,7 +80,8 @@ class AcrossStages(BoundOptimizer):
         self._message.fill_(MARK)  # adding -0.0 changes no value
         for index, slot in enumerate(self._layout):
             if slot.name in self._sent:
-                self._whole[slot.name].detach().copy_((parameter := self._own[slot.name]).detach())
+                parameter = self._own[slot.name]
+                self._whole[slot.name].detach().copy_(parameter.detach())
                 if parameter.grad is not None:
                     slot.view(self._gradient).copy_(parameter.grad)
                     self._used[index] = 1

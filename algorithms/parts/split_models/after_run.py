@@ -60,5 +60,6 @@ def _copy_in_eval_mode(problem: Problem, counters: Counters) -> Problem:
         return model
 
     copied = copy.copy(problem)
-    vars(copied).update(_dry_runs={}, build_model=build_model, model_facts=problem.model_facts._replace(key=""))
+    facts = problem.model_facts._replace(key="")  # so that the copy does not use the model that processes share
+    vars(copied).update(_dry_runs={}, build_model=build_model, model_facts=facts)
     return copied

@@ -28,9 +28,8 @@ def check_param_dtype(problem: Problem, param_dtype: str | None, names: SettingN
     for name in trace_of(problem).changed_buffers:
         if param_dtype not in (None, problem.dtype) and name.endswith("running_mean"):
             fix = f"set {names.prefix}.param_dtype=null algorithm.autocast=bfloat16"
-            raise UserError(
-                f"{names.prefix}.param_dtype={param_dtype} does not fit the {problem.dtype} buffer {name}: {fix}"
-            )
+            setting = f"{names.prefix}.param_dtype={param_dtype}"
+            raise UserError(f"{setting} does not fit the {problem.dtype} buffer {name}: {fix}")
 
 
 def paths_differ(problem: Problem) -> bool:

@@ -84,19 +84,17 @@ class MasterParameters(LocalWeights):
             self._weights = torch.cat([part for bucket in self._buckets for part in bucket.padded_weights()])
             master_dtype, gradient_dtype = precision.dtypes(self._weights.dtype)
             self._gradient = torch.zeros_like(self._weights, dtype=gradient_dtype)
-            for bucket, bucket_weights, gradient in zip(
-                self._buckets, self._weights.split(lengths), self._gradient.split(lengths), strict=True
-            ):
+            parts = zip(self._buckets, self._weights.split(lengths), self._gradient.split(lengths), strict=True)
+            for bucket, bucket_weights, gradient in parts:
                 bucket.move_into_(bucket_weights, gradient, master_dtype)
             self._gradients = [tensor.grad for tensor in tensors]
             self._unused = UnusedParameters(tensors) if worker.sees_values and not settings.optimizer.is_plain else None
             if overlap:
                 overlap.bind(self._gradient, self._mark_unused)
-            # Bring the buckets' triples back into the order of `parameters`.
+            # Bring the buckets' (parameter, master weights, master gradient) back into the order of `parameters`.
             by_name = {triple[0].name: triple for bucket in self._buckets for triple in bucket.held()}
-            updated, weights, self._master_gradients = map(
-                list, zip(*(by_name[parameter.name] for parameter in parameters), strict=True)
-            )
+            triples = [by_name[parameter.name] for parameter in parameters]
+            updated, weights, self._master_gradients = map(list, zip(*triples, strict=True))
         last = self._buckets[-1]
         flat = None if len(self._buckets) > 1 else (last.master, last.master_gradient, last.master_layout)
         shards = replicas if experts else last.shards
@@ -187,13 +185,14 @@ class _Bucket:
     def held(self) -> Iterator[tuple[LocalParameter, torch.Tensor, torch.Tensor]]:
         """Yield each parameter as the optimizer has it, with its master weights and their gradient."""
         for parameter, whole, slot in zip(self._parameters, self.layout, self.master_layout, strict=True):
-            views = [vector[slot.start : slot.stop] for vector in (self.master, self.master_gradient)]
+            weights = self.master[slot.start : slot.stop]
+            gradient = self.master_gradient[slot.start : slot.stop]
             if self.shards is None:
-                yield parameter, views[0].view(parameter.tensor.shape), views[1].view(parameter.tensor.shape)
+                yield parameter, weights.view(parameter.tensor.shape), gradient.view(parameter.tensor.shape)
                 continue
             start = self._own.start + slot.start - whole.start if slot.start < slot.stop else 0
             shard = FlatShard(self.shards, parameter.tensor.shape, slice(start, start + slot.stop - slot.start))
-            yield replace(parameter, shards=[*parameter.shards, shard]), views[0], views[1]
+            yield replace(parameter, shards=[*parameter.shards, shard]), weights, gradient
 
     def sum_gradients_(self, as_a_whole: bool, is_summed: bool) -> None:
         """Sum the gradients over all replicas, unless that has been done, into the optimizer's gradient."""
