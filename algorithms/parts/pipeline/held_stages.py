@@ -65,7 +65,7 @@ class HeldStages:
         return nn.ModuleList(self.stages[number] for number in self.numbers)
 
     def tie_(self, order: PipelineSchedule, ranks: Sequence[int]) -> None:
-        """Record in each tied parameter the ranks that hold it, given the global ranks of the pipeline."""
+        """Set each parameter's `tied_ranks`, given the pipeline's schedule and the global ranks of its workers."""
         rank_of = {stage: rank for index, rank in enumerate(ranks) for stage in order.held(index, len(ranks))}
         for parameter in self.parameters:
             holding = sorted({rank_of[stage] for stage in self.stages_of[parameter.name]})
@@ -99,7 +99,7 @@ class CutModel:
         model: the whole model, whose modules the stages share.
         stages: the worker's stages, by their indices.
         parameters: the trainable parameters of these stages.
-        slots: `parameters` and `MetaModel.slots`, in which the caller records shards.
+        slots: the entries in which the caller records how it shards parameters: `parameters` and `MetaModel.slots`.
     """
 
     def __init__(
@@ -120,14 +120,15 @@ class CutModel:
         self._meta_model = None if problem.is_fake else MetaModel(problem, worker)
         self.model = self._meta_model.model if self._meta_model else shapes_of(problem)
         with worker.clock.paused():
-            mark_head_(problem, self.model)
+            mark_head_(problem, self.model)  # with a chunked loss, the output layer returns losses
             with self._meta_model.with_zeros() if self._meta_model else nullcontext():
                 chain = chain_of(self.model, inputs_like(problem, 1, META).shape[1:], problem.opened_layers)
             costs = measured or count_costs(find_units(chain), balance, problem, samples)
             stages = split_into_stages(chain, num_stages, costs)
-            self._lengths = [len(stage) for stage in stages]
+            self._lengths = [len(stage) for stage in stages]  # the number of layers of each stage
             self._num_frozen = next(number for number, stage in enumerate(stages) if trainable(stage))
 
+            # Keep this worker's stages, and record which modules only other workers run.
             self.stages = {number: stages[number] for number in numbers}
             own_stages = nn.ModuleList(self.stages.values())
             if problem.is_fake:
@@ -140,7 +141,7 @@ class CutModel:
             self.slots = [*self.parameters, *slots]
             held_by = find_holders(stages)
             self._stages_of = {parameter.name: held_by[parameter.tensor] for parameter in self.parameters}
-            for stage in compress(stages, overwrite_inputs(problem, stages)):
+            for stage in compress(stages, overwrite_inputs(problem, stages)):  # these may overwrite their input
                 stage.insert(0, _Copy())
 
     def fill_stages_(

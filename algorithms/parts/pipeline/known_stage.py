@@ -28,7 +28,7 @@ class KnownStage(PipelineStage):
 
     Torch keeps a buffer for the input and one for the gradient of every micro-batch. Here a large buffer exists only
     from its receive until its use, and a sent tensor only until it has arrived, so that memory does not grow with the
-    number of micro-batches.
+    number of micro-batches. Torch calls a micro-batch a chunk. `Passes` (micro_batches.py) sets the attributes.
 
     Attributes:
         autocast: the dtype of `torch.autocast` around forward passes; None without it.
@@ -38,8 +38,8 @@ class KnownStage(PipelineStage):
             gets one.
         unpadded: if the module must not see padding, tensors like the unpadded input and output of each micro-batch.
         passes: runs the stage's forward and backward passes, or replays them in a simulation.
-        watching: returns the context of a micro-batch's forward pass, given the micro-batch's index.
-        expecting: returns a further context, in which the last stage knows the targets.
+        watching: returns the context that weights the loss terms which the layers compute, given a micro-batch's index.
+        expecting: returns the context in which a chunked loss knows its targets, given a micro-batch's index.
         sends: the worker's sends of activations and of gradients; None if the schedule frees them itself.
         frees_outputs: whether the backward pass is known not to read the values of the stage's output.
     """
@@ -60,8 +60,8 @@ class KnownStage(PipelineStage):
     ) -> None:
         shapes = input_args, output_args, output_grads, input_grads
         super().__init__(submodule, stage_index, num_stages, device, *shapes, group, dw_builder, get_mesh)
-        self._output = output_args
-        self._chunk = 0
+        self._output = output_args  # a tensor with the output's shape, dtype and `requires_grad`
+        self._chunk = 0  # the index of the micro-batch whose pass is running, or has run last
         self.splits_backward = True
         self.unreached: set[int] = set()
         self.autocast: torch.dtype | None = None
@@ -103,6 +103,7 @@ class KnownStage(PipelineStage):
         return self._take_over_large_sends(operations, direction=0)
 
     def _drop_output(self: Any, chunk: int) -> None:
+        """Free the values of a micro-batch's output, which torch keeps for the backward pass."""
         if hasattr(self, "fwd_cache"):  # torch has this attribute up to version 2.14
             (output,), inputs = self.fwd_cache[chunk]
             self.fwd_cache[chunk] = (without_values(output),), inputs
@@ -116,7 +117,7 @@ class KnownStage(PipelineStage):
         return self._take_over_large_sends(super().get_bwd_send_ops(bwd_chunk_id), direction=1)
 
     def _take_over_large_sends(self, operations: list[dist.P2POp], direction: int) -> list[dist.P2POp]:
-        """Start large sends here (`sends.py`), and return the sends that are left to torch's schedule."""
+        """Start large sends here, and return those left to torch. `direction` is 0 for activations, 1 for gradients."""
         if self.sends is None or not _are_large(operations):
             return operations
         self.sends[direction].begin(operations)
@@ -124,7 +125,7 @@ class KnownStage(PipelineStage):
 
     @override
     def _setup_forward_recv_info(self, num_microbatches: int, *args: Any) -> None:
-        super()._setup_forward_recv_info(1, *args)
+        super()._setup_forward_recv_info(1, *args)  # torch allocates buffers for only one micro-batch
         self.args_recv_info = _copy_receives(self.args_recv_info[0], num_microbatches)
 
     @override
@@ -157,6 +158,7 @@ class KnownStage(PipelineStage):
 
     @override
     def backward_maybe_with_nosync(self, backward_type: str, bwd_kwargs: dict, last_backward: bool = False) -> Any:
+        """Run a "full", "input" or "weight" pass. Unless `splits_backward`, the "input" pass does all the work."""
         if not self.splits_backward and backward_type == "weight":
             return (), None
         kind = backward_type if self.splits_backward else "full"
@@ -165,12 +167,12 @@ class KnownStage(PipelineStage):
             bwd_kwargs = bwd_kwargs | {"stage_output": bwd_kwargs["stage_output"][0]}
         compute = partial(super().backward_maybe_with_nosync, kind, bwd_kwargs, last_backward)
         if kind == "weight":
-            # The gradients stay in the weights' `grad`.
+            # The gradients stay in the weights' `grad`, so `[:0]` drops all of torch's results.
             return self.passes.run(kind, self._chunk, lambda: compute()[:0]), None
         gradients, groups = self.passes.run(kind, self._chunk, compute)
         if kind == "full" and self.is_last:  # torch keeps all losses, and each graph would keep the stage's input
             bwd_kwargs["stage_output"].detach_()
-        if gradients[0] is not None:
+        if gradients[0] is not None:  # the gradient of the stage's input
             self.unreached.discard(self.stage_index)
         if kind == "input":
             gradients = tuple(gradient if gradient is None else gradient.contiguous() for gradient in gradients)
@@ -182,6 +184,7 @@ class KnownStage(PipelineStage):
             return self.submod(inputs)
 
     def _forward_unpadded(self, inputs: torch.Tensor, unpadded: Sequence[torch.Tensor]) -> torch.Tensor:
+        """Run the module without the padding, and pad its output again unless this is the last stage."""
         if not unpadded:  # the micro-batch is all padding
             return torch.zeros_like(self._output, device=self.device)
         unpadded_input, unpadded_output = unpadded
@@ -218,5 +221,5 @@ def _free(receives: Sequence[Any], kept_bytes: int = 0) -> None:
 
 def _allocate(receives: Sequence[Any]) -> None:
     for receive in receives:
-        if receive.buffer is not None and not any(receive.buffer.stride()):
+        if receive.buffer is not None and not any(receive.buffer.stride()):  # `_free` has left strides of 0
             receive.buffer = receive.buffer.new_empty(receive.buffer.shape)

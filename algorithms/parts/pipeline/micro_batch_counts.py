@@ -18,8 +18,7 @@ def check_micro_batches(
 ) -> None:
     """Refuse a number of micro-batches that the schedule does not support, or that leaves some of them empty.
 
-    Raises:
-        UserError: if the number is unsuitable. The message names numbers that work.
+    The `UserError` names numbers that work.
 
     >>> from algorithms.parts.pipeline.schedules import Interleaved
     >>> check_micro_batches(Interleaved(2), num_workers=4, micro_batches=2, batch_size=3)

@@ -47,7 +47,7 @@ class Passes:
         micro_batches: the number of micro-batches of one run of the schedule.
         objective: returns the loss, given the outputs of the last stage and the targets; None for the problem's own.
         group: the workers of the pipeline; None for all workers.
-        accumulate: how often the schedule runs for a batch.
+        accumulate: the number of rounds of a batch. A round is one run of the schedule.
         autocast: the dtype of `torch.autocast`; None without it.
         replica: the pipeline's coordinate on the data axis.
         mesh: the workers, if the gradients of several pipelines are averaged.
@@ -81,36 +81,36 @@ class Passes:
         self._read = BatchReader(problem, worker, replica if worker.num_workers > 1 else None)
         self._hides_padding = problem.runs_user_code or bool(trace_of(problem).changed_buffers)
         self._passes: dict[tuple[int, int], StagePasses] = {}  # keyed by micro-batch size and stage
-        self._prepared: dict[int, tuple[Any, list[KnownStage]]] = {}  # the schedule for each micro-batch size
+        self._prepared: dict[int, tuple[Any, list[KnownStage]]] = {}  # (schedule, stages) by micro-batch size
         self._shapes: dict[int, list[torch.Tensor]] = {}  # the stages' shapes for each micro-batch size
-        self._sends = Sends(), Sends()
+        self._sends = Sends(), Sends()  # of activations, and of gradients
         self._unreached: set[int] = set()  # the stages whose inputs have no gradient from this batch yet
         self._counts: Iterator[tuple[int, int]] = iter(())  # (index, samples) of the micro-batches without a loss yet
         with worker.clock.paused():
-            self._weighing = weighing_of(problem, held.own, mesh)
+            self._weighing = weighing_of(problem, held.own, mesh)  # weights the loss of each micro-batch; may be None
         self._samples = self._size = 0  # the sizes of the batch and of a padded micro-batch
 
     def run(self, batch: Samples) -> None:
         """Run a batch forward and backward, and accumulate the gradients in this worker's stages."""
         self._samples = len(batch)
         at_once = self._micro_batches
-        counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)
+        counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)  # in samples
         rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
-        rows = self._read(batch) if self._is_first or self._is_last else []
+        rows = self._read(batch) if self._is_first or self._is_last else []  # the inputs, and the targets
         round_sizes = list(map(sum, rounds))
         rows_by_round = [tensor.split(round_sizes) if len(rounds) > 1 else [tensor] for tensor in rows]
         self._unreached.update(self._held.numbers if rounds else ())
         if self._weighing:
             self._count_labels(self._weighing, rows, counts)
         for number, round_counts in enumerate(rounds):
-            padded = round_counts + [0] * (at_once - len(round_counts))
+            padded = round_counts + [0] * (at_once - len(round_counts))  # add empty micro-batches
             self._run_schedule([pieces[number] for pieces in rows_by_round], padded, number * at_once)
-        for number in self._unreached:
+        for number in self._unreached:  # the backward passes have removed all other stages from the set
             if self._shapes[self._size][number].requires_grad:
                 self._held.no_input_gradient(number)
 
     def _count_labels(self, weighing: Weighing, rows: Sequence[torch.Tensor], counts: list[int]) -> None:
-        """Count a batch's labels. Without a rule for that, the last stage computes the loss on all-zero outputs."""
+        """Count a batch's labels. If no rule gives the counts, the last stage runs the loss on all-zero outputs."""
 
         def loss(targets: torch.Tensor) -> torch.Tensor:
             zeros = torch.zeros_like(self._find_shapes(len(targets))[-1], device=targets.device)
@@ -123,7 +123,7 @@ class Passes:
             weighing.add_up([weighing.counts(part, partial(loss, part[1])) for part in parts], self._worker.device)
 
     def _run_schedule(self, rows: Sequence[torch.Tensor], counts: Sequence[int], first: int) -> None:
-        """Run the schedule once. `first` is the index in the batch of this run's first micro-batch."""
+        """Run one round, whose micro-batches have `counts` samples. `first` is the first one's index in the batch."""
         self._counts = enumerate(counts, first)
         self._size = counts[0]
         is_padded = counts[-1] < counts[0]
@@ -138,7 +138,7 @@ class Passes:
             stage.unpadded = self._list_unpadded_shapes(stage, counts) if is_padded and self._hides_padding else []
             stage.passes = StagePasses() if is_padded else self._passes[self._size, stage.stage_index]
             weighing = self._weighing
-            if weighing and weighing.terms.in_model:
+            if weighing and weighing.terms.in_model:  # the layers themselves compute terms of the loss
                 stage.watching = lambda chunk, weighing=weighing: weighing.layers(first + chunk)  # type: ignore[misc]
         if self._is_last and self._problem.has_chunked_loss:
             targets = list(map(_ignore_padding, rows[1].split(self._size), counts))
@@ -178,7 +178,7 @@ class Passes:
     def _compute_loss_term(self, outputs: torch.Tensor, targets: torch.Tensor, number: int, count: int) -> torch.Tensor:
         """Return the loss of a micro-batch without its padding, weighted by its fraction of the batch."""
         if count == 0:
-            return (outputs * 0).sum()
+            return (outputs * 0).sum()  # a loss of zero from which the backward pass can start
         if count < self._size:
             outputs = outputs if self._hides_padding else outputs[:count]
             targets = targets[:count]
@@ -212,7 +212,7 @@ class Passes:
             postpone_gradients_(stages[-1].submod)
         schedule = with_static_shapes(self._schedule.over(stages, self._micro_batches, self._compute_next_loss))
         for stage in stages:
-            stage.sends = None if isinstance(schedule, Schedule1F1B) else self._sends
+            stage.sends = None if isinstance(schedule, Schedule1F1B) else self._sends  # 1F1B frees its sends itself
             # A transformer block ends with an addition, whose backward pass does not read the output.
             stage.frees_outputs = isinstance(self._problem, NextToken)
         return schedule, stages

@@ -18,6 +18,7 @@ class Message:
     """A tensor in flight from or to a neighbor.
 
     Args:
+        work: torch's handle of the transfer; None before it has started, and after `wait`.
         begin: a function that starts the send or receive and sets `work`, if it has not started yet.
     """
 

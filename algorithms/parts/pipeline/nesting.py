@@ -1,9 +1,10 @@
 """Lets a pipeline cut inside nested `nn.Sequential`s, such as a model's features and its classifier.
 
-The outermost layers are the blocks that the model's author has chosen, so nested ones are opened only if those are too
-few for the stages. The model itself does not change: its weights keep their names.
+To open a nested `nn.Sequential` is to put its layers in its place in the chain of layers that is cut into stages. The
+outermost layers are the blocks that the model's author has chosen, so nested ones are opened only if those are too few
+for the stages. The model itself does not change: its weights keep their names.
 
-Tensor and context parallelism know only the outputs of the outermost layers, so nothing is opened beside them.
+With tensor or context parallelism nothing is opened, since these know only the outputs of the outermost layers.
 """
 
 from itertools import accumulate, takewhile
@@ -29,7 +30,7 @@ def open_nested_layers(problem: Layered, num_stages: int) -> Layered:
 
 def has_needed_nested_layers(problem: Problem) -> bool:
     """Return whether any check of a problem has asked for more stages than its outermost layers give."""
-    return (_find_openable.__name__,) in get_dry_run_results(problem)
+    return (_find_openable.__name__,) in get_dry_run_results(problem)  # `cached_on_problem` has stored a call
 
 
 @cached_on_problem
@@ -43,7 +44,7 @@ def _find_openable(problem: Layered) -> frozenset[str]:
     for name, module in model.named_modules():
         if name and _only_calls_layers(module) and _has_separate_layers(model, name, trace):
             opened.add(name)
-    while True:
+    while True:  # close containers again until every possible cut has a single tensor crossing it
         uncuttable = _find_uncuttable(problem, model, frozenset(opened))
         if uncuttable is None:
             return frozenset(opened)
@@ -66,10 +67,10 @@ def _only_calls_layers(module: nn.Module) -> bool:
 def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:
     """Return whether each layer of a container reads only its own parameters, and returns all that others use."""
     layers = set(model.get_submodule(name).children())
-    if any(model.get_submodule(leaky) in layers for leaky in trace.leaky):
+    if any(model.get_submodule(leaky) in layers for leaky in trace.leaky):  # its activations bypass its output
         return False
     for parameter, stacks in trace.readers.items():
-        for stack in stacks:
+        for stack in stacks:  # the names of the modules that were running when the parameter was read, outermost first
             if name in stack[:-1]:
                 layer = model.get_submodule(stack[stack.index(name) + 1])
                 if model.get_parameter(parameter) not in set(layer.parameters()):
@@ -78,12 +79,13 @@ def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:
 
 
 def _find_uncuttable(problem: Layered, model: nn.Sequential, opened: frozenset[str]) -> str | None:
-    """Return the name of a container in which a unit does not pass on one tensor; None if all units do."""
+    """Return the name of a container in which a unit (see stages.py) does not return one tensor; None if all do."""
     paths = [path for path, _ in list_layers(model, opened)]
     layers = outlines(problem.copy_with_opened_layers(opened), 2)
     ends = list(accumulate(map(len, find_units(chain_of(model, opened=opened)))))
     for end in ends[:-1]:
-        if layers[end - 1].dtype is None:
+        if layers[end - 1].dtype is None:  # the output is not one tensor
+            # The container's name is the common prefix of the paths of the layers before and after the cut.
             pairs = zip(paths[end - 1].split("."), paths[end].split("."), strict=False)
             return ".".join(first for first, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
     return None

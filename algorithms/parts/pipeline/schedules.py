@@ -15,7 +15,7 @@ half takes as long as a forward pass.
 
 In between, torch (torch/distributed/pipelining/_backward.py) retains the graph with its activations, and about as much
 memory in gradients. ZB-H1 therefore needs more memory here than 1F1B, unlike in the paper: of the p micro-batches that
-a worker holds, `rank` wait for their weight gradients.
+a worker holds, as many as its rank wait for their weight gradients.
 
 A stage computes both gradients at once if it uses a weight twice or follows only frozen stages. So do all stages of a
 model that branches, has unused parameters or has gradient hooks. Workers then wait longer than the table says.
@@ -86,9 +86,8 @@ class PipelineSchedule(Component, ABC):
     def over(self, stages: Sequence[PipelineStage], micro_batches: int, loss: Loss) -> Any:
         """Return torch's schedule for a worker's stages.
 
-        Args:
-            loss: a function that returns one micro-batch's loss from the last stage's outputs and the targets.
-                Gradients are summed over micro-batches.
+        `loss` returns one micro-batch's loss, given the last stage's outputs and the targets. Gradients are summed over
+        micro-batches.
         """
 
 
@@ -127,7 +126,7 @@ class _AnyNumber1F1B(Schedule1F1B):
     """Torch's 1F1B without its check for fewer micro-batches than stages, for the last stages of a pipeline."""
 
     def __init__(self, stage: PipelineStage, micro_batches: int, loss: Loss) -> None:
-        super(Schedule1F1B, self).__init__(stage, micro_batches, loss, scale_grads=False)
+        super(Schedule1F1B, self).__init__(stage, micro_batches, loss, scale_grads=False)  # skips that check
 
 
 @dataclass(frozen=True)
@@ -138,7 +137,7 @@ class InRounds(PipelineSchedule, ABC):
         stages: the number of stages of a worker, at least `least_stages`.
     """
 
-    option: ClassVar[str]
+    option: ClassVar[str]  # the schedule's name in `pipeline_schedule=...`, for messages
     least_stages: ClassVar[int]
 
     stages: int

@@ -53,7 +53,7 @@ def _make_hollow(output: torch.Tensor) -> torch.Tensor:
     return output.new_empty_strided(output.shape, (0,) * output.dim())
 
 
-class _Hollow(torch.autograd.Function):
+class _Hollow(torch.autograd.Function):  # returns a tensor without memory, and passes the gradient on unchanged
     @staticmethod
     @override
     def forward(ctx: Any, output: torch.Tensor) -> torch.Tensor:

@@ -20,8 +20,8 @@ class StageShapes:
         layers: the tensor-parallel split of layers; None without tensor parallelism.
         frozen: the number of stages before the first one with a trainable parameter. Their outputs need no gradient.
         autocast: the dtype of `torch.autocast`; None without it.
-        cut: returns a rank's positions of a layer's output, where layer -1 stands for the inputs; see
-            `ContextSplit.local_output`.
+        cut: given a layer's index and output, returns the sequence positions that this rank holds. Index -1 stands for
+            the inputs. See `ContextSplit.local_output`.
     """
 
     def __init__(
@@ -37,15 +37,11 @@ class StageShapes:
         self._layers = layers
         self._frozen = frozen
         self._autocast = autocast
-        self._ends = list(accumulate(sizes))
+        self._ends = list(accumulate(sizes))  # the index after each stage's last layer
         self._cut = cut or (lambda _, whole: whole)
 
     def __call__(self, samples: int) -> list[torch.Tensor]:
-        """Return a tensor on the device "meta" for the input of each stage, and one for the output of the last stage.
-
-        Args:
-            samples: the number of samples that go through the stages at once.
-        """
+        """Return "meta" tensors like each stage's input and the last stage's output, for `samples` samples at once."""
         layers = outlines(self._problem, samples, self._autocast)
         tensors = [self._cut(-1, inputs_like(self._problem, samples, META))]
         for stage, end in enumerate(self._ends):

@@ -23,11 +23,7 @@ from harness.problems.structure.chain import chain_of, is_chain
 
 
 def check_layered(problem: Problem) -> Layered:
-    """Return the problem, and refuse it if its model is not a chain of layers.
-
-    Raises:
-        Unfit: if the model is not a chain of layers.
-    """
+    """Return the problem, and raise `Unfit` if its model is not a chain of layers."""
     if not isinstance(problem, Layered) or not most_stages(problem):
         kinds = "an nn.Sequential, or a Hugging Face decoder of the Llama or GPT-2 kind"
         raise Unfit(f"a pipeline cuts a chain of layers ({kinds}), and this model is not one; algorithm=fsdp takes any")
@@ -35,11 +31,7 @@ def check_layered(problem: Problem) -> Layered:
 
 
 def check_costs(problem: Problem, balance: str) -> None:
-    """Refuse to balance stages by measured times if the model has fake tensors.
-
-    Raises:
-        UserError: if `balance` is "measured" with fake tensors. The message names the alternatives.
-    """
+    """Raise a `UserError` that names the alternatives, if `balance` is "measured" and the model has fake tensors."""
     rule = "must be layers, blocks, parameters or flops for a problem with fake tensors"
     require(balance != "measured" or not problem.is_fake, "algorithm.balance", rule, balance)
 
@@ -47,13 +39,10 @@ def check_costs(problem: Problem, balance: str) -> None:
 def check_stages(
     problem: Problem, num_workers: int, stages_per_worker: int, field: str, names: SettingNames = ALGORITHM_NAMES
 ) -> None:
-    """Refuse more stages than the model has layers with parameters.
+    """Raise a `UserError` for more stages than layers with parameters. It suggests fewer workers, or a deeper model.
 
     Args:
         field: the setting that says how many workers have stages.
-
-    Raises:
-        UserError: if there are too many stages. The message suggests fewer workers, or a deeper model.
     """
     problem = check_layered(problem)
     layers = most_stages(problem)
@@ -102,11 +91,7 @@ def find_units(model: nn.Sequential) -> list[nn.Sequential]:
 
 
 def split_into_stages(model: nn.Sequential, num_stages: int, costs: Sequence[float]) -> list[nn.Sequential]:
-    """Split a model into stages, which share the model's parameters.
-
-    Args:
-        costs: the cost of each unit of the model.
-    """
+    """Split a model into stages, which share the model's parameters. `costs` has the cost of each of its units."""
     units = find_units(model)
     return [chain_layers(units[part.start : part.stop]) for part in partition_layers(costs, num_stages)]
 
@@ -135,7 +120,7 @@ def count_costs(parts: Sequence[nn.Sequential], balance: str, problem: Layered, 
     """Return the cost of each unit of layers (see `find_units`), for every `balance` except "measured"."""
     if balance == "layers":
         return [1.0] * len(parts)
-    if balance == "blocks":
+    if balance == "blocks":  # the embedding and the head count as a quarter of a block each
         return [0.25 if index in (0, len(parts) - 1) else 1.0 for index in range(len(parts))]
     if balance == "parameters":
         return [float(count_parameters(part)) for part in parts]
@@ -160,7 +145,7 @@ def _measure_units(units: Sequence[nn.Module], inputs: torch.Tensor, worker: Wor
 
 def inputs_like(problem: Layered, samples: int, device: torch.device) -> torch.Tensor:
     """Return zeros with the shape and dtype of the first layer's inputs."""
-    shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]
+    shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]  # the first entry describes the inputs
     return torch.zeros(shape, dtype=dtype, device=device)
 
 

@@ -35,7 +35,7 @@ class Stashed:
     """
 
     def __init__(self, stage: nn.Module, gradient: torch.Tensor) -> None:
-        self._watched = watched_parameters()
+        self._watched = watched_parameters()  # the run's watcher; None once it knows the copies
         copies = {parameter: nn.Parameter(parameter.detach()) for parameter in trainable(stage).values()}
         self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient, guard=False)
         for original, copy in copies.items():
@@ -50,7 +50,7 @@ class Stashed:
 
     def stage(self, inputs: torch.Tensor) -> torch.Tensor:
         """Return the stage's outputs with these weights. `torch.func.functional_call` does that with more overhead."""
-        for table, key, _, copy in self._slots:
+        for table, key, _, copy in self._slots:  # swap the copies in
             table[key] = copy
         if self._watched is not None:
             self._watched.add_copies()
@@ -82,6 +82,8 @@ class InFlight:
 class StashingStage:
     """A worker's stage of `pipedream`, which stashes the weights of each batch in flight.
 
+    Each batch goes through `expect`, `forward` and `backward`. A stage's number is the rank of its worker.
+
     Args:
         held: the worker's part of the model, which is one stage.
         gradient: the gradient of the stage's weights. Backward passes add to it.
@@ -111,7 +113,7 @@ class StashingStage:
         self._shapes: dict[int, list[torch.Tensor]] = {}  # keyed by batch size, since the last batch may be smaller
         self._in_flight: deque[InFlight] = deque()
         self._neighbors = Neighbors(worker.memory.on_gpu)
-        self._sent: deque[Message] = deque()
+        self._sent: deque[Message] = deque()  # the sends that have not been waited for
         self._arrival: Message | None = None  # the receive of the next batch's inputs
 
     def expect(self, samples: Samples, learning_rate: float) -> InFlight:
@@ -146,14 +148,14 @@ class StashingStage:
         stashed.weights.copy_(weights)
         batch.version = steps
         rank = self._worker.rank
-        rows = self._read(batch.samples) if self._is_first or self._is_last else ()
-        shapes = self._shapes[len(batch.samples)]
+        rows = self._read(batch.samples) if self._is_first or self._is_last else ()  # the inputs, and the targets
+        shapes = self._shapes[len(batch.samples)]  # the input of each stage, and the last output
         inputs = rows[0] if batch.arrival is None else batch.arrival.wait().requires_grad_(shapes[rank].requires_grad)
         expecting = self._problem.expecting(self._held.stages[rank], rows[1]) if self._is_last else nullcontext()
         with self._autocasting(), expecting:
             outputs = stashed.stage(inputs)
             if self._is_last:
-                # Under `watching`, the mean loss of a batch without labels is 0. An unsplit batch needs no weighting.
+                # In this context, the mean loss of a batch without labels is 0. An unsplit batch needs no weighting.
                 with Reductions().watching() if self._problem.loss_terms.counted else nullcontext():
                     batch.outputs = self._problem.objective(outputs, rows[1])
                 return

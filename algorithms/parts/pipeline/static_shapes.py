@@ -8,8 +8,8 @@ from harness.environment.torch_private import InferenceMode, require
 
 def with_static_shapes(schedule: Any) -> Any:
     """Disable the schedule's messages that agree on static shapes and, in torch 2.15, connect the stages."""
-    require("pipeline parallelism")
-    # The names up to torch 2.14, and in later versions.
+    require("pipeline parallelism")  # refuses a version of torch that lacks the private names
+    # The method has the first name up to torch 2.14, and the second in later versions.
     schedule._warmup_p2p = schedule._initialize_pipeline_distributed_state = _set_static
     return schedule
 

@@ -35,11 +35,11 @@ class SentBuffers(Stateful):
         for name, tensor in [*model.named_buffers(), *parameters]:
             if name in saved:
                 sent[name] = tensor.detach() if name in rewritten else tensor
-        sent = {name: tensor for name, tensor in sent.items() if tensor.layout == torch.strided}
-        self._model = model if sent else nn.Module()
+        sent = {name: tensor for name, tensor in sent.items() if tensor.layout == torch.strided}  # no sparse ones
+        self._model = model if sent else nn.Module()  # keeps no reference to a model of which nothing is sent
         self._sizes = {name: tensor.nbytes for name, tensor in sent.items()}
         self.nbytes = sum(self._sizes.values())
-        self._blended = [upcast_for_sum(buffer.clone()) for buffer in sent.values()]
+        self._blended = [upcast_for_sum(buffer.clone()) for buffer in sent.values()]  # the running mean of `blend`
         self._dtypes = [buffer.dtype for buffer in sent.values()]
 
     def attach(self, message: torch.Tensor) -> torch.Tensor:

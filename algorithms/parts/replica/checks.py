@@ -16,11 +16,10 @@ from harness.problems.outline import tied_names, whole_layout
 def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequence[Axis], cuts_flat: bool) -> None:
     """Refuse an outer algorithm that cannot work on the shards of a replica with these axes.
 
-    Args:
-        cuts_flat: whether a distributed optimizer cuts the flat weights of each worker.
+    `cuts_flat` says whether a distributed optimizer divides each worker's flat weights among data parallel workers.
     """
     whole_layout(problem)  # this caches the layout on the problem, which carries it to the workers
-    used = {axis.name for axis in axes if axis.size > 1}
+    used = {axis.name for axis in axes if axis.size > 1}  # the axes with several workers
     if algorithm.servers():  # servers get unsharded models from each replica's leader
         if "pipeline" in used and (changed := trace_of(problem).changed_buffers):
             fix = "set algorithm.inner.mesh.pipeline=1, or use algorithm=local_sgd"

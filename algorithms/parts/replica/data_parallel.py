@@ -56,7 +56,7 @@ class ShardedOptimizerState(GradientAlgorithm, Replicated):
     @property
     @override
     def observes_optimizer(self) -> bool:  # type: ignore[override]
-        # a per-tensor optimizer has only each rank's shard of the evaluated model
+        # With a per-tensor optimizer, each rank's optimizer holds only that rank's shard of the evaluated model.
         return not self.optimizer.is_per_tensor
 
     def notes_of_optimizer(self, num_workers: int) -> list[str]:

@@ -67,10 +67,10 @@ class FlatReplica(Replica):
 
     @cached_property
     def module(self) -> nn.Module:  # type: ignore[override]
-        """The model. An algorithm that asks for it may call `zero_grad()`, so its gradients are guarded from now on."""
+        """The model. An algorithm that asks for it may call `zero_grad()`, so hooks now restore the gradient views."""
         with self._worker.clock.paused():
             self._model.guard_gradients()
-        if not self._algorithm.uses_standard_step:  # its own writes to parameters would be taken for the model's
+        if not self._algorithm.uses_standard_step:  # the watch would blame the model for the algorithm's writes
             self._worker.watch.switch_off()
         return self._model.module
 

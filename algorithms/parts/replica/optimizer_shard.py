@@ -48,7 +48,7 @@ class OptimizerShard:
 
     def step(self, learning_rate: float) -> None:
         """Clip the gradient by the norm of all shards, and update the weights."""
-        skipped = self._model.skipped(self.gradient, self._layout)
+        skipped = self._model.skipped(self.gradient, self._layout)  # the parameters that no worker has used
         if self._max_norm is not None:
             total = squared_norm(self.gradient)
             dist.all_reduce(total)
@@ -65,7 +65,7 @@ def pad_weights(module: nn.Module, optimizer: Optimizer, num_shards: int) -> tup
     weights = flat_parameters(module)
     layout = layout_of(module)
     if optimizer.is_elementwise:
-        return pad(weights, (0, -len(weights) % num_shards)), layout
+        return pad(weights, (0, -len(weights) % num_shards)), layout  # up to the next multiple of `num_shards`
     shards = whole_parameter_shards(layout, num_shards)
     length = max(shard.stop - shard.start for shard in shards)
     padded_layout = []

@@ -77,7 +77,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     @property
     @override
     def step_settings(self) -> KnownSettings:
-        return self.known_settings  # a field `optimizer` may be the outer one
+        return self.known_settings  # the algorithm's field `optimizer` may be its outer optimizer
 
     @property
     @override
@@ -134,13 +134,14 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
+        """Combine the `Preflight` of the outer algorithm with that of one replica into one for all workers."""
         size = self.inner.size(num_workers)
         outer = self.outer_preflight(problem, num_workers, epochs)
         if self.updates_a_copy:
             problem.traits.refuse_constraints("this algorithm")
         inner = self.inner.preflight(self, problem, size, epochs)
         rule_notes = [] if self.servers() else check_gathering(self, num_workers // size)
-        if self._inherits_preflight():
+        if self._inherits_preflight():  # the subclass may exchange at other steps than its base class
             outer = replace(outer, axes=(), period=None, first_average=0)
         across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
         inside = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
@@ -156,7 +157,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         )
 
     def _inherits_preflight(self) -> bool:
-        """Return whether `outer_preflight` describes another complete algorithm, from which this one derives."""
+        """Return whether this class inherits `outer_preflight` from a complete algorithm: one that is not abstract."""
         bases = [base for base in type(self).__mro__[1:] if issubclass(base, OuterAlgorithm)]
         complete = [base for base in bases if not isabstract(base)]
         return any(base.outer_preflight is type(self).outer_preflight for base in complete)

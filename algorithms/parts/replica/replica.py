@@ -71,7 +71,7 @@ class Replica(ABC):
     @inner_work
     def train(self, batch: Samples) -> None:
         """Take a step of the inner optimizer along the replica's gradient: `backward`, then `step`."""
-        equal_step((self, len(batch)), lambda: (self.backward(batch), self.step()))
+        equal_step((self, len(batch)), lambda: (self.backward(batch), self.step()))  # may be skipped with fake tensors
 
     @abstractmethod
     def backward(self, batch: Samples) -> None:
@@ -140,7 +140,7 @@ class Replica(ABC):
                 checked before the run, and track the result for checkpoints.
         """
         if combining is not None and not combining.is_mean:
-            keeps_marks = compression.is_exact and not self._algorithm.decentralised
+            keeps_marks = compression.is_exact and not self._algorithm.decentralised  # see `Combiner`
             combiner = Combiner(combining, self._worker, keeps_marks)
             return CombinedMessages(combiner, compression, self.weights.shapes, self._worker, self.group)
         if self.size == 1:  # a user's compression may look at the model's names and dtypes

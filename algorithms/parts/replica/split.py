@@ -33,11 +33,7 @@ from harness.state.random_streams import RandomStream
 
 
 class SplitReplica(Replica):
-    """A replica whose workers divide its batch, its model or both.
-
-    Args:
-        step: this worker's part of the model, built on the mesh.
-    """
+    """A replica whose workers divide its batch, its model or both. `step` is this worker's part, built on `mesh`."""
 
     def __init__(
         self, algorithm: GradientAlgorithm, mesh: WorkerMesh, worker: Worker, problem: Problem, step: SplitStep
@@ -46,15 +42,16 @@ class SplitReplica(Replica):
         self._step = step
         self._local = step.local
         self._inner_axes = [axis.name for axis in mesh.axes if axis.name != "replica"]
+        # The number of different batches that the replica's workers train on in one step.
         self._batches = prod(axis.size for axis in mesh.axes if axis.own_batches and axis.name != "replica")
         self._stream: RandomStream | None = None
-        self._has_given_gradient = False
+        self._has_given_gradient = False  # true from `gradient` until `zero_grad`
         self._join_run()
 
     @cached_property
     def module(self) -> nn.Module:  # type: ignore[override]
         """This worker's part of the model."""
-        if not self._algorithm.uses_standard_step:  # its own writes to parameters would be taken for the model's
+        if not self._algorithm.uses_standard_step:  # the watch would blame the model for the algorithm's writes
             self._worker.watch.switch_off()
         return self._step.model
 
@@ -94,7 +91,7 @@ class SplitReplica(Replica):
         return whole_layout(self._problem)
 
     @cached_property
-    def _inside(self) -> dist.ProcessGroup:
+    def _inside(self) -> dist.ProcessGroup:  # the workers of this replica
         return self.mesh.group(*self._inner_axes)
 
     @cached_property
@@ -102,7 +99,7 @@ class SplitReplica(Replica):
         return self._local.flat().dtype
 
     @cached_property
-    def _part(self) -> Part | None:
+    def _part(self) -> Part | None:  # where this worker's weights lie in the model, for `worker.observe`
         return observed_part([piece.with_cuts() for piece in self.weights.pieces], self._worker)
 
     @override
@@ -123,9 +120,9 @@ class SplitReplica(Replica):
     @inner_work
     def gradient(self) -> tuple[torch.Tensor, Collection[str]]:
         self._has_given_gradient = True
-        gradients, marked = self._local.reduce(self._step.sum_partial)
+        gradients, marked = self._local.reduce(self._step.sum_partial)  # `marked` names the unused parameters
         pairs = zip(self.weights.layout, gradients, strict=True)
-        # Adding 0.0 turns a computed -0.0 into 0.0, so that only unused parameters keep that mark (`step/unused.py`).
+        # -0.0 marks the gradient of an unused parameter (`step/unused.py`). Adding 0.0 turns a computed -0.0 into 0.0.
         vector = self.weights.join([gradient if slot.name in marked else gradient + 0.0 for slot, gradient in pairs])
         whole = self.gather(vector)
         del vector  # it need not stay in memory beside the whole gradient
@@ -151,8 +148,8 @@ class SplitReplica(Replica):
     @inner_work
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
         """Gather the parameters one by one within each stage. A stage's first worker passes them on to the leader."""
-        stages = self.mesh.ranks("pipeline")
-        passes_on = stages[0] == self.index * self.size
+        stages = self.mesh.ranks("pipeline")  # the ranks at this worker's position in each stage
+        passes_on = stages[0] == self.index * self.size  # whether this is the first worker of its stage
         length = self.whole_layout[-1].stop if passes_on else 0
         whole = torch.full((length,), -0.0, dtype=getattr(torch, self._problem.dtype), device=self._worker.device)
         for piece, rows in zip(self.weights.pieces, self.weights.split(vector), strict=True):

@@ -75,6 +75,7 @@ class Weights:
     """Some or all of a worker's weights. The worker's peers in other replicas hold the same elements.
 
     Args:
+        empty: a tensor without elements, which is the vector of a worker that has no pieces.
         reload: a callback that gets the names of the parameters that a write has changed.
         flat: the flat vector of which the pieces are views, if there is one.
 
@@ -139,7 +140,7 @@ class Weights:
 
     def indices(self) -> torch.Tensor:
         """Return the index of each element in the unsplit flat model, int64."""
-        indices = [torch.arange(0)]
+        indices = [torch.arange(0)]  # `torch.cat` needs at least one tensor
         for piece in self.pieces:
             whole = torch.arange(piece.parameter.shape.numel()).view(piece.parameter.shape) + piece.parameter.offset
             indices.append(piece.take(piece.parameter.take(whole)).flatten())

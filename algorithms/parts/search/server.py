@@ -12,7 +12,7 @@ from harness.core.contract.deaths import PeersDied
 from harness.core.worker import Worker
 from harness.state.stateful import Stateful
 
-STOP = (-1, 0, 0)
+STOP = (-1, 0, 0)  # sent in place of a job's (trial, begin, end)
 WEIGHTS = 1  # the message tag of a trained model, which is received concurrently with other workers' results
 
 
@@ -36,18 +36,18 @@ class SearchServer(Stateful):
         self._worker = worker
         self._jobs = jobs
         self._load = load
-        self._workers = Correspondence(worker, torch.zeros(2, dtype=torch.float64))
-        # Each worker's job and receive buffer.
+        self._workers = Correspondence(worker, torch.zeros(2, dtype=torch.float64))  # a result is (loss, steps)
+        # For each busy worker: its job, the buffer for the trained model, and the receive into that buffer.
         self._running: dict[int, tuple[Job, torch.Tensor, dist.Work | None]] = {}
-        self._waiting: list[int] = []
+        self._waiting: list[int] = []  # the workers that wait for a job
         self._lost: list[Job] = []  # the jobs of dead workers, which others repeat
         self._present = set[int]()  # the living workers that have not been told to stop
-        self._best = initial
-        self._score = (math.inf, 0)
-        self._best_s = 0.0
+        self._best = initial  # the state of the best trial so far
+        self._score = (math.inf, 0)  # (loss, trial) of that state
+        self._best_s = 0.0  # the run's time when that state arrived
         self._weights: dict[int, torch.Tensor] = {}  # the weights of each trial
-        self._samples: dict[int, int] = {}
-        self._losses: dict[int, float] = {}
+        self._samples: dict[int, int] = {}  # the number of samples that each trial has trained on
+        self._losses: dict[int, float] = {}  # the latest validation loss of each trial
 
     def run(self, settings: Callable[[int], dict[str, float]]) -> None:
         """Serve until all workers have left, then record the results.
@@ -73,9 +73,9 @@ class SearchServer(Stateful):
         self._record_conclusions(settings)
 
     def _receive_result(self, settings: Callable[[int], dict[str, float]]) -> int | None:
-        """Receive and record the next result. Return the rank of its worker if that has died before its model came."""
+        """Receive and record the next result. Return None, or the worker's rank if it died before its model arrived."""
         source, result = self._workers.receive()
-        if source in self._running:
+        if source in self._running:  # a worker's first message only asks for a job
             try:
                 self._record(*self._running[source], *result.tolist())
             except PeersDied as error:
@@ -111,7 +111,7 @@ class SearchServer(Stateful):
             else:
                 job = None if stops else self._jobs.next()
             if job is None and (not stops or any(map(self._workers.may_die, self._running))):
-                return
+                return  # the workers wait: a running job may lead to new jobs, or be lost and need repeating
             worker = self._waiting.pop(0)
             if job is None:
                 self._workers.send(worker, torch.tensor(STOP))
@@ -120,7 +120,7 @@ class SearchServer(Stateful):
             model = torch.empty_like(self._best)
             self._running[worker] = job, model, dist.irecv(model, worker, tag=WEIGHTS)
             self._workers.send(worker, torch.tensor([job.trial, job.begin, job.end]))
-            if job.begin:
+            if job.begin:  # the trial continues from its last job
                 self._workers.send(worker, self._weights[job.trial])
             self._workers.expect(worker)
 
@@ -131,6 +131,7 @@ class SearchServer(Stateful):
             self._worker.progress.publish()
 
     def _record_conclusions(self, settings: Callable[[int], dict[str, float]]) -> None:
+        """Write the results of all trials, and the settings of the best one, into the run's summary."""
         conclude = self._worker.conclude
         loss, best = self._score
         conclude("search/trials", len(self._losses))

@@ -31,13 +31,10 @@ class Range:
 
     @classmethod
     def read(cls, field: str, text: str) -> Self:
-        """Parse a range as it is written in YAML.
+        """Parse a range as it is written in YAML, and raise a `UserError` if the text is not a valid range.
 
         >>> Range.read("space.batch_size", "one_of(16, 32)")
         Range(kind='one_of', numbers=(16, 32))
-
-        Raises:
-            UserError: if the text is not a valid range.
         """
         rule = "must be uniform(low, high), log_uniform(low, high) or one_of(value, value, ...)"
         form = re.fullmatch(FORM, text.strip())
@@ -70,7 +67,7 @@ class Range:
         if self.kind == "one_of":
             return list(self.numbers)
         inner = np.linspace(*self._scale_ends(), points)[1:-1]
-        rounded = [float(f"{self._unscale(scaled):.12g}") for scaled in inner]
+        rounded = [float(f"{self._unscale(scaled):.12g}") for scaled in inner]  # removes floating-point noise
         return [float(self.numbers[0]), *rounded, float(self.numbers[1])]
 
     def extremes(self, drawn: bool) -> tuple[float, ...]:
@@ -83,7 +80,7 @@ class Range:
             return self.numbers
         return self.numbers[0], math.nextafter(self.numbers[1], self.numbers[0])
 
-    def _scale_ends(self) -> tuple[float, float]:
+    def _scale_ends(self) -> tuple[float, float]:  # the ends on the scale on which values are uniform
         low, high = self.numbers
         return (math.log(low), math.log(high)) if self.kind == "log_uniform" else (low, high)
 

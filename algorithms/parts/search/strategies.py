@@ -1,10 +1,10 @@
 """Decides which trial of a search is trained next, and how far, without knowing workers, clocks or models.
 
-    Rungs    n trials share the budget of a rung equally; the best 1 / eta of them share that of the next, equally large
-             one, and so on (successive halving; Jamieson and Talwalkar, AISTATS 2016, Algorithm 1, with any eta for
-             their 2). One rung alone is grid or random search.
-    Asha     a worker that is free takes a trial among the best 1 / eta of the highest rung in which one has not been
-             promoted yet, or else begins a new one (Li et al., MLSys 2020, Algorithm 2, with s = 0)
+    Rungs    n trials share the budget of a rung (a round of training) equally. The best 1 / eta of them go on to the
+             next rung, which has the same budget (successive halving; Jamieson and Talwalkar, AISTATS 2016,
+             Algorithm 1, with any eta for their 2). One rung alone is grid or random search.
+    Asha     A free worker promotes a trial that is among the best 1 / eta of its rung and not promoted yet, looking at
+             the highest rung first. Otherwise it begins a new trial (Li et al., MLSys 2020, Algorithm 2, with s = 0).
 
 A trial whose loss is not finite is never promoted.
 """
@@ -71,11 +71,11 @@ class Rungs(Jobs):
         self.sizes = [trials]
         while reduction is not None and self.sizes[-1] > reduction:
             self.sizes.append(math.ceil(self.sizes[-1] / reduction))
-        self._budgets = _divide_evenly(budget, len(self.sizes))
-        self._reached = dict.fromkeys(range(trials), 0)
+        self._budgets = _divide_evenly(budget, len(self.sizes))  # the samples of each rung that has not begun
+        self._reached = dict.fromkeys(range(trials), 0)  # the samples of each trial, once its jobs have run
         self._queue: list[tuple[int, int, int]] = []  # the fields of the waiting jobs; the next job is last
         self._losses: dict[int, float] = {}  # the losses in the current rung, by trial
-        self._awaited = 0
+        self._awaited = 0  # the number of trials in the current rung
         self._begin_rung(range(trials))
 
     @property
@@ -119,16 +119,16 @@ class Asha(Jobs):
     stateful = ("_losses", "_promoted", "_left", "_begun")
 
     def __init__(self, least: float, most: float, reduction: int, budget: int) -> None:
-        self._ends = list[int]()
+        self._ends = list[int]()  # the samples that a trial has trained on at the end of each rung
         end = least
         while end <= most * (1 + ROUNDING):
             self._ends.append(round(end))
             end *= reduction
-        self._losses: list[dict[int, float]] = [{} for _ in self._ends]
-        self._promoted: list[set[int]] = [set() for _ in self._ends]
+        self._losses: list[dict[int, float]] = [{} for _ in self._ends]  # by rung, and then by trial
+        self._promoted: list[set[int]] = [set() for _ in self._ends]  # the trials that have left each rung
         self._reduction = reduction
-        self._left = budget
-        self._begun = 0
+        self._left = budget  # the samples that no job has been given yet
+        self._begun = 0  # the number of trials so far
 
     @property
     @override

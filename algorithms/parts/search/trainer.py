@@ -18,9 +18,9 @@ from harness.problems.base import Problem
 from harness.state.random_streams import RandomStream
 
 VALIDATED_AT_ONCE = 4096  # the batch size of validation
-# salts that separate these random streams from others of the same seed
-_ORDER = 2_750_159
-_HELD_OUT = 6_291_469
+# Arbitrary numbers that are combined with the run's seed, so that these random streams differ from its others.
+_ORDER = 2_750_159  # for the order of samples, and the random numbers that training draws
+_HELD_OUT = 6_291_469  # for the choice of validation samples
 
 
 class Search(Protocol):
@@ -93,6 +93,7 @@ class Trainer:
         problem = self._problem
         modes = {module: module.training for module in model.modules()}
         model.eval()
+        # A mixed loss has both a mean and a sum over samples, so its value depends on the batch size.
         size = problem.minibatch_size if problem.loss_terms.is_mixed else VALIDATED_AT_ONCE
         batches = self._worker.sampler.batches_of(self._validation, size)
         with problem._use_eval_mode():

@@ -49,8 +49,9 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         num_servers: the number of servers, each with an equal shard of the weights. Shards consist of whole parameters
             if the optimizer is not elementwise.
         schedule: the learning rate schedule, which advances with the samples of the pushes that a server has received.
-        servers_on: "devices" gives each server a place like a worker's, such as the next GPU. Otherwise each computes
-            on a core: of the workers' hosts in turn, whose network cards it shares, or of a host of its own.
+        servers_on: where servers run. "devices" gives each a place like a worker's, such as the next GPU. The others
+            give each a core: "worker_hosts" on the workers' hosts in turn, whose network cards it then shares, and
+            "own_hosts" on a host of its own.
         push_buckets: the number of buckets of a push. Several overlap the backward pass (`buckets.py`).
     """
 
@@ -81,8 +82,8 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         rule = "must be 1 unless algorithm/inner is none or all_reduce, as split gradients are gathered after the pass"
-        allows_buckets = self.push_buckets == 1 or self.inner.has_whole_models
-        require(allows_buckets, "algorithm.push_buckets", rule, self.push_buckets)
+        is_possible = self.push_buckets == 1 or self.inner.has_whole_models
+        require(is_possible, "algorithm.push_buckets", rule, self.push_buckets)
         combining = find_combining(self)
         rule = f"must be 1 with algorithm/combining={type(combining).__name__}, which does not declare is_elementwise"
         require(self.num_servers == 1 or combining.is_elementwise, "algorithm.num_servers", rule, self.num_servers)
@@ -102,11 +103,12 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         return connection
 
     def _keeps_statistics(self, worker: Worker) -> bool:
-        """Return whether the first server keeps BatchNorm's statistics. In lockstep, those of any worker are recent."""
+        """Return whether the first server keeps BatchNorm's statistics. Synchronous workers all have recent ones."""
         has_stages = self.inner.has_stages(self, self.inner.size(worker.num_workers))
         return not (self.synchronous or has_stages) and self.num_replicas(worker.num_workers) > 1
 
     def _open_connection(self, worker: Worker, replica: Replica, pull_every: int) -> ServerConnection:
+        """Build the kind of connection that the model and settings need: sparse, pipelined, bucketed or plain."""
         weights = replica.gather(replica.weights.read())
         layout = replica.whole_layout
         shards = self._assign_shards(layout, worker)
@@ -125,9 +127,9 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
     def build_server(self, worker: Worker, problem: Problem) -> Server | None:
         """Return this rank's server, and track it for checkpoints; None if the optimizer leaves it no shard."""
         model = problem.build_model(worker.device, worker.seed)
-        number = worker.rank - worker.num_workers
+        number = worker.rank - worker.num_workers  # servers have the ranks after the workers
         layout = layout_of(model)
-        tables = choose_tables(worker)
+        tables = choose_tables(worker)  # the parameters whose gradients are sparse
         shards = align_to_rows(self._assign_shards(layout, worker), layout, tables)
         if number >= len(shards):
             return None
@@ -153,7 +155,7 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
 
     def check_servers(self, problem: Problem) -> list[str]:
         """Refuse a compression or a number of servers that cannot work, and return warnings about idle servers."""
-        find_compressor(self)
+        find_compressor(self)  # refuses a compression that servers cannot use
         if self.num_servers == 1:
             return []
         layout = whole_layout(problem)
@@ -173,12 +175,12 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         require(value == 1 or isinstance(self.inner, SingleWorker), f"algorithm.{name}", rule, value)
 
     def _cut_buckets(self, layout: Sequence[Slot], shards: Sequence[slice]) -> list[Pieces]:
-        """Return each server's piece of each bucket. Servers that need whole parameters keep their `shards`."""
+        """Return each server's piece of each bucket. If the optimizer needs whole parameters, servers keep `shards`."""
         if self.answers_buckets:
             pieces = _cut_slice(slice(0, layout[-1].stop), self.push_buckets * len(shards))
             return [pieces[number :: len(shards)] for number in range(len(shards))]
         buckets = whole_parameter_shards(layout, self.push_buckets)
-        has_enough = max(bucket.stop - bucket.start for bucket in buckets) >= len(shards)
+        has_enough = max(bucket.stop - bucket.start for bucket in buckets) >= len(shards)  # one element for each server
         if find_optimizer(self).is_elementwise and has_enough:
             return list(zip(*(_cut_slice(bucket, len(shards)) for bucket in buckets), strict=True))
         return [[_intersect_slices(shard, bucket) for bucket in buckets] for shard in shards]

@@ -26,8 +26,7 @@ from harness.state.parameters import whole_parameter_shards
 class BucketedConnection(ServerConnection):
     """Sends the buckets of a gradient during the backward pass, and the push's header after it.
 
-    Args:
-        shards: the pieces of each server.
+    `shards` has the pieces of each server: its slice of the flat weights in each bucket.
     """
 
     def __init__(
@@ -35,11 +34,11 @@ class BucketedConnection(ServerConnection):
     ) -> None:
         model = replica.flat_model
         super().__init__(worker, compressor, model.weights, model.layout, shards=[], pull_every=pull_every)
-        by_server = dict(enumerate(shards if replica.is_leader else [], worker.num_workers))
+        by_server = dict(enumerate(shards if replica.is_leader else [], worker.num_workers))  # keyed by rank
         self._layouts = {server: lay_out_pieces(model.layout, pieces) for server, pieces in by_server.items()}
         self._weight_pieces = {server: _view_pieces(model.weights, pieces) for server, pieces in by_server.items()}
         self._gradient_pieces = {server: _view_pieces(model.gradient, pieces) for server, pieces in by_server.items()}
-        # The answer of a single server is the whole vector. Those of several have to be sorted into it.
+        # Choose where answers arrive: a single server's in the model, and several in buffers (see `receive_weights`).
         if len(shards) > 1:
             self._weights = {server: torch.cat(pieces) for server, pieces in self._weight_pieces.items()}
         else:

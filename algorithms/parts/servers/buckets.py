@@ -7,7 +7,7 @@ Every server has a piece of every bucket. With contiguous shards all workers wou
 the server of the first layers would get its whole shard after the pass. A push ends with its header, and a server
 still takes one step and sends one answer for it, except in the rounds of `pipelined.py`.
 
-The number of messages does not depend on the model, even if pieces are empty, so that `timed_as` can match them.
+Empty pieces are sent too, so that the number of messages does not depend on the model and `timed_as` can match them.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -47,13 +47,13 @@ class BucketedBackward:
 
     def __init__(self, replica: FlatReplica, buckets: Sequence[slice], send: Callable[[int], None]) -> None:
         self._model = replica.flat_model
-        self._group = replica if isinstance(replica, ReducingReplica) else None
+        self._group = replica if isinstance(replica, ReducingReplica) else None  # reduces buckets to its leader
         self._buckets = buckets
         self._send = send
         self._names = [{slot.name for slot in lay_out_pieces(replica.whole_layout, [bucket])} for bucket in buckets]
         self._missing: dict[int, set[str]] = {}  # the parameters that each unsent bucket waits for
-        self._is_last_pass = False
-        self._has_pushed = False
+        self._is_last_pass = False  # false during earlier micro-batches, whose gradients are incomplete
+        self._has_pushed = False  # true from `backward` until `end_push`
         parameters = trainable(self._model.module)
         for bucket, names in reversed(list(enumerate(self._names))):  # a cut parameter sends its last bucket first
             for name in names:
@@ -61,7 +61,7 @@ class BucketedBackward:
 
     @inner_work
     def backward(self, batch: Samples) -> None:
-        """Compute a batch's gradient, and send all buckets. One with an unused parameter leaves after the pass."""
+        """Compute a batch's gradient and send all buckets. A bucket with an unused parameter is sent after the pass."""
         self._missing = {bucket: set(names) for bucket, names in enumerate(self._names)}
         self._is_last_pass = True
         self._model.backward(batch, before_last=self._hold_buckets)
@@ -78,12 +78,13 @@ class BucketedBackward:
         self._has_pushed = False
 
     @contextmanager
-    def _hold_buckets(self) -> Iterator[None]:
+    def _hold_buckets(self) -> Iterator[None]:  # the context of all micro-batches but the last
         self._is_last_pass = False
         yield
         self._is_last_pass = True
 
     def _note_gradient(self, bucket: int, name: str, _: nn.Parameter) -> None:
+        """Send the buckets that are complete now. Autograd calls this when it has accumulated the named gradient."""
         if not self._is_last_pass:
             return
         if bucket not in self._missing:
@@ -100,7 +101,7 @@ class BucketedBackward:
 
     def _release_bucket(self, bucket: int) -> None:
         del self._missing[bucket]
-        call_outside(f"bucket {bucket}", partial(self._push_bucket, bucket))
+        call_outside(f"bucket {bucket}", partial(self._push_bucket, bucket))  # as communication between replicas
 
     def _push_bucket(self, bucket: int) -> None:
         if self._group:
@@ -120,7 +121,7 @@ class BucketInbox:
         self._sender = sender
         self._compressor = compressor
         sizes = [piece.stop - piece.start for piece in pieces]
-        # Uncompressed pieces arrive in their place. Otherwise the vector only gives them their shapes.
+        # Uncompressed pieces are received straight into this vector. For compressed ones it only provides the shapes.
         self._vector = torch.empty_like(weights) if compressor.is_off else weights
         self._pieces = self._vector.split(sizes)
         self._messages = [make_blank_message(compressor, piece) for piece in self._pieces]

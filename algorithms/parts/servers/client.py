@@ -21,6 +21,9 @@ Works = list[dist.Work | None]
 class ServerConnection:
     """One worker's messages to and from all servers. A push also tells the servers which parameters got no gradient.
 
+    A step calls `backward`, `send_gradient` and `receive_weights`, and `disconnect` follows the last step. A push
+    begins with a header that holds one of the codes in server.py.
+
     Args:
         weights: the vector into which the servers' answers are written.
         shards: the shard of each server.
@@ -43,7 +46,7 @@ class ServerConnection:
         self._replica = replica
         self._pull_every = pull_every
         self._counts = {"pushes": 0}
-        self._shards = dict(enumerate(shards, worker.num_workers))
+        self._shards = dict(enumerate(shards, worker.num_workers))  # keyed by the server's rank
         server_shards = self._shards.items()
         self._layouts = {server: layout_of_shard(layout, shard.start, shard.stop) for server, shard in server_shards}
         self._weights = {server: weights[shard] for server, shard in self._shards.items()}
@@ -56,9 +59,9 @@ class ServerConnection:
         self._sent: dict[str, list[str]] = {}  # after the first push, "unused" has the last list of unused parameters
         self._whole = weights
         self._gradient = weights  # the last gradient
-        self._parts = self._weights  # its view for each server
+        self._parts = self._weights  # the last gradient's shard for each server
         self._in_flight: Works = []
-        self._only_pulls = False
+        self._only_pulls = False  # true during `pull_weights`
         self.statistics: WorkerStatistics | None = None  # set by `ServerAlgorithm.connect` if a server keeps them
         worker.state.track(sent=self._sent, **{f"sender{server}": sender for server, sender in self._senders.items()})
 
@@ -114,8 +117,9 @@ class ServerConnection:
 
     def push(self, gradient: torch.Tensor, unused: Collection[str]) -> Works:
         """Begin to send each server a copy of its shard of a gradient."""
-        listed = self._sent.get("unused", [])
+        listed = self._sent.get("unused", [])  # the unused parameters that the servers know of
         is_delayed = bool(self._sent) and not self._compressor.is_exact  # compression delays parts of earlier gradients
+        # A parameter that was used before may then still have a gradient in this push.
         unused = [name for name in unused if name in listed] if is_delayed else list(unused)
         self._sent["unused"] = unused
         code = GOES_ON if unused == listed else LISTS_UNUSED

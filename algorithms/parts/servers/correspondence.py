@@ -38,16 +38,17 @@ class Correspondence:
         self._like = like
         self._spare: list[torch.Tensor] = []  # receive buffers that can be reused
         self._last_inbox: torch.Tensor | None = None  # the receive buffer of the last message
+        # The posted receives, oldest first: each buffer, with a function that waits and returns the sender.
         self._coming: deque[tuple[torch.Tensor, Callable[[], int]]] = deque()
         self._sent: dict[int, list[tuple[torch.Tensor, dist.Work | None]]] = {}  # sends that may be in flight, by rank
         self._arrived: list[tuple[torch.Tensor, dist.Work | None]] = []  # complete sends that still need `wait`
         # The rest is used only in runs with deaths.
-        self._living = set(range(0, worker.num_workers, worker.program.preflight.replica_size))
-        self._mortal = set[int]()
+        self._living = set(range(0, worker.num_workers, worker.program.preflight.replica_size))  # the replicas' leaders
+        self._mortal = set[int]()  # the workers that `hardware.deaths` names
         if not worker.program.algorithm.synchronous:
             self._mortal = self._living & worker.asynchronous.mortal_ranks
         self._owing = set[int]()  # the living workers from which a message is expected
-        self._last_peer: int | None = None
+        self._last_peer: int | None = None  # the worker of the last `send` or `receive`
         self._next_source: int | None = None  # the sender of the next message, if that has arrived
         self._num_abandoned = 0  # a receive cannot be cancelled, so one stays posted for each dead worker
 
@@ -55,8 +56,8 @@ class Correspondence:
         """Begin to receive one more message, from any worker.
 
         Args:
-            rank: the worker that owes the message, in case it dies. The default is the worker of the last `send` or
-                `receive` or, if that owes one already, the first worker that does not.
+            rank: the worker that owes the message, which matters only if it dies. The default is the worker of the last
+                `send` or `receive`. If that worker already owes a message, it is the first worker that owes none.
         """
         self._settle()
         inbox = self._spare.pop() if self._spare else torch.empty_like(self._like)
@@ -67,7 +68,7 @@ class Correspondence:
 
     @property
     def expected(self) -> int:
-        """The number of messages that are still to come. If only workers that will die owe one, this waits to see."""
+        """The number of messages still to come. If all their senders may die, this waits for a message or deaths."""
         while self._owing and self._owing <= self._mortal and self.wait_for_death() is not None:
             pass
         return len(self._coming) - self._num_abandoned
@@ -91,7 +92,7 @@ class Correspondence:
             _, wait = self._coming[0]
             self._next_source = wait()
         except PeersDied as error:
-            if error.is_pending:
+            if error.is_pending:  # the receive stays posted
                 self._num_abandoned += 1
             else:  # the worker has died while its message was in flight
                 self._coming.popleft()

@@ -4,8 +4,8 @@
     server                                       | answer 2 | answer 1 | answer 0 |
 
 As in BytePS (bytedance/byteps, env.md), large parameters are cut, so that pushes, arithmetic and pulls overlap, and a
-GPU computes on during its copies to and from the host. Unlike there, servers run the optimizer, one GPU of a group
-makes all copies, and the next forward pass waits for all answers.
+GPU keeps computing during its copies to and from the host. Unlike in BytePS, servers run the optimizer, one GPU of a
+group makes all copies, and the next forward pass waits for all answers.
 
 The header comes first, so a server knows who takes part in a round. Each piece of a bucket travels with one flag for
 each of its parameters, which is set if the parameter was unused.
@@ -50,8 +50,7 @@ _FIRST_FLAGS_TAG = FIRST_BUCKET_TAG + MOST_BUCKETS
 class PipelinedConnection(ServerConnection):
     """Pushes and pulls during the backward pass. Answers wait in buffers, since that pass needs the old weights.
 
-    Args:
-        shards: the pieces of each server.
+    `shards` has the pieces of each server: its slice of the flat weights in each bucket.
     """
 
     def __init__(self, worker: Worker, compressor: Compressor, replica: FlatReplica, shards: Sequence[Pieces]) -> None:
@@ -61,7 +60,7 @@ class PipelinedConnection(ServerConnection):
         self._is_group = replica.size > 1
         self._servers = dict(enumerate(shards if replica.is_leader else [], worker.num_workers))
         buckets = [slice(first.start, last.stop) for first, last in zip(shards[0], shards[-1], strict=True)]
-        self._pieces: dict[tuple[int, int], slice] = {}  # in the order of the backward pass
+        self._pieces: dict[tuple[int, int], slice] = {}  # by (server, bucket), in the order of the backward pass
         for bucket in reversed(range(len(buckets))):
             for server, pieces in self._servers.items():
                 self._pieces[server, bucket] = pieces[bucket]
@@ -114,13 +113,13 @@ class PipelinedConnection(ServerConnection):
         """Return the message that tells a server which parameters of its piece got no gradient."""
         slots = self._slots[server, bucket]
         unused = self._model.unused.names()
-        if self._is_group:
+        if self._is_group:  # keep only the parameters that no worker of the group has used
             unused = still_marked(unused, piece, slots)
         if not self._compressor.is_exact:  # compression delays parts of earlier gradients
             key = f"unused{server}_{bucket}"
-            unused = sorted(set(unused) & set(self._sent.get(key, unused)))
+            unused = sorted(set(unused) & set(self._sent.get(key, unused)))  # those that were never used
             self._sent[key] = unused
-        flags = [slot.name in unused for slot in slots] or [False]
+        flags = [slot.name in unused for slot in slots] or [False]  # an empty piece sends one flag too
         # A tensor on the GPU would make the host wait for the backward pass.
         return announce(piece.new_tensor(flags, dtype=torch.uint8, device="cpu"), *flags)
 
@@ -128,8 +127,7 @@ class PipelinedConnection(ServerConnection):
 class PipelinedServer(Server):
     """A server with an optimizer for each bucket. Its `apply_mean` receives, updates and answers them one by one.
 
-    Args:
-        layout: where each parameter lies in the whole model.
+    Unlike in `Server`, `layout` says where each parameter lies in the whole model.
     """
 
     def __init__(
@@ -152,9 +150,9 @@ class PipelinedServer(Server):
             for values, gradient, slots in zip(self._weight_pieces, self._gradient_pieces, self._slots, strict=True)
         ]
         worker.state.track(**{f"optimizer{bucket}": optimizer for bucket, optimizer in enumerate(self._optimizers)})
-        self._buckets = range(len(pieces))[::-1]
+        self._buckets = range(len(pieces))[::-1]  # in the order of the backward pass
         keys = product(self._ranks, self._buckets)
-        self._buffers = {(rank, bucket): self._make_buffers(bucket) for rank, bucket in keys}
+        self._buffers = {(rank, bucket): self._make_buffers(bucket) for rank, bucket in keys}  # (flags, gradient)
         self._receives: dict[int, Works] = {}  # each worker's next bucket
 
     @override
@@ -180,7 +178,7 @@ class PipelinedServer(Server):
 
     @override
     def _count_payload_bytes(self) -> int:
-        return 0
+        return 0  # the header travels alone
 
     def _make_buffers(self, bucket: int) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the tensors that receive one worker's flags and gradient of a bucket."""
@@ -207,6 +205,7 @@ class PipelinedServer(Server):
             self._unused &= set(compress(names, self._workers.read(flags, flags)))
 
     def _step_bucket(self, bucket: int, learning_rate: float) -> None:
+        """Update this server's piece of a bucket along the mean of the workers' pushes."""
         gradient = self._gradient_pieces[bucket]
         if not len(gradient):
             return

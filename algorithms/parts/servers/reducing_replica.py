@@ -22,12 +22,12 @@ class ReducingReplica(SingleReplica):
         super().__init__(algorithm, mesh, worker, problem, steps=False)
         inner_axes = [axis.name for axis in mesh.axes if axis.name != "replica"]
         with worker.clock.paused():
-            self._inside = mesh.group(*inner_axes)
+            self._inside = mesh.group(*inner_axes)  # the workers of this replica
         self._leader = self.index * self.size
         worker.sampler.claim_together(mesh.ranks(*inner_axes), self.size)
 
     def reduce_bucket(self, bucket: slice) -> None:
-        """Give the leader the group's mean of a complete bucket, in which unused parameters are marked."""
+        """Give the leader the group's mean of a complete bucket. Unused parameters get the `MARK` of step/unused.py."""
         model = self.flat_model
         unused = set(model.unused.names())
         for slot in model.layout:

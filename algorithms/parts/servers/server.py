@@ -27,10 +27,10 @@ from harness.state.stateful import Stateful
 if TYPE_CHECKING:
     from algorithms.parts.servers.algorithm import ServerAlgorithm
 
-# The header values of a push; LISTS_UNUSED announces a new list of unused parameters.
-LEAVES = 0
-GOES_ON = 1
-LISTS_UNUSED = 2
+# The codes in the header of a push, and then the tags of further messages.
+LEAVES = 0  # the worker disconnects, and the push has no gradient
+GOES_ON = 1  # an ordinary push
+LISTS_UNUSED = 2  # a new list of the parameters that got no gradient follows the push
 ONLY_PULLS = 3  # the push has no gradient, and is answered at once
 SKIPS_PULL = 4  # is added to the header of a push that wants no answer
 UNUSED_TAG = 1
@@ -50,6 +50,9 @@ def find_optimizer(algorithm: ServerAlgorithm) -> Optimizer:
 
 class Server(Stateful):
     """One server's shard of the weights.
+
+    An algorithm loops over `receive_pushes`. It steps along each push with `apply_push`, or along several with
+    `collect_push` and `apply_mean`. Then it calls `answer` for the waiting workers that may go on.
 
     Args:
         weights: the initial weights of this shard, shape (parameters,). They are written in place.
@@ -85,7 +88,7 @@ class Server(Stateful):
         self._is_on_core = algorithm.known_settings.servers_on != "devices"
         self._compressor = find_compressor(algorithm)
         self._gradient, self._flat_optimizer = self._bind_optimizer(layout)
-        self._has_old_gradient = False
+        self._has_old_gradient = False  # whether `apply_push` has left its gradient in `_gradient`
         self._names = [slot.name for slot in layout or ()]
         self._servers = range(worker.num_workers, worker.num_workers + num_shards)
         # each worker's unused parameters, as it last listed them
@@ -93,17 +96,17 @@ class Server(Stateful):
         self._unused = set[str]()  # the parameters that the next step skips, since none of its pushes has used them
         bucket_senders = self._ranks if len(pieces) > 1 else ()
         self._inboxes = {rank: BucketInbox(rank, self._compressor, weights, pieces) for rank in bucket_senders}
-        size = weights.element_size() + self._count_payload_bytes()
+        size = weights.element_size() + self._count_payload_bytes()  # a header and its payload, in bytes
         self._workers = Correspondence(worker, weights.new_empty(size, dtype=torch.uint8))
         # Cached views of each receive buffer; see `_split_push`.
         self._parts: dict[torch.Tensor, tuple[torch.Tensor, torch.Tensor]] = {}
         self.present = set(self._ranks)
         self._version = 0  # the number of updates so far
         self._pulled = dict.fromkeys(self.present, 0)  # version of the weights that each worker has
-        self._own_steps = dict.fromkeys(self.present, 0)  # the later steps that each worker has taken too
+        self._own_steps = dict.fromkeys(self.present, 0)  # the steps since then that the worker has taken locally too
         if getattr(algorithm, "pull_every", 1) > 1:  # otherwise they stay 0, and earlier checkpoints lack them
             self.stateful = (*self.stateful, "_own_steps")
-        self._pushes = dict.fromkeys(self.present, 0)
+        self._pushes = dict.fromkeys(self.present, 0)  # the number of pushes of each worker so far
         self._fewest_pushes: int | None = None  # of the workers that are present; None until `lead` needs it
         self.waiting: list[int] = []
         self._puller: int | None = None  # the sender of the latest message, if that only pulls
@@ -150,7 +153,7 @@ class Server(Stateful):
         self._workers.close()
 
     def staleness(self, rank: int) -> int:
-        """Return the number of steps since a worker was last answered, without those that it has taken too."""
+        """Return the number of steps since a worker was last answered, except those that it has also taken locally."""
         return self._version - self._pulled[rank] - self._own_steps[rank]
 
     def lead(self, rank: int) -> int:
@@ -273,7 +276,10 @@ class Server(Stateful):
         return None
 
     def _receive_push(self) -> int | None:
-        """Wait for the next message, and return its sender; None if that worker has disconnected or only pulls."""
+        """Wait for the next message, and return its sender; None if that worker has disconnected or only pulls.
+
+        The message becomes the latest push, which `_sender`, `_payload` and `_skips_pull` describe.
+        """
         self._sender, push = self._workers.receive()
         header, self._payload = self._split_push(push)
         self._skips_pull, code = divmod(self._workers.read(header)[0].real, SKIPS_PULL)

@@ -23,7 +23,7 @@ from harness.state.parameters import Slot
 if TYPE_CHECKING:
     from algorithms.parts.servers.algorithm import ServerAlgorithm
 
-_MOST_LISTED = 64  # more lists of changed rows are merged, so that a worker that never pulls takes bounded memory
+_MOST_LISTED = 64  # beyond this many, lists of changed rows are merged: a worker that never pulls takes bounded memory
 
 
 class SparseServer(Server):
@@ -41,10 +41,10 @@ class SparseServer(Server):
         tables = {name: nn.Parameter(table) for name, table in shard.tables.items()}
         self._sparse = SparseGradient(shard.weights, shard.layout, tables)
         super().__init__(algorithm, worker, shard.weights, shard.layout, num_shards, push_epochs)
-        self._rows: list[Rows] = []  # of the latest push
-        self._collected: list[list[Rows]] = []
+        self._rows: list[Rows] = []  # each table's rows in the latest push
+        self._collected: list[list[Rows]] = []  # the same for each collected push
         self._no_rows = shard.weights.new_empty(0, dtype=torch.int64)
-        # For each version that a worker has, and each table, the indices of the rows that have changed since.
+        # `_changed[version][table]` lists the indices of the rows that have changed since a version that a worker has.
         self._changed = {0: [[self._no_rows] for _ in tables]}
 
     @override
@@ -71,11 +71,12 @@ class SparseServer(Server):
         answers = {version: self._pack_changes(version) for version in versions}
         for rank in list(ranks):
             self.waiting.remove(rank)
-            for message in filter(len, answers[self._pulled[rank]]):
+            for message in filter(len, answers[self._pulled[rank]]):  # the head, and the rows if there are any
                 self._workers.send(rank, message)
             self._send_statistics(rank)
             self._pulled[rank] = self._version
         self._changed.setdefault(self._version, [[self._no_rows] for _ in self._shard.tables])
+        # Forget the versions that no worker has any more.
         self._changed = {version: self._changed[version] for version in self._pulled.values()}
 
     @override

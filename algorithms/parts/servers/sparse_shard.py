@@ -32,7 +32,7 @@ class SparseShard:
     """One shard, as its server or a worker holds it. The rows of a table are numbered from the shard's first one.
 
     Args:
-        weights: the elements `shard` of the flat weights, which have `whole_layout`.
+        weights: the slice `shard` of the model's flat weights, whose layout is `whole_layout`.
 
     Attributes:
         layout: where each parameter lies in `weights`. A table has the shape of the shard's rows.
@@ -48,9 +48,10 @@ class SparseShard:
         self.layout = [_shape_as_rows(slot) if slot.name in tables else slot for slot in slots]
         self.tables = {slot.name: slot.view(weights) for slot in self.layout if slot.name in tables}
         self.row_format = RowFormat([table.shape for table in self.tables.values()], weights)
-        self._stretches = view_dense_stretches(weights, self.layout, tables) or [weights[:0]]
+        self._stretches = view_dense_stretches(weights, self.layout, tables) or [weights[:0]]  # all but the tables
         self._count_bytes = len(self.tables) * torch.int64.itemsize
         self.head_bytes = self._count_bytes + sum(stretch.nbytes for stretch in self._stretches)
+        # Locate the shard in each table, and in the dense gradient of the whole model.
         earlier = layout_of_shard(whole_layout, 0, shard.start)
         self._first_rows = {slot.name: _shape_as_rows(slot).shape[0] for slot in earlier if slot.name in tables}
         dense_start = sum(slot.stop - slot.start for slot in earlier if slot.name not in tables)

@@ -26,7 +26,7 @@ class WorkerStatistics:
     def __init__(self, model: RunningStatistics, server: int) -> None:
         self._model = model
         self._server = server
-        self._like = model.read()
+        self._like = model.read()  # a template for unpacking messages
         self._inbox = join_bytes(*self._like)
 
     def push(self) -> dist.Work | None:
@@ -49,7 +49,7 @@ class ServerStatistics(Stateful):
 
     def __init__(self, model: RunningStatistics, ranks: Sequence[int]) -> None:
         self._model = model
-        self._like = model.read()
+        self._like = model.read()  # a template for unpacking messages
         self._values = upcast_for_sum(self._like.values.clone())
         self._counts = self._like.counts.clone()
         self._last_messages = dict.fromkeys(ranks, join_bytes(*self._like))  # to or from each worker

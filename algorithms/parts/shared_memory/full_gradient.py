@@ -23,8 +23,11 @@ from harness.state.stateful import Stateful
 class Gradients(Stateful, ABC):
     """The gradients of one worker, and the snapshot that all workers share.
 
+    `svrg` calls `take_snapshot`, `gather_epoch` and `share` to compute the full gradient, and then `descend_epoch`.
+
     Attributes:
         common: the full gradient mu, shape (parameters,), in shared memory.
+        own: this worker's partial sum of the full gradient.
         mean: the full gradient, as the worker's device sees it.
     """
 
@@ -104,7 +107,7 @@ class ByKernel(Gradients):
 
     @override
     def gather(self, samples: torch.Tensor) -> None:
-        delayed = Access(delay_s=self.replica.access.delay_s)
+        delayed = Access(delay_s=self.replica.access.delay_s)  # no locking, as the sum is private
         self.worker.kernels.run(self.full, self.own, samples, 1 / self.problem.num_samples, delayed)
 
     @override

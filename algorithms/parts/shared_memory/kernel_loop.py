@@ -1,7 +1,7 @@
 """The training loop of algorithms whose steps a native kernel takes, one for each sample (`harness/kernels/`).
 
-The loops in Python say what happens, and the simulator runs them. Real threads do the same in compiled code
-(`worker.kernels.run_all`), unless a user's code has to run between two chunks.
+`run_kernel` has the plain loop in Python, which the simulator runs. Real threads do the same in compiled code
+(`worker.kernels.run_all`), unless a user's code has to run between two chunks. A chunk is the samples of a kernel call.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -16,7 +16,7 @@ from twinclock_imports.users_modules import is_ours
 
 
 def chunk_of(worker: Worker, replica: SharedModelCopy) -> int:
-    """Return the number of samples per kernel call, limited by the replica and to 1 s of artificial delays."""
+    """Return the samples per kernel call: at most `replica.max_chunk`, and at most 1 s of artificial delays."""
     chunk = worker.kernels.chunk_size
     if delay_s := replica.access.delay_s:
         chunk = chunk.limit_to(max(1, int(1 / delay_s)))
@@ -24,14 +24,10 @@ def chunk_of(worker: Worker, replica: SharedModelCopy) -> int:
 
 
 def run_kernel(kernel: Kernel, worker: Worker, replica: SharedModelCopy, step: Callable[[], float]) -> None:
-    """Take a step per sample by a native kernel until the budget is spent.
-
-    Args:
-        step: returns the learning rate, and is called for every chunk of samples.
-    """
+    """Take a native step per sample until the budget is spent. `step` is called for each chunk's learning rate."""
     chunk = chunk_of(worker, replica)
     if can_compile_loop(kernel, worker, replica, step):
-        visited = kernel
+        visited = kernel  # the kernel that comes with the latest batches; this one if there are none
         with worker.kernels.timing_only_kernels():
             for visited, batches in worker.kernels.group_batches(kernel, chunk):
                 run_compiled(visited, worker, replica, make_chunks(batches, step))
@@ -60,11 +56,11 @@ def merge_compiled(kernel: Kernel, worker: Worker, replica: SharedModelCopy) -> 
     with replica.delegating_merges() as merge:
         if merge is not None:
             merge.is_forced = True
-            worker.kernels.run_all(kernel, replica.model, iter(()), replica.access, replica.whole, merge)
+            worker.kernels.run_all(kernel, replica.model, iter(()), replica.access, replica.whole, merge)  # no chunks
 
 
 def can_compile_loop(kernel: Kernel, worker: Worker, replica: SharedModelCopy, step: Callable[..., float]) -> bool:
-    """Return whether one worker may prepare the chunks of all, ahead of their time.
+    """Return whether the compiled loop can run, in which one worker prepares the chunks of all workers in advance.
 
     A user's own `step` or `Schedule.at` may depend on the worker or on the time. A user's `Schedule.shape` cannot.
     """
@@ -73,7 +69,7 @@ def can_compile_loop(kernel: Kernel, worker: Worker, replica: SharedModelCopy, s
     if getattr(step, "__self__", worker.program.algorithm) is not worker.program.algorithm:
         return False  # the worker has changed the algorithm's settings for itself
     for code in (step, getattr(schedule, "at", None), type(replica), type(kernel).__call__):
-        if not is_ours(getattr(code, "__module__", None) or ""):
+        if not is_ours(getattr(code, "__module__", None) or ""):  # a user has written this code
             return False
     with replica.delegating_merges() as merge:
         return worker.kernels.can_run_all(merge)

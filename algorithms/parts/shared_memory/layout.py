@@ -2,7 +2,7 @@
 
     as_given   in the problem's order
     scattered  in a random order, so that the hottest coordinates are not neighbours
-    by_heat    the hottest first: they share the fewest cache lines, for which all workers contend
+    by_heat    the hottest (those that most samples touch) first: all workers contend for the fewest cache lines
     padded     each on a cache line of its own: there is no false sharing, but the model grows
 
 With `hot_replica`, as_given moves the replicated coordinates to the front, where kernels find them without a table.
@@ -26,7 +26,7 @@ from harness.kernels.native import LINE_BYTES
 
 LayoutName = Literal["as_given", "scattered", "by_heat", "padded"]
 LAYOUTS: tuple[str, ...] = get_args(LayoutName)
-_building = Lock()
+_building = Lock()  # workers that are threads must get the one cached layout
 
 
 @dataclass(frozen=True, eq=False)
@@ -92,7 +92,7 @@ def _build_layout(kernel: Kernel, layout: str, number_bytes: int, seed: int, num
         rule = "must not be padded where that takes 2^31 coordinates or more"
         require(size < 2**31, "algorithm.layout", rule, layout)
     elif layout == "by_heat":
-        places = find_hot_coordinates(kernel, coordinates).argsort().numpy()
+        places = find_hot_coordinates(kernel, coordinates).argsort().numpy()  # inverts the order
         size = coordinates
     elif layout == "as_given":
         order = find_hot_coordinates(kernel, coordinates)

@@ -175,17 +175,18 @@ class Merged(SharedModelCopy):
         self._member = member
         self._members = members
         self._rule = rule
-        self._share = 1 / members if rule == "average" else 1.0
+        self._share = 1 / members if rule == "average" else 1.0  # the factor of a delta
         self._every = every
+        # `_known` is the replica as of its last merge, so `model - _known` is the delta.
         self._known = _allocate_for_member(worker, f"{part} known to replica", weights, member, members)
-        self._turn = worker.memory.shared("turn", torch.zeros((), dtype=torch.int64))
+        self._turn = worker.memory.shared("turn", torch.zeros((), dtype=torch.int64))  # the replica with the token
         self._workers = worker.memory.shared("workers of replicas", torch.zeros(members, dtype=torch.int64))
         with worker.lock("merge"):
-            self._workers[member] += 1
+            self._workers[member] += 1  # each replica counts its workers that have not finished
         worker.barrier()
         self._whole = whole or (lambda: self.common)
         self._restore = restore
-        self._samples = self._updates = 0
+        self._samples = self._updates = 0  # since this worker's last merge
         self.stateful = ("model", "_known", "_samples", "_updates")
         if worker.rank == 0:
             self.stateful = (*self.stateful, "common", "_turn")
@@ -242,7 +243,7 @@ class Merged(SharedModelCopy):
         self._updates = rule.updates
 
     def _merge(self) -> None:
-        if self.is_private and (host := self._worker.memory.host) is not None:
+        if self.is_private and (host := self._worker.memory.host) is not None:  # the replica is on a GPU
             host.add(self.common, self.model - self._known, self._share)
             host.read(self._known, self.common)
             self.model.copy_(self._known)
@@ -290,9 +291,9 @@ class HotReplica(SharedModelCopy):
         self._places = hot
         self.max_chunk = every
         self.stateful = ("_hot", "_cold") if worker.rank == 0 else ("_hot",)
-        slots = torch.full((len(weights),), -1, dtype=torch.int32)
+        slots = torch.full((len(weights),), -1, dtype=torch.int32)  # each parameter's index in `hot`, or -1
         slots[hot] = torch.arange(len(hot), dtype=torch.int32)
-        prefix = len(hot) if torch.equal(hot, torch.arange(len(hot))) else 0
+        prefix = len(hot) if torch.equal(hot, torch.arange(len(hot))) else 0  # see `SplitModel`
         self.model: SplitModel = SplitModel(self._cold, self._hot.model, slots, prefix)
         self.access = access
 

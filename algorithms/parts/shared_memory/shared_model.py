@@ -34,7 +34,7 @@ from harness.kernels.base import Kernel, Model, SplitModel
 from harness.problems.base import Problem
 from harness.rules import Count, NonNegative, Positive
 
-# Replicas stayed steady on the default problem if each one missed at most this many samples of the others at a merge.
+# On the default problem, training was stable if a replica missed at most this many samples of the others per merge.
 UNSEEN_SAMPLES = 2048
 
 
@@ -88,6 +88,7 @@ class SharedModelAlgorithm(Algorithm):
 
     @override
     def releases_gil(self, problem: Problem) -> bool:
+        """Return whether a native kernel takes the steps. Otherwise torch does."""
         return self.batch_size == 1 and problem.kernel is not None
 
     @override
@@ -100,7 +101,7 @@ class SharedModelAlgorithm(Algorithm):
             notes = [*self._note_full_replication(problem.kernel), *self._note_overshoot(num_workers)]
             return Preflight(notes=notes, unused=self._find_unused_settings())
         rule = "needs a native kernel (algorithm.batch_size=1, and a problem that has one, on CPUs)"
-        without_kernel: dict[str, tuple] = {
+        without_kernel: dict[str, tuple] = {  # the values that each setting may have if torch takes the steps
             "sharing": ("shared", "replica_per_worker", "replica_per_node"),
             "precision": ("full",),
             "gradient_delay_s": (0,),
@@ -143,6 +144,7 @@ class SharedModelAlgorithm(Algorithm):
         return [f"{cause}: if the loss rises, set algorithm.merge_every={steady}, or use two workers"]
 
     def _find_unused_settings(self) -> dict[str, str]:
+        """Map each setting that has no effect to the setting that disables it."""
         sharing = f"algorithm.sharing={self.sharing}"
         precision = f"algorithm.precision={self.precision}"
         unused = {} if self.precision == "int8" else {"quantum": precision}
@@ -198,7 +200,7 @@ class SharedModelAlgorithm(Algorithm):
             layout: the result of `laid_out`, if the caller's kernel can work on a model in any order.
 
         Raises:
-            UserError: if the kernel cannot, and the settings ask for another order.
+            UserError: if a kernel runs without `layout`, although the settings ask for another order.
         """
         if layout is None and self.releases_gil(problem):
             rule = f"must be as_given: {type(self).__name__} runs a kernel of its own"
@@ -243,7 +245,7 @@ class SharedModelAlgorithm(Algorithm):
         """
         if kernel is None:
             return Access(self.locking)
-        words = lock_words(self.locking, kernel.num_coordinates)
+        words = lock_words(self.locking, kernel.num_coordinates)  # the memory of the locks; may be empty
         if words.numel():
             words = worker.memory.shared("locks", words)
             if worker.rank == 0:

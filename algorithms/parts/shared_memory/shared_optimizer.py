@@ -30,6 +30,7 @@ def check_shareable(optimizer: Optimizer) -> None:
     """Refuse an optimizer whose state cannot be created before its first step, or whose elements interact."""
     shapes = {"weight": torch.Size([2])}
     if optimizer.is_elementwise:
+        # Compare a new optimizer with one that is primed with the initial state that workers would share.
         fresh, primed = (_bind_small(optimizer, shapes, torch.float64) for _ in range(2))
         for parameter, name in primed.names.items():
             primed.optimizers[0].state[parameter] = _find_initial_state(optimizer, shapes, torch.float64, 0.1)[name]
@@ -52,7 +53,7 @@ def share_state_(worker: Worker, settings: Optimizer, optimizer: FlatOptimizer, 
     shapes = {name: parameter.shape for name, parameter in parameters.items()}
     initial = _find_initial_state(settings, shapes, next(iter(parameters.values())).dtype, learning_rate)
     state_keys = {key for state in initial.values() for key in state}
-    for key in sorted(state_keys):
+    for key in sorted(state_keys):  # each key, such as "exp_avg", gets one shared vector for all parameters
         parts = {name: _expand_like(state[key], shapes[name]) for name, state in initial.items() if key in state}
         shared = worker.memory.shared(f"optimizer's {key}", torch.cat([part.flatten() for part in parts.values()]))
         views = shared.split([part.numel() for part in parts.values()])
@@ -63,13 +64,14 @@ def share_state_(worker: Worker, settings: Optimizer, optimizer: FlatOptimizer, 
 
 
 def _expand_like(value: torch.Tensor, shape: torch.Size) -> torch.Tensor:
-    """Return the state of a small parameter for one of this shape. A scalar, such as the count of steps, stays one."""
+    """Expand the state of a parameter of `_bind_small` to this shape. A scalar, such as a step count, stays one."""
     return value[0].expand(shape) if value.dim() else value
 
 
 def _find_initial_state(
     optimizer: Optimizer, shapes: Mapping[str, torch.Size], dtype: torch.dtype, learning_rate: float
 ) -> State:
+    """Return the state of small parameters after a step along a zero gradient, with the count of steps reset."""
     bound = _bind_small(optimizer, shapes, dtype)
     for parameter in bound.names:
         parameter.grad = torch.zeros_like(parameter)
@@ -82,7 +84,7 @@ def _find_initial_state(
 
 
 def _bind_small(optimizer: Optimizer, shapes: Mapping[str, torch.Size], dtype: torch.dtype) -> BoundOptimizer:
-    """Bind an optimizer to parameters of two zeros, which are in the groups of parameters with these shapes."""
+    """Bind an optimizer to stand-in parameters of two zeros each. `shapes` decides their parameter groups."""
     return optimizer.bind({name: nn.Parameter(torch.zeros(2, dtype=dtype)) for name in shapes}, 0.1, shapes)
 
 

@@ -40,7 +40,7 @@ class SharedReplica(FlatReplica):
         self._vector = self._shared.vector(worker)
         self._statistics = SharedStatistics(worker, module)
         self._is_one_model = algorithm.sharing == "shared"
-        self._writes_seen: int | None = None  # the updates of the shared weights before this worker read them
+        self._writes_seen: int | None = None  # the count of shared updates when this step first read the weights
         super().__init__(algorithm, worker, problem, module=module, weights=self._vector.local)
 
     def locked(self) -> AbstractContextManager[object]:
@@ -102,7 +102,7 @@ class SharedReplica(FlatReplica):
 
     def _note_read(self) -> None:
         if self._is_one_model and self._writes_seen is None:
-            self._writes_seen = self._worker.memory.count_writes(0)
+            self._writes_seen = self._worker.memory.count_writes(0)  # adding 0 only reads the count
 
     def _measure_staleness(self) -> None:
         """Record how many updates of other workers this one's gradient has missed."""

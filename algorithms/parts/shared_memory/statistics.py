@@ -18,7 +18,7 @@ class SharedStatistics:
 
     def __init__(self, worker: Worker, model: nn.Module) -> None:
         self._model = RunningStatistics(model)
-        self._on_host: Statistics | None = None
+        self._on_host: Statistics | None = None  # the shared statistics, if this worker is on a GPU
         if not self._model.buffers or worker.num_workers == 1:
             return
         if worker.memory.host is None:
@@ -28,6 +28,7 @@ class SharedStatistics:
         values = worker.memory.shared("running statistics", initial.values)
         counts = worker.memory.shared("tracked batches", initial.counts)
         self._on_host = Statistics(values, counts)
+        # Rank 0 saves them, unless the run has resumed from a checkpoint that lacks them.
         if worker.rank == 0 and (not worker.state.is_resumed or worker.state.has_saved("tracked_batches")):
             worker.state.track(running_statistics=values, tracked_batches=counts)
 
@@ -49,7 +50,7 @@ class SharedStatistics:
         self._on_host.counts.copy_(common.counts)
         self._model.write(common)
 
-    def _share_buffers(self, worker: Worker) -> None:
+    def _share_buffers(self, worker: Worker) -> None:  # moves them into one shared vector for each dtype
         for dtype in dict.fromkeys(buffer.dtype for buffer in self._model.buffers):
             buffers = [buffer for buffer in self._model.buffers if buffer.dtype == dtype]
             initial = torch.cat([buffer.flatten() for buffer in buffers])

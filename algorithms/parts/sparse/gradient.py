@@ -106,6 +106,7 @@ class SparseGradient:
 
     @classmethod
     def __torch_function__(cls, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
+        """Handle `vector.add_(gradient)`, `vector.sub_(gradient)` and a blocking `dist.all_reduce` that sums."""
         options = kwargs or {}
         name = func.__name__
         if name in ("add_", "sub_") and len(args) == 2:
@@ -119,7 +120,7 @@ class SparseGradient:
             return gradient.all_reduce_rows_(options["group"])
         _refuse_operation(f"`{name}` in this way")
 
-    def __getattr__(self, name: str) -> NoReturn:
+    def __getattr__(self, name: str) -> NoReturn:  # a tensor's other methods are refused with advice
         if name.startswith("_") or not hasattr(torch.Tensor, name):
             raise AttributeError(name)
         _refuse_operation(f"`{name}`")
@@ -137,7 +138,7 @@ class SparseGradient:
                 table.grad = make_rows(rows._indices()[0], function(rows._values()), rows.shape, is_coalesced=True)
 
     def _cut_target(self, vector: torch.Tensor) -> None:
-        """Keep views of the vector that the gradient is added to, since making them takes as long as adding."""
+        """Cache views of the vector that `add_to_` adds to, since making the views takes as long as adding."""
         self._target = vector
         stretches = view_dense_stretches(vector, self.layout, self.tables)
         parts = self.dense.split([len(stretch) for stretch in stretches])

@@ -9,19 +9,19 @@ from algorithms.parts.sparse.gradient import SparseGradient
 from harness.core.worker import Worker
 from harness.state.parameters import flat_parameters, layout_of, load_parameters_, trainable
 
-_MARK = "sparse_servers"  # a key in checkpoints; the servers of earlier versions had dense state and other shards
+_MARK = "sparse_servers"  # a key in checkpoints. Without it, the saved servers had dense state and other shards.
 
 
 def choose_tables(worker: Worker) -> Collection[str]:
     """Return the names of the parameters whose gradients stay sparse. Call it before the first batch."""
     tables = worker.program.sparse_tables
     start = worker.program.attempt.start
-    if start is not None and start.format == 1:  # it has the optimizer's state as one flat vector
+    if start is not None and start.format == 1:  # such a checkpoint has the optimizer's state as one flat vector
         return ()
     if tables and worker.program.algorithm.servers():
         if worker.state.is_resumed and not worker.state.has_saved(_MARK):
-            return ()
-        worker.state.track(**{_MARK: {}})
+            return ()  # the run goes on with dense servers
+        worker.state.track(**{_MARK: {}})  # only the key matters
     return tables
 
 

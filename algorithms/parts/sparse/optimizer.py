@@ -39,7 +39,7 @@ class SparseOptimizer(FlatOptimizer):
             return super().step(learning_rate)
         for table, rows in zip(self._tables, self._sparse.read_rows(), strict=True):
             table.grad = rows
-        super().step(learning_rate, unused if self._views else ())
+        super().step(learning_rate, unused if self._views else ())  # `_views` has the dense parameters
 
     @override
     def bind_views(self) -> None:
@@ -118,4 +118,5 @@ def _bind_with_tables(
     sparse = optimizer.bind({name: parameters[name] for name in tables}, learning_rate, shapes)
     dense_parameters = {name: parameter for name, parameter in parameters.items() if name not in tables}
     dense = adam.bind(dense_parameters, learning_rate, shapes)
+    # A warm-up may begin at 0, and the groups' learning rates are divided by this one.
     return BoundOptimizer([*sparse.optimizers, *dense.optimizers], float(learning_rate) or 1.0, parameters)

@@ -12,7 +12,7 @@ import torch.distributed as dist
 
 Rows = torch.Tensor | None  # a COO tensor whose first dimension is sparse; None for a table without a gradient
 
-UNUSED = -1  # the count of None. Optimizers skip such a table, but count a step for a gradient without rows.
+UNUSED = -1  # the row count of a table without a gradient. Optimizers skip it, but count a step for one of 0 rows.
 _INDEX_BYTES = 8
 
 
@@ -59,7 +59,7 @@ class RowFormat:
 
     def pack(self, tables: Sequence[Rows], padding_bytes: int = 0) -> torch.Tensor:
         """Return the message of coalesced sparse tensors."""
-        used = [rows for rows in tables if rows is not None and rows._nnz()]
+        used = [rows for rows in tables if rows is not None and rows._nnz()]  # `_nnz` is the number of rows
         parts = [*(rows._indices() for rows in used), *(rows._values() for rows in used)]
         padding = self._like.new_zeros(padding_bytes, dtype=torch.uint8)
         return torch.cat([*(_view_as_bytes(part) for part in parts), padding])

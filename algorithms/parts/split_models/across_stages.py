@@ -44,6 +44,7 @@ class AcrossStages(BoundOptimizer):
         with worker.clock.paused():
             self._layout = whole_layout(worker.program.problem)
         length = self._layout[-1].stop
+        # One message holds all weights, all gradients, and a flag for each parameter that has a gradient.
         self._message = torch.zeros(2 * length + len(self._layout), dtype=dtype, device=worker.device)
         weights, self._gradient, self._used = self._message.split([length, length, len(self._layout)])
         self._whole = {slot.name: nn.Parameter(slot.view(weights)) for slot in self._layout}
@@ -77,7 +78,8 @@ class AcrossStages(BoundOptimizer):
         return super()._list_weights_to_restore()
 
     def _exchange(self) -> None:
-        self._message.fill_(MARK)  # adding -0.0 changes no value
+        """Give every stage all weights and gradients: each fills in its own, and an all-reduce sums the messages."""
+        self._message.fill_(MARK)  # this is -0.0, and adding it changes no value
         for index, slot in enumerate(self._layout):
             if slot.name in self._sent:
                 parameter = self._own[slot.name]

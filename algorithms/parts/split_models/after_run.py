@@ -30,7 +30,7 @@ def check_after_run(
             if later is not None:
                 preflight(later)
         except UserError as error:
-            preflight(_copy_in_eval_mode(problem, {}))  # if this fails too, the cause is the mode
+            preflight(_copy_in_eval_mode(problem, {}))  # if this fails too, eval mode is the cause
             refusal = error
     if refusal is not None:
         raise UserError(f"the model has changed since its dry run, and now {refusal}") from refusal
@@ -47,12 +47,14 @@ def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -
         return None
     later = _copy_in_eval_mode(problem, counters)
     model_buffers = dict(shapes_of(problem).named_buffers(remove_duplicate=False))
-    changed = trace_of(later).changed_buffers
+    changed = trace_of(later).changed_buffers  # this list of the copy's cached trace is extended in place
     changed += [name for name in buffers if name in model_buffers and name not in changed]
     return later
 
 
 def _copy_in_eval_mode(problem: Problem, counters: Counters) -> Problem:
+    """Return a copy of the problem without cached dry runs, whose models are in eval mode and have these counters."""
+
     def build_model(*arguments: Any) -> nn.Module:
         model = problem.build_model(*arguments)
         set_counters_(model, counters)

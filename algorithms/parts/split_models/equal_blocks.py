@@ -11,7 +11,7 @@ from harness.problems.structure.decoders import decoder_names
 
 
 def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
-    """Make each block that equals an earlier one reuse that block's result. Map skipped names to earlier names."""
+    """Make each block that equals an earlier one reuse its result. Return the earlier name for each skipped block."""
     names = decoder_names(model)
     first_of_kind = dict[str, str]()
     results = dict[str, Any]()
@@ -29,13 +29,13 @@ def skip_equal_blocks_(model: nn.Module) -> dict[str, str]:
 
 
 def fill_in_(trace: Any, skipped: dict[str, str]) -> None:
-    """Add the records of the skipped blocks to a trace."""
+    """Add the skipped blocks to a `Trace`, as renamed copies of the entries of the blocks that they equal."""
     entries_by_block = {earlier: _select_entries(trace, earlier) for earlier in set(skipped.values())}
     for name, earlier in skipped.items():
-        for key, entries in entries_by_block[earlier].items():
+        for key, entries in entries_by_block[earlier].items():  # `key` names a field of the trace
             recorded = getattr(trace, key)
             added = _replace_prefix(entries, earlier, name)
-            if key == "called":
+            if key == "called":  # this list is in the order of the calls
                 position = recorded.index(name)
                 recorded[position : position + 1] = added
             elif isinstance(recorded, list):
@@ -66,7 +66,7 @@ def _select_entries(trace: Any, block: str) -> dict[str, Any]:
 
 
 def _names_block(entry: Any, block: str) -> bool:
-    return _replace_prefix(entry, block, "") != entry
+    return _replace_prefix(entry, block, "") != entry  # renaming changes only an entry that names the block
 
 
 def _replace_prefix(entry: Any, old: str, new: str) -> Any:

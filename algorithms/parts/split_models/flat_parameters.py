@@ -50,7 +50,7 @@ class FlatParameters(LocalWeights):
             self._unused = UnusedParameters(tensors) if worker.sees_values and not settings.optimizer.is_plain else None
             self._gradients = [tensor.grad for tensor in tensors]
             weights = [tensor.data for tensor in tensors]
-        flat = self.weights, self.gradient, layout
+        flat = self.weights, self.gradient, layout  # lets the optimizer step on the whole vector at once
         self._optimizer = SplitOptimizer(settings, worker, mesh, parameters, weights, flat)
 
     @override

@@ -39,7 +39,7 @@ class DimShard:
         begin, end = _locate_chunk(length, self.group.rank(), self.group.size())
         taken = []
         for matrix in range(self.fused):
-            position = -matrix * length
+            position = -matrix * length  # an index in `ranges`, counted from the start of this matrix
             for indices in ranges:
                 taken.append(indices[max(0, begin - position) : max(0, end - position)])
                 position += len(indices)
@@ -48,12 +48,12 @@ class DimShard:
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
         """Return the unsharded tensor, by an all-gather."""
         size = dist.get_world_size(self.group)
-        shard = shard.movedim(self.dim, 0)
+        shard = shard.movedim(self.dim, 0)  # the all-gather concatenates along the first dimension
         padded = shard.new_zeros((self.length + size - 1) // size, *shard.shape[1:])
         padded[: len(shard)] = shard
         full = shard.new_empty(size * len(padded), *shard.shape[1:])
         dist.all_gather_single(full, padded, self.group)
-        ordered = full.unflatten(0, (size, self.fused, -1)).transpose(0, 1).flatten(0, 2)
+        ordered = full.unflatten(0, (size, self.fused, -1)).transpose(0, 1).flatten(0, 2)  # by matrix, then by rank
         return ordered[: self.length].movedim(0, self.dim).contiguous()
 
 
@@ -71,7 +71,7 @@ class FlatShard:
 
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
         """Return the unsharded tensor. This uses an all-reduce, because the shards differ in length."""
-        full = shard.new_full(self.shape, -0.0)  # adding -0.0 preserves the mark of an unused parameter
+        full = shard.new_full(self.shape, -0.0)  # -0.0 marks unused parameters, and adding it changes nothing
         self.take(full).copy_(shard)
         dist.all_reduce(full, group=self.group)
         return full
@@ -114,8 +114,8 @@ class LocalParameter:
 
     def pieces(self, local: torch.Tensor) -> list[Piece]:
         """Split a local shard into views, each with its offset in the unsplit shape."""
-        indices = [[range(size)] for size in self.shape]
-        elements = None
+        indices = [[range(size)] for size in self.shape]  # for each dimension, the ranges that this rank holds
+        elements = None  # the range that flat shards keep of the flattened tensor
         for shard in self.shards:
             if isinstance(shard, FlatShard):
                 elements = (range(shard.shape.numel()) if elements is None else elements)[shard.elements]
@@ -165,8 +165,8 @@ def flat_indices(parameters: Sequence[LocalParameter]) -> torch.Tensor:
 def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part | None:
     """Return where a rank's shard lies in the model, for `worker.observe`; None with fake tensors. This is not timed.
 
-    If the workers evaluate the model themselves, the result is not a tensor of indices, which would take more memory
-    than the shard.
+    The result is a tensor of indices into the flat model. If the workers evaluate the model themselves, it is instead a
+    function that cuts a vector into pieces, since the indices would take more memory than the shard.
     """
     if worker.program.evaluates_on_workers:
         return partial(_split_into_pieces, parameters)

@@ -14,7 +14,7 @@ from harness.core.checkpoints.named import NamedState
 from harness.problems.batch import Samples
 from harness.state.stateful import Stateful
 
-# the gradients of the optimizer's tensors, and the names of the parameters marked as unused
+# The gradients of the optimizer's tensors, and the names of the parameters that this rank's batch has not used.
 Gradients = tuple[Sequence[torch.Tensor], Collection[str]]
 
 
@@ -73,6 +73,7 @@ class SplitStep(NamedTuple):
     Args:
         model: the model, whose buffers keep their names; an empty module for stages of a pipeline.
         parameters: the trainable parameters with which the rank computes.
+        local: the rank's weights and their optimizer.
         backward: runs the forward and backward passes of a batch.
         sum_partial: see `LocalWeights.step`.
     """

@@ -52,7 +52,7 @@ class MasterParameters(LocalWeights):
         parameters: the rank's trainable parameters, at least one.
         replicas: the data parallel ranks that hold the same parameters; None if there are no others.
         distributed: whether each replica updates only a shard.
-        all_reduce_gradients: whether gradients are all-reduced even then.
+        all_reduce_gradients: whether gradients are all-reduced, and not reduce-scattered, even if `distributed`.
         overlap: sums the gradients during the backward pass; None to sum them in `reduce`.
     """
 
@@ -102,7 +102,7 @@ class MasterParameters(LocalWeights):
 
     @override
     def reduce(self, sum_partial: Callable[[], None]) -> Gradients:
-        marked = self._overlap.marked if self._overlap else self._mark_unused()
+        marked = self._overlap.marked if self._overlap else self._mark_unused()  # the names of unused parameters
         sum_partial()
         # sum tied gradients before the stages cut them into different shards
         self._optimizer.sum_tied_(self._gradients)
@@ -154,12 +154,12 @@ class _Bucket:
     ) -> None:
         self._parameters = parameters
         self._replicas = replicas if replicas and replicas.size() > 1 else None
-        self.shards = self._replicas if distributed else None
+        self.shards = self._replicas if distributed else None  # the ranks that shard the optimizer, if any
         self.layout = slots_of(parameters)
         rank = 0 if self.shards is None else self.shards.rank()
         size = 1 if self.shards is None else self.shards.size()
         length = (self.layout[-1].stop + size - 1) // size
-        self._own = slice(rank * length, (rank + 1) * length)
+        self._own = slice(rank * length, (rank + 1) * length)  # this rank's shard of the range
         self.length = size * length
         self.master_layout = [
             slot._replace(start=self._clamp_to_shard(slot.start), stop=self._clamp_to_shard(slot.stop))
@@ -190,12 +190,12 @@ class _Bucket:
             if self.shards is None:
                 yield parameter, weights.view(parameter.tensor.shape), gradient.view(parameter.tensor.shape)
                 continue
-            start = self._own.start + slot.start - whole.start if slot.start < slot.stop else 0
+            start = self._own.start + slot.start - whole.start if slot.start < slot.stop else 0  # in the parameter
             shard = FlatShard(self.shards, parameter.tensor.shape, slice(start, start + slot.stop - slot.start))
             yield replace(parameter, shards=[*parameter.shards, shard]), weights, gradient
 
     def sum_gradients_(self, as_a_whole: bool, is_summed: bool) -> None:
-        """Sum the gradients over all replicas, unless that has been done, into the optimizer's gradient."""
+        """Sum the replicas' gradients into `master_gradient`, unless `is_summed`. `as_a_whole` forces an all-reduce."""
         gradient = self._gradient[self._own]
         if self.shards is not None and not as_a_whole:
             dist.reduce_scatter_single(gradient, self._gradient, group=self.shards)
