@@ -33,11 +33,11 @@ algorithm.batch_size=4
     next_fit = next(number for number in count(micro_batches) if order.fits(num_workers, number))
     most = min(micro_batches, batch_size)
     smaller_fits = [number for number in range(1, most + 1) if order.fits(num_workers, number)]
-    changes = [f"{names.prefix}.micro_batches={next_fit}"] if next_fit != micro_batches else []
+    settings_for_next_fit = [f"{names.prefix}.micro_batches={next_fit}"] if next_fit != micro_batches else []
     if next_fit > batch_size:
-        changes.append(f"algorithm.batch_size={next_fit}")
+        settings_for_next_fit.append(f"algorithm.batch_size={next_fit}")
     fixes = [f"{names.prefix}.micro_batches={number}" for number in smaller_fits[-1:]]  # the largest one, if any
-    fixes.append(" ".join(changes))
+    fixes.append(" ".join(settings_for_next_fit))
     rule = f"must be {order.rule(num_workers)}, and at most algorithm.batch_size={batch_size}"
     raise UserError(f"{names.prefix}.micro_batches {rule}, got {micro_batches}: set {', or '.join(fixes)}")
 

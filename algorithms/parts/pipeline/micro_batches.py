@@ -93,9 +93,9 @@ class Passes:
     def run(self, batch: Samples) -> None:
         """Run a batch forward and backward, and accumulate the gradients in this worker's stages."""
         self._samples = len(batch)
-        at_once = self._micro_batches
-        counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * at_once)  # in samples
-        rounds = [counts[first : first + at_once] for first in range(0, len(counts), at_once)]
+        per_round = self._micro_batches
+        counts = micro_batch_sizes(self._problem, self._samples, self._accumulate * per_round)  # in samples
+        rounds = [counts[first : first + per_round] for first in range(0, len(counts), per_round)]
         rows = self._read(batch) if self._is_first or self._is_last else []  # the inputs, and the targets
         round_sizes = list(map(sum, rounds))
         rows_by_round = [tensor.split(round_sizes) if len(rounds) > 1 else [tensor] for tensor in rows]
@@ -103,8 +103,8 @@ class Passes:
         if self._weighing:
             self._count_labels(self._weighing, rows, counts)
         for number, round_counts in enumerate(rounds):
-            padded = round_counts + [0] * (at_once - len(round_counts))  # add empty micro-batches
-            self._run_schedule([pieces[number] for pieces in rows_by_round], padded, number * at_once)
+            padded = round_counts + [0] * (per_round - len(round_counts))  # add empty micro-batches
+            self._run_schedule([pieces[number] for pieces in rows_by_round], padded, number * per_round)
         for number in self._unreached:  # the backward passes have removed all other stages from the set
             if self._shapes[self._size][number].requires_grad:
                 self._held.no_input_gradient(number)
@@ -192,10 +192,10 @@ class Passes:
         trace = trace_of(self._problem)
         stages = []
         shapes = self._shapes[self._size] = self._held.shapes(self._size)
-        reuses = any(trace.uses[name] > len(numbers) for name, numbers in self._held.stages_of.items())
+        reuses_weights = any(trace.uses[name] > len(numbers) for name, numbers in self._held.stages_of.items())
         # Torch's split backward pass finds only weights on the path from the input, miscounts reused weights, and calls
         # no post-accumulate hooks.
-        may_split = not (reuses or paths_differ(self._problem) or self._problem.traits.hooked)
+        may_split = not (reuses_weights or paths_differ(self._problem) or self._problem.traits.hooked)
         modules = self._held.stages
         for number in self._held.numbers:
             inputs, outputs = shapes[number : number + 2]

@@ -19,19 +19,19 @@ def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequ
     `cuts_flat` says whether a distributed optimizer divides each worker's flat weights among data parallel workers.
     """
     whole_layout(problem)  # this caches the layout on the problem, which carries it to the workers
-    used = {axis.name for axis in axes if axis.size > 1}  # the axes with several workers
+    split_axes = {axis.name for axis in axes if axis.size > 1}  # the axes with several workers
     if algorithm.servers():  # servers get unsharded models from each replica's leader
-        if "pipeline" in used and (changed := trace_of(problem).changed_buffers):
+        if "pipeline" in split_axes and (changed := trace_of(problem).changed_buffers):
             fix = "set algorithm.inner.mesh.pipeline=1, or use algorithm=local_sgd"
             raise UserError(f"the buffer {changed[0]} of a pipeline stage would not reach the server's model: {fix}")
         return
-    if not used:  # a replica of one worker has no shards
+    if not split_axes:  # a replica of one worker has no shards
         return
     for name, setting in vars(algorithm).items():
         if isinstance(setting, Optimizer) and name != "optimizer":  # that one is the inner optimizer
             _check_elementwise(name, setting)
         if isinstance(setting, Compression) and not setting.is_exact:
-            _check_copies(f"algorithm/{name}", problem, used, cuts_flat)
+            _check_copies(f"algorithm/{name}", problem, split_axes, cuts_flat)
         if isinstance(setting, Combining) and not setting.is_elementwise:
             raise UserError(
                 f"algorithm/{name} must be elementwise if each worker of a replica combines a shard, got "

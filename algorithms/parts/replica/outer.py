@@ -140,16 +140,16 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
         if self.updates_a_copy:
             problem.traits.refuse_constraints("this algorithm")
         inner = self.inner.preflight(self, problem, size, epochs)
-        rule_notes = [] if self.servers() else check_gathering(self, num_workers // size)
+        combining_notes = [] if self.servers() else check_gathering(self, num_workers // size)
         if self._inherits_preflight():  # the subclass may exchange at other steps than its base class
             outer = replace(outer, axes=(), period=None, first_average=0)
-        across = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
-        inside = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
+        outer_axes = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
+        inner_axes = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
         return replace(
             outer,
-            axes=[*across, *inside],
+            axes=[*outer_axes, *inner_axes],
             metrics={**inner.metrics, **outer.metrics},
-            notes=[*outer.notes, *inner.notes, *rule_notes, *self._warn_of_single_replica(size, num_workers)],
+            notes=[*outer.notes, *inner.notes, *combining_notes, *self._warn_of_single_replica(size, num_workers)],
             compute_dtype=inner.compute_dtype,
             float8=inner.float8,
             eager_parts=inner.eager_parts,

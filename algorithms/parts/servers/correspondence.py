@@ -157,8 +157,8 @@ class Correspondence:
     def _note_debt(self, rank: int | None) -> None:
         """Record which worker owes the message that `expect` has been called for."""
         if rank is None:
-            free = self._living - self._owing
-            rank = self._last_peer if self._last_peer in free else min(free, default=None)
+            owing_none = self._living - self._owing
+            rank = self._last_peer if self._last_peer in owing_none else min(owing_none, default=None)
         if rank is not None:
             self._owing.add(rank)
 

@@ -27,14 +27,14 @@ def run_kernel(kernel: Kernel, worker: Worker, replica: SharedModelCopy, step: C
     """Take a native step per sample until the budget is spent. `step` is called for each chunk's learning rate."""
     chunk = chunk_of(worker, replica)
     if can_compile_loop(kernel, worker, replica, step):
-        visited = kernel  # the kernel that comes with the latest batches; this one if there are none
+        current_kernel = kernel  # the kernel that comes with the latest batches; this one if there are none
         with worker.kernels.timing_only_kernels():
-            for visited, batches in worker.kernels.group_batches(kernel, chunk):
-                run_compiled(visited, worker, replica, make_chunks(batches, step))
-            merge_compiled(visited, worker, replica)
+            for current_kernel, batches in worker.kernels.group_batches(kernel, chunk):
+                run_compiled(current_kernel, worker, replica, make_chunks(batches, step))
+            merge_compiled(current_kernel, worker, replica)
         return
-    for visited, samples in worker.kernels.batches(kernel, chunk):
-        worker.kernels.run(visited, replica.model, samples, step(), replica.access)
+    for current_kernel, samples in worker.kernels.batches(kernel, chunk):
+        worker.kernels.run(current_kernel, replica.model, samples, step(), replica.access)
         replica.processed(len(samples), updates=len(samples))
     replica.finish()
 

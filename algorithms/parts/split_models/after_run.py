@@ -26,9 +26,9 @@ def check_after_run(
     # A counter may mark a cache as filled, and the new model then fails for lack of that cache.
     with guard_optional_check(), problem._use_eval_mode():
         try:
-            later = as_after_run(problem, buffers, counters)
-            if later is not None:
-                preflight(later)
+            final_problem = as_after_run(problem, buffers, counters)
+            if final_problem is not None:
+                preflight(final_problem)
         except UserError as error:
             preflight(_copy_in_eval_mode(problem, {}))  # if this fails too, eval mode is the cause
             refusal = error
@@ -45,11 +45,11 @@ def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -
     """
     if not counters and set(buffers) <= set(trace_of(problem).changed_buffers):
         return None
-    later = _copy_in_eval_mode(problem, counters)
+    final_problem = _copy_in_eval_mode(problem, counters)
     model_buffers = dict(shapes_of(problem).named_buffers(remove_duplicate=False))
-    changed = trace_of(later).changed_buffers  # this list of the copy's cached trace is extended in place
+    changed = trace_of(final_problem).changed_buffers  # this list of the copy's cached trace is extended in place
     changed += [name for name in buffers if name in model_buffers and name not in changed]
-    return later
+    return final_problem
 
 
 def _copy_in_eval_mode(problem: Problem, counters: Counters) -> Problem:

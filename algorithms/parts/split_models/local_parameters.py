@@ -132,16 +132,16 @@ class LocalParameter:
 
 def local_parameters(model: nn.Module, held: nn.Module | None = None) -> list[LocalParameter]:
     """Return the trainable parameters of an unsplit model, or only the ones in the modules `held`."""
-    places = {}
+    name_shape_offset = {}
     offset = 0
     for name, parameter in trainable(model).items():
-        places[parameter] = name, parameter.shape, offset
+        name_shape_offset[parameter] = name, parameter.shape, offset
         offset += parameter.numel()
     parameters = []
     for module in (model if held is None else held).modules():
         for attribute, parameter in module.named_parameters(recurse=False):
-            if parameter in places:  # `pop` lists a tied parameter only once
-                parameters.append(LocalParameter(*places.pop(parameter), module, attribute))
+            if parameter in name_shape_offset:  # `pop` lists a tied parameter only once
+                parameters.append(LocalParameter(*name_shape_offset.pop(parameter), module, attribute))
     return parameters
 
 
