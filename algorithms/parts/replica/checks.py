@@ -49,13 +49,13 @@ def _check_elementwise(name: str, optimizer: Optimizer) -> None:
         )
 
 
-def _check_copies(field: str, problem: Problem, used: set[str], cuts_flat: bool) -> None:
+def _check_copies(field: str, problem: Problem, split_axes: set[str], cuts_flat: bool) -> None:
     """Refuse lossy compression where two workers of a replica would compress the same weights."""
     effect = f"{field} would make the copies of"
-    if "pipeline" in used:
+    if "pipeline" in split_axes:
         for name in tied_names(problem):
             fix = f"set algorithm.inner.mesh.pipeline=1, or {field}=none"
             raise UserError(f"{effect} the tied parameter {name} differ: {fix}")
-    if cuts_flat and {"tensor", "data"} <= used:
+    if cuts_flat and {"tensor", "data"} <= split_axes:
         fix = "set algorithm.inner.shard_data=true in place of algorithm.inner.distributed_optimizer=true"
         raise UserError(f"{effect} parameters that tensor parallelism does not split differ: {fix}")
