@@ -31,7 +31,7 @@ def from_agent(arguments: Sequence[str]) -> list[str]:
 def _convert_parameter(argument: str) -> list[str]:
     """Convert a parameter whose value is a Python literal to Hydra's syntax. A nested one gives several settings.
 
-    >>> _convert_parameter("--algorithm.max_grad_norm=None"), _overrides("algorithm=ddp")
+    >>> _convert_parameter("--algorithm.max_grad_norm=None"), _convert_parameter("algorithm=ddp")
     (['algorithm.max_grad_norm=null'], ['algorithm=ddp'])
     >>> _convert_parameter("--algorithm={'optimizer': 'adam', 'inner': {'max_grad_norm': None}}")
     ['algorithm/optimizer=adam', 'algorithm.inner.max_grad_norm=null']
