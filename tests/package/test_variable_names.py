@@ -3,6 +3,8 @@
 import ast
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("algorithms", "hardware", "harness", "experiments", "twinclock_imports", "hydra_plugins", "docs/site")
 VAGUE = {"each", "found", "own"}
@@ -26,13 +28,15 @@ def find_vague_variables(source):
     return sorted(lines)
 
 
-def test_no_variable_is_named_each_found_or_own():
+def test_vague_variables_are_told_from_promised_names():
     example = "def f(own):\n  found = [run for each in own]\ndef _g(own): ...\nclass A:\n  own: int"
     assert find_vague_variables(example) == [2, 2, 3]
 
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_no_variable_is_named_each_found_or_own(package):
     places = []
-    for package in PACKAGES:
-        for path in (ROOT / package).rglob("*.py"):
-            if not path.is_relative_to(ROOT / "harness/deprecated"):  # it stays as it was released
-                places += [f"{path}:{line}" for line in find_vague_variables(path.read_text())]
+    for path in (ROOT / package).rglob("*.py"):
+        if not path.is_relative_to(ROOT / "harness/deprecated"):  # it stays as it was released
+            places += [f"{path}:{line}" for line in find_vague_variables(path.read_text())]
     assert not places, "name these variables after what they hold"
