@@ -20,18 +20,18 @@ TIMINGS = 3
 
 
 def evaluates_average(program: Program, num_ranks: int) -> bool:
-    """Return whether the evaluated model is the average of several replicas."""
+    """Return whether the evaluated model is the average of several replicas, and not outer weights or an ensemble."""
     algorithm = program.algorithm
     is_mean = algorithm.decentralised and algorithm.known_settings.evaluate != "outer"
     has_several = program.workers(num_ranks) > program.preflight.replica_size
-    return is_mean and has_several and len(algorithm.seeds(program.seed)) == 1
+    return is_mean and has_several and len(algorithm.seeds(program.seed)) == 1  # several seeds make an ensemble
 
 
 def count_shard_bytes(program: Program) -> int:
     """Return one worker's share of the bytes of its replica's trainable parameters."""
     if program.timed_as is None:
         model_bytes = program.problem.model_facts.trained_bytes
-    else:
+    else:  # the run is charged the times and bytes of another model
         model_bytes = sum(tensor.nbytes for tensor in trainable(shapes_of(program.timed_as.problem)).values())
     replica_size = program.preflight.replica_size
     return (model_bytes + replica_size - 1) // replica_size
@@ -39,7 +39,7 @@ def count_shard_bytes(program: Program) -> int:
 
 def join_shard_holders(program: Program, rank: int, num_ranks: int) -> dist.ProcessGroup | None:
     """Return the process group of the workers that hold this worker's shard; None if it is the default group."""
-    size = program.preflight.replica_size
+    size = program.preflight.replica_size  # the number of workers that split one replica
     holders = list(range(rank % size, program.workers(num_ranks), size))
     return None if len(holders) == dist.get_world_size() else dist.new_group(holders, use_local_synchronization=True)
 
@@ -50,7 +50,7 @@ def measure_averaging_s(program: Program, place: Place) -> float:
     shard_bytes = count_shard_bytes(program)
     bucket = torch.zeros((min(shard_bytes, MOST_BYTES) + 3) // 4, dtype=torch.float32, device=place.device)
     dist.all_reduce(bucket[:1], group=group)  # this connects the workers, and lets them start together
-    place.settle()
+    place.settle()  # waits until the device has finished
     seconds = []
     for _ in range(TIMINGS):
         begin_s = time.perf_counter()

@@ -150,7 +150,7 @@ class Hardware(Component, ABC):
     kind: ClassVar[str]  # "real" or "simulated"
     clock_kind: ClassVar[str]  # "wall" or "virtual"
     joins_world: ClassVar[bool] = False  # whether a launcher such as torchrun has started the workers
-    evaluates_on_workers: ClassVar[bool] = False  # whether the workers have `Place.all_reduce_aside`
+    evaluates_on_workers: ClassVar[bool] = False  # whether workers can evaluate together (`Place.all_reduce_aside`)
     device_per_rank: ClassVar[bool] = False  # whether every rank has an accelerator, which servers would leave idle
 
     num_workers: Count | None
@@ -209,11 +209,11 @@ class Hardware(Component, ABC):
         return replace(self, num_workers=1)
 
     def place_servers(self, first_server: int) -> "Hardware":
-        """Return this hardware with the ranks from `first_server` on at the site or rack that it states for servers."""
+        """Return this hardware with the servers, the ranks from `first_server` on, at their configured site or rack."""
         return self
 
     def move_servers(self, servers: range, have_own_hosts: bool) -> "Hardware":
-        """Return this hardware with these ranks on CPUs: those of the workers' hosts, or of one further host each."""
+        """Return this hardware with the servers on CPUs, either of the workers' hosts or of one extra host each."""
         return self
 
     def check(self, num_servers: int = 0) -> list[str]:
@@ -272,11 +272,11 @@ class Hardware(Component, ABC):
         return replace(self, **longer)
 
     def time_averaging(self, program: Program, execution: Execution, start_s: float) -> float | None:
-        """Return the seconds of averaging the replicas at a time of an execution (`averaging.py`); None if unknown."""
+        """Return the seconds that averaging the replicas takes at `start_s` (see `averaging.py`); None if unknown."""
         return execution.metrics.get(EXCHANGE)
 
     def check_timed(self, large: Program) -> None:
-        """Predict `large`, a program with fake tensors, and refuse it if its times cannot serve another program.
+        """Predict `large`, a program with fake tensors, and refuse it if it cannot serve as a `Program.timed_as`.
 
         Raises:
             UserError: if `large` cannot be predicted, for example for lack of memory.

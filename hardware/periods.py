@@ -58,6 +58,7 @@ def find_period(steps: Sequence[Hashable]) -> int | None:
     >>> find_period("aab" * 2 + "a"), find_period("a"), find_period("aabaa")
     (3, 1, None)
     """
+    # This is the prefix function of Knuth, Morris and Pratt. The shortest period is the length less the last border.
     borders = [0] * len(steps)  # for each prefix, the length of its longest proper prefix that is also a suffix
     for end in range(1, len(steps)):
         length = borders[end - 1]
@@ -80,11 +81,11 @@ def are_connected(groups: Iterable[np.ndarray], num_workers: int, num_ranks: int
     """
     arrays = list(groups)
     lowest = np.arange(num_ranks)  # for each rank, the lowest rank known to be linked to it
-    while lowest[:num_workers].any():
+    while lowest[:num_workers].any():  # some worker is not yet linked to rank 0
         before = lowest.copy()
-        for ranks in arrays:
+        for ranks in arrays:  # each member of a group takes the group's minimum
             np.minimum.at(lowest, ranks.ravel(), lowest[ranks].min(1).repeat(ranks.shape[1]))
-        lowest = lowest[lowest]
+        lowest = lowest[lowest]  # a rank is also linked to whatever its lowest rank is linked to
         if (lowest == before).all():
             return False
     return True

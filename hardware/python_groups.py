@@ -16,8 +16,8 @@ from torch import Tensor
 from harness.environment.patching import patch
 from harness.environment.torch_private import is_traceable_wrapper_subclass_type
 
-METERED = "metered"
-SIMULATED = "simulated"
+METERED = "metered"  # the name of the backend of real workers
+SIMULATED = "simulated"  # the name of the backend of simulated ranks
 _WITH_SHORT_FORMS = ("allreduce", "allreduce_coalesced", "broadcast", "allgather", "reduce_scatter")
 _wraps_others = cache(is_traceable_wrapper_subclass_type)
 
@@ -40,14 +40,14 @@ def _extend_method(method: Callable[..., dist.Work], general: Callable[..., dist
 
     @wraps(method)
     def call(self: dist.ProcessGroup, *args: Any, **kwargs: Any) -> dist.Work:
-        is_full = not kwargs and args and type(args[-1]).__name__.endswith("Options")
+        is_full = not kwargs and args and type(args[-1]).__name__.endswith("Options")  # such as `AllreduceOptions`
         return method(self, *args) if is_full else general(self, *args, **kwargs)
 
     return call
 
 
 def unwrap_tensors(value: Any) -> Any:
-    """Return a tensor, or nested lists of tensors, with the values of functional collectives in place of their results.
+    """Return a tensor, or nested lists of tensors, with each result of a functional collective replaced by its values.
 
     Such a result only wraps its values, and has no memory that a library could read. Torch's dispatcher unwraps it for
     torch's own groups, but calls of a group that is written in Python do not pass the dispatcher.
@@ -60,7 +60,7 @@ def unwrap_tensors(value: Any) -> Any:
         return [member if type(member) is Tensor else unwrap_tensors(member) for member in value]
     if kind is Tensor or not _wraps_others(kind):
         return value
-    if hasattr(value, "trigger_wait"):
+    if hasattr(value, "trigger_wait"):  # the result of a functional collective
         return value.trigger_wait()
     raise NotImplementedError(
         f"collectives and messages take plain tensors, got a {kind.__name__}: give them the tensor that it wraps, such "

@@ -74,7 +74,7 @@ def hand_batches_to_groups() -> None:
     def batch_isend_irecv(p2p_op_list: list[dist.P2POp]) -> list[dist.Work]:
         operations = p2p_op_list if isinstance(p2p_op_list, list) else []
         groups = {getattr(operation, "group", None) for operation in operations}
-        # torch's own function raises the errors for invalid arguments
+        # Invalid arguments, such as operations of several groups, go to torch's own function, which raises the error.
         batch = getattr(groups.pop(), "batch", original) if len(groups) == 1 else original
         return batch(p2p_op_list)
 

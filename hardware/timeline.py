@@ -97,7 +97,7 @@ class Written(NamedTuple):
 def events_kept(num_workers: int) -> int:
     """Return how many events of a kind each worker of a run must store for its timeline.
 
-    Nearly every such event is followed by computing, which the timeline shows too.
+    Each worker's share of `MAX_EVENTS` is halved, since nearly every such event is followed by a slice of computing.
     """
     return max(64, MAX_EVENTS // (2 * num_workers))
 
@@ -111,11 +111,11 @@ def write(path: Path, clock: str, workers: Mapping[int, WorkerTimeline]) -> Writ
     """
     until_s = min([_find_cutoff_s(list(workers.values())), *(worker.known_until_s for worker in workers.values())])
     slices = [event for rank, worker in workers.items() for event in _make_slices(rank, worker, until_s)]
-    # sort a parent slice before its children
+    # At equal times a send comes first, so that its arrow starts there. A longer slice precedes those within it.
     slices.sort(key=lambda event: (event["ts"], event["name"] != "send", -event["dur"]))
     names = [*_name_workers({rank: worker.name for rank, worker in workers.items()}), *_name_lanes(slices)]
     until_ns = until_s * 1e9
-    room = max(0, MAX_EVENTS - len(names) - 1)
+    room = max(0, MAX_EVENTS - len(names) - 1)  # one event is reserved for the mark at the end
     if len(slices) > room:
         until_ns = min(until_ns, slices[room]["ts"])
     slices = [event for event in slices if event["ts"] < until_ns]
@@ -153,8 +153,8 @@ def merged(intervals: np.ndarray) -> np.ndarray:
     if not len(intervals):
         return intervals.reshape(0, 2)
     begins, ends = intervals[np.argsort(intervals[:, 0], kind="stable")].T
-    reached = np.maximum.accumulate(ends)
-    starts_group = np.concatenate([[True], begins[1:] > reached[:-1]])
+    reached = np.maximum.accumulate(ends)  # the latest end so far
+    starts_group = np.concatenate([[True], begins[1:] > reached[:-1]])  # a group is a series of overlapping intervals
     return np.column_stack([begins[starts_group], reached[np.concatenate([starts_group[1:], [True]])]])
 
 
@@ -173,7 +173,7 @@ def exposed(intervals: Iterable[tuple[float, float]], busy: np.ndarray) -> Itera
     """
     gap_begins = [-inf, *busy[:, 1].tolist()]
     gap_ends = [*busy[:, 0].tolist(), inf]
-    free_s = -inf
+    free_s = -inf  # the latest end of the earlier intervals
     for index, (begin, end) in enumerate(intervals):
         if begin == end:
             yield index, begin, end
@@ -196,7 +196,7 @@ def _find_cutoff_s(workers: Sequence[WorkerTimeline]) -> float:
 
 def _make_slices(rank: int, worker: WorkerTimeline, until_s: float) -> Iterator[Event]:
     """Yield a worker's activities that began before `until_s`, in whole nanoseconds."""
-    ends = [*worker.steps_s[1:], max(worker.finish_s, *worker.steps_s[-1:], 0.0)]
+    ends = [*worker.steps_s[1:], max(worker.finish_s, *worker.steps_s[-1:], 0.0)]  # a step ends where the next begins
     for step, (begin_s, end_s) in enumerate(zip(worker.steps_s, ends, strict=False)):
         if begin_s < until_s:
             yield _make_slice(rank, STEP, 0, f"step {step}", begin_s, end_s)
@@ -238,7 +238,7 @@ def _make_wait_slices(
 def _make_slice(rank: int, category: str, row: int, name: str, begin_s: float, end_s: float) -> Event:
     begin = max(0, round(begin_s * 1e9))
     end = max(0, round(end_s * 1e9))
-    lane = (category, row)
+    lane = (category, row)  # `_name_lanes` replaces this by a thread id; "ph": "X" below is the format's slice
     return {"ph": "X", "cat": category, "name": name, "pid": rank, "tid": lane, "ts": begin, "dur": end - begin}
 
 

@@ -1,4 +1,4 @@
-"""python -m experiments.sharded_servers: compares two messages in a row with the 2 (P - 1) of a ring."""
+"""python -m experiments.sharded_servers: compares a step's 2 successive messages to servers with a ring's 2 (P - 1)."""
 
 import sys
 from collections.abc import Sequence
@@ -47,7 +47,7 @@ def step_s(rows: Sequence[Row], latency_s: float, method: str) -> float:
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the throughput over that of the ring, by latency."""
+    """Return each method's throughput divided by that of the ring, by latency."""
     gains: Figures = {}
     for latency_s in LATENCIES_S:
         ring_s = step_s(rows, latency_s, "ring")

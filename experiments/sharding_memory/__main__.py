@@ -14,8 +14,8 @@ from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, SKY, Axis
 
 WORKERS = (1, 2, 4, 8, 16)
 SHAPE = {"layers": 4, "width": 128, "hidden": 384, "heads": 4, "key_value_heads": 4, "context": 64, "vocabulary": 512}
-BLOCK = 4 * 128 * 128 + 3 * 128 * 384 + 2 * 128
-PARAMETERS = 2 * 512 * 128 + 4 * BLOCK + 128
+BLOCK = 4 * 128 * 128 + 3 * 128 * 384 + 2 * 128  # the parameters of one layer: attention, gated MLP and two norms
+PARAMETERS = 2 * 512 * 128 + 4 * BLOCK + 128  # the embedding and the output matrix, the layers, and the last norm
 METHODS = {
     "replicated": ("algorithm=fsdp", "algorithm.shard_size=1"),
     "ZeRO-1": ("algorithm=zero1_plain",),
@@ -36,7 +36,7 @@ CASES = [
 
 
 def kept_bytes(rows: Sequence[Row], method: str, workers: int, part: str) -> float:
-    """Return the measured bytes of a part, for the worker that keeps most."""
+    """Return the measured bytes of one of the `PARTS` of memory, for the worker that keeps most."""
     return mean(rows, f"mem/{part}_bytes_max", method=method, workers=workers)
 
 
@@ -48,9 +48,9 @@ def states_bytes(rows: Sequence[Row], method: str, workers: int) -> float:
 def predicted_bytes(method: str, workers: float) -> float:
     """Return the bytes of parameters, gradients and the optimiser's state in closed form.
 
-    Float32 and Adam take 4 + 4 + 8 bytes for a parameter, or 1/N of what is sharded.
+    With float32 and Adam, a parameter takes 4 + 4 + 8 bytes. Each of N workers keeps 1/N of the bytes that are sharded.
     """
-    sharded = {"replicated": 0, "ZeRO-1": 8}.get(method, 16)
+    sharded = {"replicated": 0, "ZeRO-1": 8}.get(method, 16)  # ZeRO-1 shards Adam's 8 bytes, and FSDP all 16
     return PARAMETERS * (16 - sharded + sharded / workers)
 
 

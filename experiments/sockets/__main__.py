@@ -41,13 +41,13 @@ CASES = [
 
 
 def speedup(rows: Sequence[Row], key: str, sharing: str, workers: int) -> float:
-    """Return the speedup over one worker, in a key that is a rate or a time."""
+    """Return the speedup over one worker, measured by the metric `key`, which is a rate or a time."""
     alone, together = (mean(rows, key, sharing=sharing, workers=count) for count in (1, workers))
     return alone / together if key.endswith("time_s") else together / alone
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the speedups by sharing and workers. A run that does not hold the target has no speedup to it."""
+    """Return the speedups by sharing and workers. Runs without a time to the target are left out of that speedup."""
     speedups: Figures = {}
     for name, key in (("throughput", "perf/samples_per_s"), ("to the target", "target/time_s")):
         rows_with_key = [row for row in rows if key in row]

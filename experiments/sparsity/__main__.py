@@ -44,12 +44,12 @@ Row = dict[str, Any]
 
 
 def build_setups(hardware: str, num_workers: int) -> dict[str, Setup]:
-    """Return sequential SGD, and then Hogwild with each sharing."""
+    """Return the setups by name: first sequential SGD, then Hogwild with each way of sharing the model."""
     overrides = {"sgd": ["algorithm=sgd", "algorithm.batch_size=1", "hardware.num_workers=1"]}
     hogwild_workers = f"hardware.num_workers={num_workers}"
     for sharing in SHARINGS:
         overrides[sharing] = ["algorithm=hogwild", f"algorithm.sharing={sharing}", hogwild_workers]
-    # Hogwild is built first, since it may complete the calibration, which all twins must share.
+    # Hogwild is built first, since it may complete the calibration, which all simulated setups must share.
     built = {
         name: build_setup(composed([*RUN, f"hardware={hardware}", *overrides[name]], as_hydra=True))
         for name in reversed(overrides)
@@ -68,7 +68,7 @@ def time_epoch_s(setup: Setup, problem: Problem, epochs: int) -> float:
 
 
 def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: int) -> list[Row]:
-    """Return a row for each popularity, sparsity and sharing, with the measured speedups and the simulated one."""
+    """Return a row for each popularity, sparsity and sharing, with the speedups of `real` and its simulated `twins`."""
     base_problem: Any = real["sgd"].problem
     problems = {}
     for popularity in POPULARITIES:
@@ -76,15 +76,15 @@ def measure_speedups(real: dict[str, Setup], twins: dict[str, Setup], repeats: i
             changes = {"synthetic_popularity": popularity, "synthetic_features": NONZEROS * sparsity}
             problems[popularity, sparsity] = replace(base_problem, **changes)
     rows: dict[tuple, Row] = {}
-    epochs = {}
-    for point, problem in problems.items():
+    epochs = {}  # by point and setup, the epochs that take about `TIMED_S`
+    for point, problem in problems.items():  # a point is (popularity, sparsity)
         for name, setup in real.items():
             epochs[point, name] = math.ceil(TIMED_S / time_epoch_s(setup, problem, SHORT_EPOCHS))
         epoch_s = {name: time_epoch_s(setup, problem, SHORT_EPOCHS) for name, setup in twins.items()}
         for sharing in SHARINGS:
             labels = {"popularity": point[0], "sparsity": point[1], "sharing": sharing}
             rows[point, sharing] = labels | {"simulated": round(epoch_s["sgd"] / epoch_s[sharing], 3), "real": []}
-    for point, problem in list(problems.items()) * repeats:
+    for point, problem in list(problems.items()) * repeats:  # this spreads a point's repeats over the experiment
         epoch_s = {name: time_epoch_s(setup, problem, epochs[point, name]) for name, setup in real.items()}
         for sharing in SHARINGS:
             rows[point, sharing]["real"].append(round(epoch_s["sgd"] / epoch_s[sharing], 3))

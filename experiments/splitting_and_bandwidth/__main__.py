@@ -12,7 +12,7 @@ from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis, bits_per
 
 WORKERS, GLOBAL_BATCH, LAYERS, WIDTH, HIDDEN, CONTEXT, VOCABULARY = 8, 16, 2, 256, 704, 128, 512
 BANDWIDTHS = (1.25e10, 3.75e9, 1.25e9, 3.75e8, 1.25e8, 3.75e7, 1.25e7)  # bytes/s of a port
-PAYLOAD_SHARE = 0.941  # the fraction of them that is payload, not headers of packets
+PAYLOAD_SHARE = 0.941  # the fraction of the bandwidth that carries payload, and not headers of packets
 METHODS: dict[str, tuple[str, ...]] = {
     "DDP": ("algorithm=ddp", f"algorithm.batch_size={GLOBAL_BATCH // WORKERS}", "algorithm.bucket_bytes=1000000"),
     "FSDP": ("algorithm=fsdp", f"algorithm.batch_size={GLOBAL_BATCH // WORKERS}"),
@@ -52,27 +52,27 @@ def step_s(rows: Sequence[Row], bandwidth: float, method: str) -> float:
 
 
 def weight_bytes() -> int:
-    """Return the bytes of the model's parameters."""
+    """Return the bytes of the model's float32 parameters: its layers, embedding, output matrix and last norm."""
     return 4 * (LAYERS * (4 * WIDTH**2 + 3 * WIDTH * HIDDEN + 2 * WIDTH) + 2 * VOCABULARY * WIDTH + WIDTH)
 
 
 def token_bytes() -> int:
-    """Return the bytes of one token's activations.
+    """Return the bytes that tensor parallelism sends around the ring for the activations of one token.
 
-    They are reduced 4 times a layer, before and behind the layers, and in the loss.
+    Activations are all-reduced 4 times in each layer, once before and once after the layers, and in the loss.
     """
-    return 2 * 4 * ((4 * LAYERS + 2) * WIDTH + 3)
+    return 2 * 4 * ((4 * LAYERS + 2) * WIDTH + 3)  # an all-reduce takes 2 passes, and a value has 4 bytes
 
 
 def sent_bytes(method: str) -> float:
     """Return the bytes that a ring puts on each worker's link in a step, without the gradients of norms."""
-    passes = {"DDP": 2, "FSDP": 3}
+    passes = {"DDP": 2, "FSDP": 3}  # an all-reduce takes 2 passes over the ring; FSDP gathers twice and reduces once
     total_bytes = passes[method] * weight_bytes() if method in passes else GLOBAL_BATCH * CONTEXT * token_bytes()
     return (WORKERS - 1) / WORKERS * total_bytes
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the samples/s by bandwidth, and the slowest link's step over its bytes / bandwidth."""
+    """Return the samples/s by bandwidth, and compare the step time on the slowest link with its closed form."""
     slowest = BANDWIDTHS[-1]
     report: Figures = {}
     for bandwidth in BANDWIDTHS:

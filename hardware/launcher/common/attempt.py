@@ -28,11 +28,11 @@ class Attempt(Execution):
         start_s: when it started, on the run's clock.
         end_s: when its last rank ended, or when it failed.
         steps_s: when the last rank ended each step.
-        sent: by rank, what it has sent in each step; empty if that is not known.
+        sent: what each rank has sent in each step; empty if that is not known.
         logged: what the first rank that uses W&B has logged.
         notes: sentences about what was not done as on a real machine.
         num_spawned: the number of ranks if the script has started them itself, else 0.
-        earlier: the spawns before this one, if it is the last of a parent; see `with_spawns`.
+        earlier: if this is the last spawn of a script, the attempts of the spawns before it; see `with_spawns`.
     """
 
     start_s: float = 0.0
@@ -48,8 +48,8 @@ class Attempt(Execution):
 def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
     """Return the attempt of a script that may have started ranks itself.
 
-    That is its last spawn, with the failure of the parent. Spawns follow each other on the run's clock, and the
-    parent's own time and steps are left out.
+    A spawn is a set of ranks that the script, their parent, starts together. The result is the last spawn, with the
+    parent's failure. Spawns follow each other on the run's clock, and the parent's own time and steps are left out.
     """
     if not spawns:
         return parent
@@ -72,7 +72,7 @@ def last_of_all(steps_s: Sequence[Sequence[float]]) -> list[float]:
     >>> last_of_all([[1.0, 2.0, 3.0], [1.5, 3.5], []])
     [1.5, 3.5, 3.5]
     """
-    return list(accumulate(map(max, zip_longest(*steps_s, fillvalue=0.0)), max))
+    return list(accumulate(map(max, zip_longest(*steps_s, fillvalue=0.0)), max))  # the times never decrease
 
 
 def measured(steps_s: Sequence[float], end_s: float) -> tuple[float, float]:

@@ -1,7 +1,7 @@
 """End the ranks and all that they have started, however the launcher ends.
 
-A rank adopts the processes that its own programs leave behind, and the launcher those of its ranks, so that all of them
-are found below the launcher. If the launcher is killed, a guard process ends them.
+A rank adopts the orphans among its descendants, and so does the launcher. Thus every process stays below the launcher,
+which ends them all when it leaves. If the launcher is killed, a separate guard process ends them.
 """
 
 import ctypes
@@ -20,12 +20,12 @@ def guarded() -> Iterator[int]:
     """Let no process that is started in this block outlive it, or the calling process.
 
     Yields:
-        a pipe that takes the process ids of children, each with a space behind it. The children close it.
+        a pipe to the guard. Write each child's process id to it, followed by a space. Children must close their copy.
     """
     before = children(os.getpid())
     read_end, write_end = os.pipe()
     adopt()
-    if not fork():
+    if not fork():  # the child is the guard, and never returns
         _wait_and_kill_ranks(read_end, write_end)
     os.close(read_end)
     try:
@@ -80,14 +80,14 @@ def kill(pid: int) -> None:
 def _wait_and_kill_ranks(read_end: int, write_end: int) -> None:
     """Wait in the guard's process until the launcher has ended, and then kill the ranks.
 
-    The id of a rank that has ended long ago can be that of another program by then, which has its own session.
+    The id of a rank that ended long ago may belong to another program by now, so only our own session is killed.
     """
     session = os.getsid(0)
     try:
         os.setsid()  # Ctrl-C is not for this process
         os.close(write_end)
         with os.fdopen(read_end) as pids:
-            for pid in pids.read().split():
+            for pid in pids.read().split():  # the read returns when the launcher's end of the pipe is closed
                 with suppress(ProcessLookupError):
                     if os.getsid(int(pid)) == session:
                         kill(int(pid))

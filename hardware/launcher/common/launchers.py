@@ -19,7 +19,7 @@ class Launcher(NamedTuple):
     Args:
         name: how users call it.
         switches: its flags that take no value, with hyphens.
-        flags: torchrun's flag for each of its own, or "" for one without an effect; None if its flags are torchrun's.
+        flags: maps its flags to ours, or to "" if they have no effect here; None if its flags are torchrun's.
         rank_flag: the argument through which it passes the local rank to the script, or "".
         no_rank_flag: its switch that leaves this argument out.
     """
@@ -73,7 +73,7 @@ class Translated(NamedTuple):
         flags: the flags before the script.
         script: the script and its arguments.
         variables: what the launcher would add to the environment, as NAME=value.
-        known, unknown: its flags that have a counterpart, with their values, and those that have none.
+        known, unknown: the typed flags that have a counterpart here, with their values, and those that have none.
         rank_flag: see `Launcher`.
     """
 
@@ -109,7 +109,7 @@ def translated(command: Sequence[str]) -> Translated | None:
         rest = rest[1:]
     if (launcher := _LAUNCHERS.get(name)) is None:
         return None
-    translation = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)
+    translation = Translated(launcher, [], rest, [], [], [], launcher.rank_flag)  # the loop fills the empty lists
     while rest and rest[0].startswith("-") and rest[0] != "--":  # what remains of `rest` is the script's command
         typed, has_value, value = rest.pop(0).partition("=")
         flag = typed.replace("_", "-")
@@ -124,7 +124,7 @@ def translated(command: Sequence[str]) -> Translated | None:
             translation.variables.append(f"{_VARIABLES[flag]}={values[0] if values else 'true'}")
         elif our_flag is None:
             translation.unknown.append(typed)
-        elif our_flag:
+        elif our_flag:  # a flag that maps to "" is dropped
             translation.flags.extend([our_flag, *values])
             translation.known.extend([typed, *values])
     if rest[:1] == ["--"]:
@@ -137,7 +137,7 @@ def translated(command: Sequence[str]) -> Translated | None:
 
 
 def drop_dashes(script: list[str]) -> None:
-    """Remove a `--` that follows the name of a script, as a launcher's argparse does if none stood before it."""
+    """Remove a `--` after the script's name, as a launcher's argparse does unless a `--` stood before the name."""
     if script[1:2] == ["--"]:
         del script[1]
 

@@ -11,6 +11,7 @@ from harness.errors import UserError
 
 GIB = 2**30
 RESERVE_BYTES = GIB  # left for other programs, or a quarter of what was free at the start if that is less
+# Remedies for the error message: the first is for a simulated run, and the second for a real one.
 PREDICT = "predict the script with --fake, where large tensors take no memory, or run fewer ranks"
 PREDICT_SIMULATED = "predict the script with --fake on simulated hardware, such as sim_dgx, or run fewer ranks"
 
@@ -19,7 +20,7 @@ class MemoryGuard:
     """Watches the free memory of this machine, or of its container, while this process's children run.
 
     Args:
-        remedy: what the user can do if they outgrow it.
+        remedy: what the error advises the user to do if the children outgrow that memory.
     """
 
     def __init__(self, remedy: str) -> None:

@@ -18,7 +18,7 @@ class Agent:
         monitor_interval_s: the time between two checks of the ranks.
         shutdown_timeout_s: the time between SIGTERM and SIGKILL for the other ranks after a failure.
         is_elastic: whether agents restart their ranks when another agent waits to join. With the rendezvous backend
-            `static` they do not: they restart after a failure of their own ranks, which counts.
+            `static` they do not: they restart only when their own ranks fail, which counts against `max_restarts`.
         role, run_id, master_addr, master_port: values for the environment of the ranks.
         virtual_local_rank: whether each rank sees only its own GPU, as `cuda:0`.
         flags: the flags for a real torchrun, without those that name the script, count ranks or direct output.
@@ -94,13 +94,13 @@ class Options:
             return self.script if self.script.is_file() else None
         name = str(self.script)
         folders = [os.getcwd(), *sys.path]
-        for part in (*name.split("."), "__main__"):
+        for part in (*name.split("."), "__main__"):  # descend through the packages; a package runs its `__main__.py`
             spec = PathFinder.find_spec(part, folders)
             if spec is None and part == name.partition(".")[0] and part.isidentifier():
                 spec = find_spec(part)  # an editable install has a finder of its own
             if spec is None:
                 return None
-            if spec.submodule_search_locations is None:
+            if spec.submodule_search_locations is None:  # a plain module, and not a package
                 is_last = part in (name.rpartition(".")[2], "__main__")
                 origin = spec.origin if spec.has_location else None
                 return Path(origin) if is_last and origin else None

@@ -25,10 +25,10 @@ class Output:
 
     Args:
         target: the stream on which it is shown.
-        is_shown: False to show only the lines that it relays.
+        is_shown: False to hide the rank's own lines, and show only those of the ranks that it has started.
 
     Attributes:
-        relays: whether the rank is a parent, whose ranks write to the file too. Their lines have a number already.
+        relays: whether the rank has started ranks that write to this file too. Their lines have a prefix already.
     """
 
     def __init__(self, rank: int, target: TextIO, is_shown: bool = True) -> None:
@@ -38,7 +38,7 @@ class Output:
         self._target = target
         self._file = memory_file(f"output of rank {rank}")
         self._shown_bytes = self._freed_bytes = 0
-        self._begun = b""  # a line without an end
+        self._begun = b""  # the last line so far, if it has no end yet
 
     @property
     def path(self) -> str:
@@ -77,6 +77,7 @@ class Output:
         os.close(self._file)
 
     def _write(self, lines: list[bytes]) -> None:
+        """Write lines to the target, each with a rank's prefix and an end."""
         try:
             for line in lines:
                 is_relayed = self.relays and _LABELLED.match(line)

@@ -1,6 +1,7 @@
 """Decide whether a script starts its own ranks (a parent), or expects torchrun to start it in every rank.
 
-Only running a script shows which it is, so rank 0 begins alone, and the other ranks begin when it needs them.
+A spawn is a set of processes that the script starts together. It holds either the script's ranks, or mere helpers.
+Only running a script shows which role it has, so rank 0 begins alone, and the other ranks begin when it needs them.
 
     alone ── joins a group, waits, or ends as a rank ───▸ rank     the other ranks go on; its spawns were helpers
       └───── a process of its spawns makes a group ─────▸ parent   the other ranks end
@@ -40,7 +41,7 @@ class Spawned(Protocol):
     is_awaited: bool
 
     def is_running(self) -> bool:
-        """Return whether the script has yet to learn of their end."""
+        """Return whether the script has not yet seen all of them end."""
 
     def has_group(self) -> bool:
         """Return whether one of them is known to have made a process group."""
@@ -61,7 +62,7 @@ class Role:
     Attributes:
         is_rank: whether the other ranks run the script too.
         stage: how far the script has come.
-        waiting: knows which variables the script has read, and is told of its sleeps.
+        waiting: watches the script's sleeps, usage and reads of variables, and calls `note_wait` if it seems to wait.
         lock: keeps the thread of `waiting` from deciding while the script starts a spawn.
     """
 
@@ -73,8 +74,8 @@ class Role:
         self._num_ranks = num_ranks
         self._release = release
         self._spawns: list[Spawned] = []  # the spawns since the script was last a rank
-        self._has_trained = False
-        self._was_rank = False
+        self._has_trained = False  # whether the script itself has taken a step, or made a group as a rank
+        self._was_rank = False  # whether it was a rank until a spawn opened the question again
         self._pid = os.getpid()
 
     @property
@@ -101,7 +102,7 @@ class Role:
         """Note that the script starts processes, and return whether they may be its ranks, and not plain helpers."""
         if has_peers() or (self.is_rank and not may_group):
             return False
-        self.stage = self.stage[0], self.stage[1] + may_group
+        self.stage = self.stage[0], self.stage[1] + may_group  # only a start that may make a group is counted
         return True
 
     def add_spawn(self, spawn: Spawned) -> None:
@@ -128,7 +129,7 @@ class Role:
             if self.is_parent or any(spawn.may_group and spawn.is_running() for spawn in self._spawns):
                 raise UserError(PARENT_JOINS)
             self._has_trained = True
-            self.stage = self.stage[0] + 1, 0
+            self.stage = self.stage[0] + 1, 0  # one more group, and no starts since
             self.waiting.ignore_variables()
             self._become_rank()
 
@@ -140,7 +141,7 @@ class Role:
 
     def note_wait(self) -> None:
         """Let the other ranks go on, unless the script may be waiting for a spawn of its own."""
-        if os.getpid() != self._pid:
+        if os.getpid() != self._pid:  # a forked copy of the script decides nothing
             return
         with self.lock:
             is_busy = any(spawn.is_running() and (spawn.may_group or spawn.is_awaited) for spawn in self._spawns)

@@ -24,7 +24,7 @@ from twinclock_imports.shared_names import claimed, release
 from twinclock_imports.users_modules import NameClash, refuse_clashes
 
 _OURS = str(Path(__file__).parents[2]) + os.sep
-_ABOVE = (_OURS, os.path.dirname(multiprocessing.__file__))  # the code that calls a script, or a process of it
+_ABOVE = (_OURS, os.path.dirname(multiprocessing.__file__))  # the code above the script's frames in a traceback
 _TOLD = 10_000  # characters sent to the launcher: the start of an error, and the end of its traceback
 
 Note = tuple[str, str, str, int]  # a failure: "user" or "failed", its message, its traceback, and an exit status
@@ -74,7 +74,7 @@ class Script:
         """Give this process the script's arguments, and let it import what the script would."""
         sys.argv = self._arguments
         sys.path[:] = [str(self._folder), *(folder for folder in sys.path if os.path.abspath(folder) != ROOT)]
-        release("algorithms", "experiments")
+        release("algorithms", "experiments")  # the user may have packages with these names too
         launchers.refuse_in_script()
 
     def _run_as_main(self) -> None:
@@ -95,7 +95,7 @@ class Script:
         """
         try:
             code()
-        except Stopped:
+        except Stopped:  # the script has taken the steps of --steps
             return
         except SystemExit as request:
             if status := exit_status(request):
@@ -130,9 +130,10 @@ def _convert_child_error(error: ProcessException) -> TwinclockError:
         return failure
     rank = f"rank {error.error_index}"
     if not isinstance(error, ProcessExitedException):
-        details = error.msg.partition("following error:\n")[2]
-        last = re.split(r"\n(?=\S)", details.rpartition('\n  File "')[2], maxsplit=1)[-1]
-        return WorkerFailed(f"{rank} failed: {last.strip()}", details)
+        details = error.msg.partition("following error:\n")[2]  # torch's message ends with the child's traceback
+        # The exception's own text begins at the first line without indentation after the last frame.
+        exception_text = re.split(r"\n(?=\S)", details.rpartition('\n  File "')[2], maxsplit=1)[-1]
+        return WorkerFailed(f"{rank} failed: {exception_text.strip()}", details)
     if error.signal_name:
         return WorkerFailed(f"{rank} was killed by {error.signal_name}")
     return Exited(f"{rank} exited with status {error.exit_code}", error.exit_code)
@@ -150,10 +151,10 @@ def exit_status(request: SystemExit) -> int:
 
 
 def seed_rank(seed: int, rank: int, spawn: int = 0) -> None:
-    """Seed the generators of Python, numpy and torch's CPU for a script that does not, each rank differently.
+    """Seed the generators of Python, numpy and torch's CPU differently in each rank, in case the script sets no seed.
 
     Args:
-        spawn: counts the spawns of a parent from 1; 0 for a rank of the launcher's.
+        spawn: the number of the rank's spawn, from 1, if the script has started it; 0 if the launcher has.
     """
     rank_seed = int(np.random.SeedSequence((seed, rank, spawn) if spawn else (seed, rank)).generate_state(1)[0])
     random.seed(rank_seed)

@@ -63,16 +63,16 @@ def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner:
 
 
 class _Reach:
-    """Collects the names that are used by some functions of the user, and by all functions that they may call."""
+    """Collects the names that some functions of the user use, directly or through the functions that they may call."""
 
     def __init__(self, owner: type) -> None:
         self.names = set[str]()
-        self.has_code = False
+        self.has_code = False  # whether a function of the user's, and not only of libraries, was found
         self._owners: list[Any] = list(owner.__mro__)  # the modules and classes in which attributes are looked up
         self._seen: dict[int, object] = {}
 
     def follow(self, objects: Iterable[object]) -> None:
-        """Add the functions among these objects, and what they refer to."""
+        """Add the names of the functions among these objects, then of all they refer to, until nothing new is found."""
         while unseen := {id(target): target for target in objects if id(target) not in self._seen}:
             self._seen |= unseen
             objects = [referent for target in unseen.values() for referent in self._list_referents(target)]
@@ -88,13 +88,13 @@ class _Reach:
         if kind in (MethodType, staticmethod, classmethod):
             return [target.__func__]
         if kind is FunctionType:
-            if target.__code__.co_filename.startswith(LIBRARIES):
+            if target.__code__.co_filename.startswith(LIBRARIES):  # it may be a decorator around the user's function
                 return [getattr(target, "__wrapped__", None)]
             names = _collect_names(target.__code__)
             self.has_code = True
             self.names |= names
             return [*map(target.__globals__.get, names), *map(_read_cell, target.__closure__ or ())]
-        if issubclass(kind, type):
+        if issubclass(kind, type):  # `target` is a class
             self._owners += target.__mro__
             return [vars(base).get("__init__") for base in target.__mro__]
         if issubclass(kind, ModuleType) and not (vars(target).get("__file__") or "<").startswith(LIBRARIES):
@@ -125,8 +125,8 @@ def take_over(
     """Replace the calls by which this process starts ranks, permanently.
 
     Args:
-        start_processes: replaces torch's function of this name, which `spawn` calls. It gets that function first.
-        start_rank: starts a `Process` that is a rank. It gets the process and Python's own method.
+        start_processes: replaces torch's function of this name, which `spawn` calls. It is passed the original first.
+        start_rank: starts a `Process` that is a rank. Its arguments are the process and the original `Process.start`.
     """
     module = sys.modules["torch.multiprocessing.spawn"]
     pid = os.getpid()
@@ -169,12 +169,12 @@ def apply_changes(changes: Mapping[str, str | None]) -> None:
 
 
 def read_place() -> dict[str, str | None]:
-    """Return the variables that give this process its place among the ranks."""
+    """Return the environment variables that have this process's rank and the number of ranks; None if unset."""
     return {name: os.environ.get(name) for name in _PLACE}
 
 
 def borrow_variables(lent: Mapping[str, str | None]) -> Callable[[], None]:
-    """Set variables of the parent, as a helper inherits them under torchrun.
+    """Set the variables in `lent` to the parent's values, which a helper process would inherit under torchrun.
 
     Returns:
         a function that gives this process its own values back, except where the script has set others.
@@ -184,7 +184,7 @@ def borrow_variables(lent: Mapping[str, str | None]) -> Callable[[], None]:
 
     def restore_variables() -> None:
         apply_changes({name: value for name, value in original.items() if os.environ.get(name) == lent[name]})
-        original.clear()
+        original.clear()  # a second call does nothing
 
     return restore_variables
 

@@ -20,7 +20,7 @@ from harness.environment.patching import patch
 
 MARK = "call twinclock.mark_step() at the end of each step"
 _PATIENCE = 64  # backward passes without a step, after which a script that is to be stopped gets a note
-_counting = list["Steps"]()
+_counting = list["Steps"]()  # the open counters of this process
 
 
 class Stopped(BaseException):
@@ -39,12 +39,12 @@ def mark_step() -> None:
 class Steps:
     """Counts the steps of this process's main thread from now on.
 
-    Optimizers that step in turn, such as Muon for matrices and AdamW for the other parameters, take one step together,
-    which ends with the first of them. An optimizer that calls another one counts once. In a script without optimizers,
-    a step ends where the first backward pass after an update begins.
+    There are three sources of steps: `mark`, the hooks of optimizers, and updates that are noticed at a backward pass.
+    Each source is ignored as soon as one before it in this list has occurred. Optimizers that step in turn, such as
+    Muon for matrices and AdamW for the rest, take one step together. An optimizer that calls another one counts once.
 
     Args:
-        ended: is called at the end of each step with parameters, in nested lists.
+        ended: is called at the end of each step, with the updated parameters in a list or in nested lists.
         limit: the number of steps after which `Stopped` is raised; None for no limit.
 
     Attributes:
@@ -64,7 +64,7 @@ class Steps:
         )
         self._updates = Updates()
         self._infers = True  # whether steps are inferred from updates of parameters, for lack of an optimizer
-        self._passes = 0
+        self._passes = 0  # the backward passes so far
         self._backward = torch.autograd.backward
         self._patches = [
             patch(torch.autograd, "backward", self._wrap_backward(self._backward)),
@@ -80,7 +80,7 @@ class Steps:
             hook.remove()
 
     def mark(self) -> None:
-        """End a step, unless this is the first mark and its step has been counted."""
+        """End a step. The first mark ends none if an optimizer has already ended that step."""
         if self._is_owner():
             is_counted = not self._is_marked and bool(self._stepped)
             self._is_marked = True
@@ -92,14 +92,14 @@ class Steps:
         return (os.getpid(), threading.get_ident()) == self._owner
 
     def _before_step(self, *_: Any) -> None:
-        self._has_begun = not self._is_marked
+        self._has_begun = not self._is_marked  # the next `_after_step` clears it, so nested optimizers count once
 
     def _after_step(self, optimizer: Optimizer, *_: Any) -> None:
         """End a step, unless the optimizer only follows another one within the same step."""
         if not self._has_begun or not self._is_owner():
             return
         self._has_begun = False
-        if not self._stepped:
+        if not self._stepped:  # the first step of any optimizer: backward passes need no more watching
             self._stop_watching()
         elif id(optimizer) not in self._stepped:
             self._stepped.add(id(optimizer))
@@ -129,14 +129,14 @@ class Steps:
                 return differentiate(*arguments, **options)
             finally:
                 self._is_in_backward = False
-                self._updates.note()
+                self._updates.note()  # the state with which the next backward pass is compared
 
         return call
 
     def _before_backward(self) -> None:
         """End a step if a script without an optimizer has updated its parameters since the last backward pass."""
         if self._infers and self._updates.have_happened():
-            self._infers = self.count > 0 or not has_optimizer()
+            self._infers = self.count > 0 or not has_optimizer()  # the slow search is made only at the first update
             if self._infers and self.count == 0:
                 _print_note(
                     "the script has no torch.optim.Optimizer, so a step ends at the first backward pass after its "

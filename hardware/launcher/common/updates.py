@@ -19,7 +19,7 @@ class Updates:
     def __init__(self) -> None:
         self._leaves: list[weakref.ref[torch.Tensor]] = []
         self._seen: list[tuple[weakref.ref[torch.Tensor], int, int]] = []  # (leaf, its version, its grad's)
-        self._has_versions = False
+        self._has_versions = False  # whether an update has ever changed a version counter
 
     def parameters(self) -> list[torch.Tensor]:
         """Return the tensors that are watched."""
@@ -40,7 +40,7 @@ class Updates:
         return any(leaf.grad is None or leaf.grad._version != grad_version for leaf, _, grad_version in alive)
 
     def watch(self, outputs: Any) -> None:
-        """Watch the tensors whose gradients a backward pass from these outputs accumulates, unless some are watched."""
+        """Watch the leaves of the graph behind these outputs, unless a tensor from the last `note` is still alive."""
         if not any(reference() is not None for reference, *_ in self._seen):
             self._leaves = [weakref.ref(leaf) for leaf in _find_leaves(outputs)]
 
@@ -59,7 +59,7 @@ def _find_leaves(outputs: Any) -> Iterator[torch.Tensor]:
     tensors = outputs if isinstance(outputs, list | tuple) else [outputs]
     nodes = [tensor.grad_fn for tensor in tensors if getattr(tensor, "grad_fn", None) is not None]
     visited = set(nodes)
-    for node in nodes:
+    for node in nodes:  # a breadth-first search of autograd's graph: the list grows during the loop
         if type(node).__name__ == "AccumulateGrad":
             yield node.variable
         for earlier, _ in node.next_functions:

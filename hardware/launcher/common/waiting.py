@@ -1,8 +1,8 @@
 """Notice that a script, which runs alone in rank 0, may be waiting for other ranks outside `torch.distributed`.
 
 A script can wait in any way: for a file, a lock or a socket, asleep or in a busy loop. All of these have in common that
-its processes stand still. A parent may stand still too, while it computes, so less is enough for a script that has read
-its rank: such a script expects to run in several processes.
+its processes stand still: they take no new memory, or no processor time. But a script that computes may take no new
+memory either. So that sign counts only if the script has read its rank, and thus expects to run in several processes.
 """
 
 import _thread
@@ -24,7 +24,7 @@ from harness.libraries import INSTALLED, STANDARD, find_package
 
 STILL_S = 2.0  # host seconds without new memory, after which a script that has read its rank is taken to wait
 IDLE_S = 5.0  # host seconds without processor time, after which any script is taken to wait
-_LOOK_S = 0.25
+_LOOK_S = 0.25  # the time between two measurements of memory and processor time
 _IDLE_SHARE = 0.01  # of a core; a loop that looks for a file ten times a second takes less
 _GROWTH_PAGES = 64  # a waiting loop may keep a few objects
 _RANK_VARIABLES = frozenset({"RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE"})
@@ -52,10 +52,10 @@ class Waiting:
         self._is_needed = is_needed
         self.knows_rank = knows_rank
         self.knows_node = False
-        self._slept_at = set[tuple[str, int]]()
+        self._slept_at = set[tuple[str, int]]()  # the file and line of each sleep so far; a repeat suggests a loop
         self._get_variable = type(os.environ).__getitem__
         self._patches = ExitStack()
-        self._last_name = ""
+        self._last_name = ""  # the environment variable that was read last
 
     def watch_variables(self) -> None:
         """Note from now on which of torchrun's variables the script reads."""
@@ -77,7 +77,7 @@ class Waiting:
         _thread.start_new_thread(self._poll_usage, ())
 
     def note_sleep(self) -> None:
-        """Note that the calling code is about to sleep."""
+        """Report a wait if the script is about to sleep, and either has read its rank or sleeps in a loop."""
         frame = _find_caller(sys._getframe(), _OURS)
         path = frame.f_code.co_filename
         is_loop = (path, frame.f_lineno) in self._slept_at and not path.startswith(INSTALLED) and not runs_tests()
@@ -94,8 +94,8 @@ class Waiting:
 
     def _poll_usage(self) -> None:
         """Report a wait whenever the script's memory has stopped growing, or it has used no processor, for long."""
-        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        most_pages, worked_s = _measure_usage()
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # leave all signals to the other threads
+        most_pages, worked_s = _measure_usage()  # the usage at the last sign of progress
         still_s = idle_s = 0.0
         while self._is_needed():
             own_s = time.thread_time()
@@ -139,7 +139,7 @@ def _measure_usage() -> tuple[int, float]:
     pages = ticks = 0
     for pid in (os.getpid(), *descendants(os.getpid())):
         with suppress(OSError):  # it has ended
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-            ticks += sum(map(int, fields[11:15]))
-            pages += int(fields[21])
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()  # after the name; see proc(5)
+            ticks += sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
+            pages += int(fields[21])  # rss
     return pages, ticks / os.sysconf("SC_CLK_TCK")

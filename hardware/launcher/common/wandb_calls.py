@@ -17,7 +17,7 @@ AXIS = "time/virtual_s"
 
 @dataclass(frozen=True)
 class Marks:
-    """The marks that a simulated rank adds to the W&B runs of its script.
+    """The labels and the time axis that a simulated rank adds to the W&B runs of its script.
 
     Args:
         tags: tags of the run.

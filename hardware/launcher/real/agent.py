@@ -1,6 +1,6 @@
 """Runs torchrun with a store that listens on loopback only: `python agent.py PORT FLAGS...`, with 0 for any port.
 
-Torch's own store listens on all interfaces. The rendezvous takes this one, since a process has one server for a port.
+Torch's own store listens on all interfaces. Its rendezvous reuses ours, since a process has one server per port.
 """
 
 import socket

@@ -66,11 +66,11 @@ class Collectives:
     def __init__(self, meter: Meter, rank: int, on_gpu: Callable[[Any], None]) -> None:
         self._meter = meter
         self._on_gpu = on_gpu
-        self._unknown = f"other waits of rank {rank}"
+        self._unknown = f"other waits of rank {rank}"  # the name of the log that `_begin_unknown` uses
         self._entries: WeakKeyDictionary[dist.Work, _Entry] = WeakKeyDictionary()
         self._latest: dist.Work | None = None  # kept, so that the caller of its operator gets the same Python object
         self.sent = SentLog()
-        self._ranks = dict[str, tuple[list[int], Group]]()
+        self._ranks = dict[str, tuple[list[int], Group]]()  # the results of `_get_ranks`, by the group's name
         self.attach()
 
     def attach(self) -> None:
@@ -107,11 +107,12 @@ class Collectives:
         self._functional.impl("wait_tensor", wait, key, allow_override=True)
 
     def _make_kernel(self, name: str) -> Callable[..., Any]:
+        """Return a kernel that records the start of an operator, and runs it. `_wrap_wait` records the end."""
         operator = getattr(torch.ops.c10d, name).default
         kind, payload_at = OPERATORS[name]
         meter = self._meter
         positions = {argument.name: position for position, argument in enumerate(operator._schema.arguments)}
-        group_at = positions["process_group"]
+        group_at = positions["process_group"]  # each `..._at` is a position among the operator's arguments
         async_at = positions.get("async_op")
         peer_at = positions.get("dst", positions.get("src"))
 
@@ -134,7 +135,7 @@ class Collectives:
                     self.sent.add(size_bytes, frozenset(self._get_ranks(group)[0][rank] for rank in route))
             else:
                 if kind in _ROOT_GIVES and (arguments[positions["root_rank"]] == group.rank()) != _ROOT_GIVES[kind]:
-                    size_bytes = 0
+                    size_bytes = 0  # this rank only receives
                 log = self._get_log(group.group_name)
                 place = meter.start(log, size_bytes if group.size() > 1 else 0, (kind, size_bytes))
                 self.sent.add(size_bytes if group.size() > 1 else 0, self._get_ranks(group)[1])

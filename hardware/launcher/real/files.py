@@ -1,4 +1,4 @@
-"""The files through which the launcher and torchrun's ranks talk, and the attempts that follow from them."""
+"""The files through which the launcher and torchrun's ranks communicate, and how attempts are read from them."""
 
 import json
 import os
@@ -85,7 +85,7 @@ class RankFiles:
 
 
 class RoleFiles:
-    """The files by which rank 0 tells the other ranks of an attempt, and the launcher, what the script is.
+    """The files by which rank 0 tells the other ranks and the launcher if the script is a parent (see `role.py`).
 
     Attributes:
         pid: has the process id of rank 0.
@@ -108,7 +108,7 @@ class RoleFiles:
     def release_ranks(self, stage: Stage) -> None:
         """Let the other ranks go on up to a stage of the script."""
         self.spawned.unlink(missing_ok=True)
-        unfinished = self._stem.with_suffix(f".{os.getpid()}.new")
+        unfinished = self._stem.with_suffix(f".{os.getpid()}.new")  # renamed below, so no rank reads half a file
         unfinished.write_text(json.dumps(stage))
         unfinished.rename(self.released)
 
@@ -117,7 +117,7 @@ class RoleFiles:
         return self.shared.exists() or (self.released.exists() and list(stage) <= json.loads(self.released.read_text()))
 
     def name_count(self, spawn: int, count: int, is_final: bool) -> Path:
-        """Return the file that exists once a spawn has this number of processes, or will get no more than that."""
+        """Return the file that exists once a spawn has `count` processes; with `is_final`, once it will get no more."""
         return self._stem.with_suffix(f".{spawn}.{count}.{'all' if is_final else 'started'}")
 
 
@@ -129,7 +129,7 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
     """
     attempts: list[Attempt] = []
     statuses = [(int(rank), int(status)) for status, rank in _FAILED.findall(log)]
-    began_s = None
+    began_s = None  # the host time at which the first attempt started
     for number in count():
         files = [RankFiles(folder, number, rank) for rank in range(num_ranks)]
         events = [rank_files.events() for rank_files in files]
@@ -139,7 +139,7 @@ def read_attempts(folder: Path, num_ranks: int, log: str) -> list[Attempt]:
         began_s = start_s if began_s is None else began_s
         attempt = _build_attempt(events, start_s)
         attempt.start_s = start_s - began_s
-        if number < len(statuses):
+        if number < len(statuses):  # only a failed attempt is followed by another, so the failed ones come first
             attempt.failure = _find_failure(events, *statuses[number])
         else:
             _add_final_records(attempt, files, events, start_s)
@@ -178,6 +178,7 @@ def _add_final_records(attempt: Attempt, files: Sequence[RankFiles], events: Seq
 
 
 def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
+    """Return an attempt from the ranks' journals alone, with times that count from the host time `start_s`."""
     logged = next((journal["logged"] for journal in events if journal["logged"]), [])
     events_s: list[float] = []
     steps_s = []
@@ -193,7 +194,7 @@ def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
 
 
 def _find_failure(events: Sequence[Events], rank: int, status: int) -> TwinclockError:
-    """Return the cause of a failure, given the rank that torchrun names; the others then lose their connections."""
+    """Return the first cause of a failure, given the rank that torchrun names. Later ones may be lost connections."""
     if not events[rank]["failed"]:
         if status < 0:
             return WorkerFailed(f"rank {rank} was killed by {signal.Signals(-status).name}")
@@ -209,13 +210,13 @@ def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) ->
     attempt.steps_s = last_of_all([(rank_details.steps - start_s).tolist() for rank_details in details])
     attempt.end_s = max(ledger.finish_s for ledger in ledgers) - start_s
     begin_s, end_s = (start_s + time_s for time_s in measured(attempt.steps_s, attempt.end_s))
-    zeros = [0.0] * len(ledgers)
+    zeros = [0.0] * len(ledgers)  # the share of the run that each rank's pauses delay: a script has no pauses
     breakdown = break_down([_clip_ledger(ledger, begin_s, end_s) for ledger in ledgers], begin_s, zeros)
     attempt.workers = breakdown.workers
     attempt.metrics |= disturbance([ledger.cores for ledger in ledgers])
     if breakdown.overlap_frac is not None and len(ledgers) > 1:
         attempt.metrics["perf/overlap_frac"] = breakdown.overlap_frac
-    shown = [
+    shown = [  # the timeline shows only the first steps
         replace(ledger, details=replace(rank_details, steps=rank_details.steps[: rank_details.kept]))
         for ledger, rank_details in zip(ledgers, details, strict=True)
     ]

@@ -1,8 +1,8 @@
 """Run a script under torchrun on this machine, show its output, and return what its ranks have recorded.
 
 With `hardware.pinning=true` the ranks run like the workers on which `sim_here` is calibrated: they are pinned to cores,
-gloo's threads do not preempt them, and the allocator keeps freed memory. A script that ends with `os._exit` leaves no
-shares of time.
+gloo's threads do not preempt them, and the allocator keeps freed memory. If a script ends with `os._exit`, its time
+cannot be divided into computing, communication and idling.
 """
 
 import os
@@ -35,10 +35,10 @@ from harness.errors import TwinclockError, UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
 LOOK_S = 0.25  # the time between two checks of the ranks' output and of the free memory
-_SPAWNED = 64  # the ranks of a spawn whose output --log-rank all shows, if torchrun starts fewer
+_SPAWNED = 64  # --log-rank all shows at least this many ranks, since the script may start more than torchrun does
 _AGENT = Path(__file__).with_name("agent.py")
 _WHERE = ("--standalone", "--rdzv-backend", "--rdzv-endpoint", "--master-addr", "--master-port")  # agent.py decides
-_RANK = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"
+_RANK = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"  # for python -c
 
 
 def check(hardware: Hardware, options: Options) -> list[str]:
@@ -106,6 +106,7 @@ def _choose_cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
 
 
 def _make_environment(hardware: RealMachine | Gpus) -> dict[str, str]:
+    """Return torchrun's environment. The user's variables win over our defaults, but not over explicit settings."""
     threads = {"OMP_NUM_THREADS": str(hardware.intra_op_threads)}
     loopback = socket.if_indextoname(1)
     variables = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}"}
@@ -119,7 +120,7 @@ def _make_environment(hardware: RealMachine | Gpus) -> dict[str, str]:
 def _run_torchrun(
     hardware: RealMachine | Gpus, options: Options, folder: Path, outputs: Sequence[Output]
 ) -> tuple[int | None, BaseException | None]:
-    """Run torchrun to its end; return its exit status, and the reason why this process has ended it, if it has."""
+    """Run torchrun to its end. Return its exit status, and the error or interrupt for which we ended it, or None."""
     user_flags = options.agent.flags
     names_port = not options.agent.is_elastic and any(
         flag.startswith(("--master-port", "--rdzv-end")) for flag in user_flags

@@ -10,7 +10,7 @@ from typing import Any
 from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
-_FLAG = "_propagate_use_strided_shard_flag"
+_FLAG = "_propagate_use_strided_shard_flag"  # torch's function that goes through all tensors of a call
 
 
 def speed_up() -> None:
@@ -24,7 +24,7 @@ def _skip_repeated_checks(module: ModuleType) -> None:
         return
     propagate = names[_FLAG]
     strided = names["_StridedShard"]
-    last_plain: list[Any] = [None]  # the latest arguments without a strided shard, for which the function does nothing
+    last_plain: list[Any] = [None]  # the latest arguments without a strided shard; for these, `propagate` does nothing
 
     def propagate_unless_plain(strategy: Any, schema: Any) -> None:
         if schema.args_schema is last_plain[0]:

@@ -1,7 +1,7 @@
 """Give a rank its GPUs as soon as its script asks `torch.cuda` or `torch.accelerator` for them.
 
-Until then torch finds none, as in a script that was written for CPUs. If the text of a script names GPUs, the native
-half is loaded before ranks are forked, so that they share its memory.
+Until then torch finds none, as in a script that was written for CPUs. If the text of a script names GPUs, the C++
+library that simulates them (`cuda/native/`) is loaded before ranks are forked, so that they share its memory.
 """
 
 import ctypes
@@ -52,7 +52,7 @@ def has_gpus(compute: Compute) -> bool:
 
 
 def prepare() -> None:
-    """Load the native half for all ranks. If that fails, a rank that asks for a GPU gets the error."""
+    """Load the C++ library for all ranks. If that fails, a rank that asks for a GPU gets the error."""
     with suppress(NoGpus):
         library()
 
@@ -70,7 +70,7 @@ def shared_by(num_ranks: int) -> Iterator[None]:
 
 
 class Opening:
-    """The GPUs of a rank's process, which `torch.cuda` shows once they are open.
+    """The GPUs of a rank's process. `offer` patches `torch.cuda` before the script runs, and `open` makes them appear.
 
     Args:
         device: the device of the rank.
@@ -80,8 +80,8 @@ class Opening:
     def __init__(self, device: RankHost, compute: Compute) -> None:
         assert isinstance(device, RankAccelerator) and isinstance(compute, Roofline) and compute.gpu is not None
         self._device = device
-        self._costs = Costs(device, compute, compute.gpu, ctypes.c_bool(False))
-        self._until_open = ExitStack()
+        self._costs = Costs(device, compute, compute.gpu, ctypes.c_bool(False))  # no GPU is in use yet
+        self._until_open = ExitStack()  # what `open` undoes
         num_gpus = int(os.environ["LOCAL_WORLD_SIZE"])
         host = int(os.environ["GROUP_RANK"])
         memory_bytes = int(compute.memory_bytes or sys.maxsize)
@@ -98,7 +98,7 @@ class Opening:
     def note_sharing(self) -> None:
         """Add a note if ranks and GPUs were not one to one, which the predicted times assume."""
         used = self._driver.used()
-        if any(usage.taken_bytes[0] > usage.reserved_bytes.current for usage in used):
+        if any(usage.taken_bytes[0] > usage.reserved_bytes.current for usage in used):  # other ranks have some too
             note(
                 "several ranks had tensors on one GPU: they shared its memory, but each was timed as if it computed "
                 "there alone; call torch.cuda.set_device first, and give torch.load a map_location"
@@ -148,16 +148,16 @@ class Opening:
             functions.install({"version.cuda": CUDA_VERSION, "cuda.nccl.version": lambda: NCCL_VERSION})
         if in_main_thread():
             self._until_open.close()
-        use = costs.use = driver.flag("is_used")
+        use = costs.use = driver.flag("is_used")  # from now on the C++ library tells whether a GPU was used
         costs.explain = partial(patches.as_on_cuda, driver.native)
         costs.memory = FusedMemory(driver.native)
-        self._device.is_apart = lambda: use.value
+        self._device.is_apart = lambda: use.value  # once a GPU is used, tensors on the CPU belong to the host
         functions.install(streams.of_the_accelerator())
         patches.apply(driver.native, driver.capability)
         self._wait_to_print()
 
     def _wait_to_print(self) -> None:
-        """Let the host wait for a tensor that it prints, since torch hides the operators of that from modes."""
+        """Let the host wait for a GPU tensor that it prints. Dispatch modes do not see the operators of printing."""
         to_text = torch.Tensor.__repr__
 
         def wait_and_format(tensor: torch.Tensor, **options: Any) -> str:

@@ -33,7 +33,7 @@ class NcclRules:
     ) -> None:
         self.is_eager = is_eager
         self._name = name
-        self._is_alone = backend == dist.Backend.NCCL
+        self._is_alone = backend == dist.Backend.NCCL  # the group has no gloo backend for the CPU's tensors
         self._rank = rank
         self._device = device
         self._store = store.view(space="nccl")
@@ -41,7 +41,7 @@ class NcclRules:
 
     @property
     def device_types(self) -> list[torch.device]:
-        """The devices whose tensors the group takes; torch sends objects from there."""
+        """The devices whose tensors the group takes; torch puts pickled objects there to send them."""
         return [torch.device("cuda" if self._is_alone and self._device.is_apart() else "cpu")]
 
     def carries(self, tensor: torch.Tensor) -> bool:
@@ -52,7 +52,7 @@ class NcclRules:
         """Refuse a CPU tensor, which NCCL cannot send, and a GPU that two ranks of the group use.
 
         Raises:
-            RuntimeError: if the tensor is on the CPU. A script that uses no GPU has its tensors on the accelerator.
+            RuntimeError: if the tensor is on the CPU, unless the script uses no GPU and the CPU stands for one.
             DistBackendError: if another rank uses the same GPU.
         """
         if tensor.is_cuda:
@@ -85,7 +85,7 @@ class NcclRules:
             )
 
     def _join(self, gpu: int) -> None:
-        """Note that this rank uses a GPU of its host in the group, unless another one does."""
+        """Claim a GPU for this rank in the group, and refuse it if another rank has claimed it."""
         key = f"{self._name}/{torch.cuda.get_device_properties(gpu).uuid}"
         other = int(self._store.compare_set(key, "", str(self._rank)))
         if other != self._rank:

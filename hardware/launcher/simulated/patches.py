@@ -43,7 +43,7 @@ class _Here:
     num_ranks: int = 0
     parent: Parent | None = None  # None in a rank that was spawned
     child: bool = False  # whether a rank has forked this process
-    before_group: Callable[[], None] | None = None
+    before_group: Callable[[], None] | None = None  # see `call_before_group`
 
 
 _here = _Here()
@@ -51,7 +51,7 @@ _here = _Here()
 
 def become(rank: int, clock: RankClock, store: RankStore, num_ranks: int = 0, parent: Parent | None = None) -> None:
     """Turn this process, which was forked within `patched`, into a rank."""
-    vars(_here).update(vars(_Here(rank, clock, store, num_ranks, parent)))
+    vars(_here).update(vars(_Here(rank, clock, store, num_ranks, parent)))  # this resets the other fields
 
 
 def call_before_group(function: Callable[[], None]) -> None:
@@ -152,7 +152,7 @@ def _save_synchronously() -> Iterator[None]:
 
 
 def _check_rank_and_size(rank: int, size: int) -> tuple[int, int]:
-    """Return the rank and the size of the default group, given what the script has asked for; -1 asks for nothing.
+    """Return the rank and the size of the default group, given the script's arguments, which are -1 if left out.
 
     Raises:
         UserError: if they are not those of this process.
@@ -162,7 +162,7 @@ def _check_rank_and_size(rank: int, size: int) -> tuple[int, int]:
     if _here.parent is not None:
         _here.parent.role.join_group(size if rank == 0 else None)
         if not _here.parent.role.is_rank:
-            return 0, 1  # as a test without a spawn makes it
+            return 0, 1  # a group of this process alone, such as a test makes without a spawn
     if rank not in (-1, _here.rank) or size not in (-1, _here.num_ranks):
         request = f"init_process_group(rank={rank}, world_size={size}) must agree with"
         actual = f"this is rank {_here.rank} of {_here.num_ranks}"
@@ -177,6 +177,7 @@ def _check_rank_and_size(rank: int, size: int) -> tuple[int, int]:
 
 @contextmanager
 def _simulate_groups() -> Iterator[None]:
+    """Let `init_process_group` and `new_group` make simulated groups in this block, whichever backend they name."""
     new_group = c10d._new_process_group_helper
     name_counts = Counter[str]()  # torch gives the name of a destroyed group to a new one
 
@@ -250,6 +251,7 @@ def _set_timeout(timeout: timedelta, group: Any = None) -> None:
 
 @contextmanager
 def _simulate_stores() -> Iterator[None]:
+    """Replace torch's stores by simulated ones in this block. A script that makes one may wait for other ranks."""
     classes = {"TCPStore": TCPStore, "FileStore": FileStore}
 
     def make_factory(cls: type) -> Callable:

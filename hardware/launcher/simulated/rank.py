@@ -55,7 +55,7 @@ from hardware.simulated.torch_backend import torch_world
 from harness.environment.devices import hide_devices
 from harness.environment.patching import patch
 
-_FILES = io.TextIOWrapper.__mro__[1], io.BufferedWriter.__mro__[1]  # io.TextIOBase takes 100 times as long to ask
+_FILES = io.TextIOWrapper.__mro__[1], io.BufferedWriter.__mro__[1]  # C base classes; io.TextIOBase is 100 times slower
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ class Life:
         began_s: what `time.time` says at virtual time 0.
         start_s: the time of the run at which this attempt starts.
         names_gpus: whether the text of the script names GPUs.
-        server: simulates the ranks that the script starts; None in these ranks.
+        server: simulates the ranks that the script starts itself; None within such ranks.
         may_spawn: is ignored; programs for earlier versions pass it.
         spawn, children: the number of a spawn, and the processes that its ranks run in place of the script.
     """
@@ -92,7 +92,7 @@ class Life:
     children: Sequence[Child] = ()
 
     def __call__(self, rank: int, wire: Wire, memory: mmap.mmap) -> NoReturn:
-        """Run the script as a rank, and end the process."""
+        """Run the script as a rank, and end the process. `wire` and the shared `memory` connect it to the launcher."""
         machine = self.simulation.machine
         engine = RankEngine(rank, machine.engine.named(rank), machine.engine.deaths.get(rank, inf), wire)
         parent = None if self.server is None else self._wait_for_admission(engine, self.server)
@@ -113,7 +113,7 @@ class Life:
         seed_rank(self.options.seed, rank, self.spawn)
         debugger.prepare(engine, self.terminal if rank == self.debugged else None)
         costs = ScriptCosts(device, machine.compute, self.names_gpus)
-        reads = Reads()
+        reads = Reads()  # records where the script reads values of fake tensors
         try:
             with self._enable_fake_tensors(reads):
                 self._run_with_costs(engine, device, costs, reads, parent)
@@ -121,7 +121,7 @@ class Life:
             engine.current.dies_s = inf  # the launcher knows that the rank has died
         except BaseException as error:
             leave_note(memory, (note_of(error, rank), engine.current.local_s))
-        threading._shutdown()
+        threading._shutdown()  # these three calls do what Python does at its end, which `os._exit` skips
         atexit._run_exitfuncs()
         _close_files()
         engine.tell("told", _collect_results(costs) | {"reads": reads.found})
@@ -130,7 +130,7 @@ class Life:
 
     def _wait_for_admission(self, engine: RankEngine, server: Server) -> Parent:
         """Wait until this rank may run the script, and end the process if it never may."""
-        is_admitted, all_run = engine.ask("admission", START) if engine.current.rank else (True, False)
+        is_admitted, all_run = engine.ask("admission", START) if engine.current.rank else (True, False)  # 0 goes first
         if not is_admitted:
             os._exit(0)
         has_deaths = bool(self.simulation.machine.engine.deaths)
@@ -177,7 +177,7 @@ class Life:
             device.futures.settle()
 
     def _run(self, script: Script, rank: int, parent: Parent | None) -> None:
-        """Run the script, or the process of it that this rank is."""
+        """Run the whole script or, in a spawned rank, which has no `Parent`, only the function of its process."""
         guard_other_processes()
         if parent is not None:
             parent.install()

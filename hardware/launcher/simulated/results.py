@@ -19,11 +19,11 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
     """Return the attempt that a simulation has ended with.
 
     Args:
-        proxies: the proxies of all ranks.
+        proxies: the objects that stand for the ranks in the launcher's process.
         host_s: the time that the simulation took.
     """
     places = simulation.places
-    reports = [proxy.told for proxy in proxies]
+    reports = [proxy.told for proxy in proxies]  # the results that each rank has sent at its end
     steps_s = []
     notes: list[str] = []
     for proxy in proxies:
@@ -62,6 +62,7 @@ def _merge_reads(reports: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Proxy]) -> None:
+    """Add how each rank has spent the measured span of time, and how much of the communication was hidden."""
     begin_s, end_s = measured(attempt.steps_s, attempt.end_s)
     splits: list[Split] = []
     for place, proxy in zip(simulation.places, proxies, strict=True):
@@ -83,10 +84,10 @@ def _compute_metrics(simulation: Simulation, end_s: float, host_s: float) -> dic
     metrics: dict[str, Any] = {
         "comm/bytes_total": sum(machine.fabric.sent_bytes[place.rank] for place in simulation.places)
     }
-    if died := sorted(machine.engine.died.items(), key=lambda death: death[::-1]):
+    if died := sorted(machine.engine.died.items(), key=lambda death: death[::-1]):  # by time, and then by rank
         metrics["run/deaths"] = [{"rank": rank, "time_s": time_s} for rank, time_s in died]
     if end_s > 0:
         metrics["sim/slowdown"] = host_s / end_s
-        for name, carried in list(simulation.traffic().items())[:1]:
+        for name, carried in list(simulation.traffic().items())[:1]:  # the first link, if any, is the busiest
             metrics |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / end_s}
     return metrics

@@ -38,7 +38,7 @@ from hardware.simulated.torch_backend import torch_world
 from harness.environment import torch_private
 from harness.errors import UserError, WorkerFailed
 
-PATIENCE_S = 60.0  # host seconds without an event after which the rank that keeps the others waiting is named
+PATIENCE_S = 60.0  # after this many host seconds without an event, a note names the rank that keeps the others waiting
 
 
 def check(hardware: Simulated, options: Options) -> list[str]:
@@ -94,9 +94,10 @@ def attempt(
     if names_gpus or (options.fake and gpu_opening.has_gpus(hardware.compute)):
         gpu_opening.prepare()
     rank_variables = environments(_assign_nodes(hardware, options), options.agent, restarts)
-    life = partial(Life, options=options, identity=identity, names_gpus=names_gpus)
+    life = partial(Life, options=options, identity=identity, names_gpus=names_gpus)  # what each rank's process runs
 
     def simulate_spawn(requests: Sequence[Request], began: Callable[[list[int]], None]) -> Outcome:
+        """Simulate the ranks that the script has started itself; there is one request from each node's parent."""
         first = requests[0]
         num_gpus = int(rank_variables[0]["LOCAL_WORLD_SIZE"])
         layout = laid_out(later(hardware, first.start_s), options, requests, num_gpus, restarts)
@@ -116,7 +117,7 @@ def attempt(
 
 
 def later(hardware: Simulated, start_s: float) -> Simulated:
-    """Return the machine as it is from a virtual time on, with times that count from there."""
+    """Return the hardware as it is from the virtual time `start_s` on, with its times counted from then."""
     if not start_s:
         return hardware
     deaths = {rank: time_s - start_s for rank, time_s in hardware.deaths.items() if time_s > start_s}
@@ -132,7 +133,7 @@ def _simulate(
     """Run one simulation.
 
     Args:
-        life: returns what the ranks run, given the simulation and what pdb needs.
+        life: makes the ranks' `Life`, given its remaining arguments: `simulation`, `debugged` and `terminal`.
         began: is called with the process ids of the ranks.
     """
     began_s = time.perf_counter()
@@ -140,7 +141,7 @@ def _simulate(
     engine = simulation.machine.engine
     num_ranks = simulation.machine.num_ranks
     shown = [rank for rank in options.shown(num_ranks) if rank < num_ranks] or [0]
-    gate = Gate(engine)
+    gate = Gate(engine)  # holds the other ranks back while rank 0 runs alone; see `role.py`
     with _use_one_thread(), old_objects_at_rest(), _start_ranks(simulation, options, life, shown) as ranks:
         began([rank.pid for rank in ranks])
         proxies = [Proxy(simulation, place, rank, gate) for place, rank in zip(simulation.places, ranks, strict=True)]
@@ -162,7 +163,7 @@ def _simulate(
     if failed is None:
         return outcome
     record.end_s = max(failed.failed_at_s, simulation.places[failed.rank].finish_s)
-    exit_codes[failed.rank] = -failed.killed_by or getattr(record.failure, "status", 1)
+    exit_codes[failed.rank] = -failed.killed_by or getattr(record.failure, "status", 1)  # `killed_by` is a signal or 0
     return outcome._replace(failed=failed.rank)
 
 
@@ -171,11 +172,11 @@ def _assign_nodes(hardware: Simulated, options: Options) -> np.ndarray:
     ranks = np.arange(hardware.workers_offered)
     if isinstance(options.ranks_per_node, int):
         return ranks // options.ranks_per_node
-    return hardware.network.hosts(len(ranks)) if hardware.memory is None else 0 * ranks
+    return hardware.network.hosts(len(ranks)) if hardware.memory is None else 0 * ranks  # shared memory is one node
 
 
 def _serve_until_death(proxy: Proxy, rank: RankProcess, hardware: Simulated) -> None:
-    """Serve a rank whose death is a failure, which its agent notices whether or not other ranks do."""
+    """Serve a rank, and turn its death into a failure: torchrun's agent notices it, even if no other rank does."""
     try:
         proxy.live()
     except Died:
@@ -207,7 +208,7 @@ def _replace_calls(simulation: Simulation, options: Options) -> Iterator[None]:
 
 @contextmanager
 def _use_one_thread() -> Iterator[None]:
-    """Let torch compute in one thread in this block: others would not survive a fork, and take cores from ranks."""
+    """Let torch use one thread in this block. More threads would not survive a fork, and take cores from the ranks."""
     before = torch.get_num_threads()
     torch.set_num_threads(1)
     try:
@@ -239,9 +240,9 @@ class Watch:
         self._shown = shown
         self._gate = gate or Gate(engine)
         self._memory = MemoryGuard(PREDICT)
-        self._events = -1
-        self._since_s = 0.0
-        self._told = False
+        self._events = -1  # the engine's count of events at the last check
+        self._since_s = 0.0  # the host time at which that count last changed
+        self._told = False  # whether the note about the present standstill was printed
 
     def look(self) -> None:
         """Check all ranks once; the main thread calls this every `LOOK_S` of engine.py."""

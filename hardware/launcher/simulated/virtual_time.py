@@ -56,7 +56,7 @@ def has_virtual_time(path: str) -> bool:
 
 
 def _caller_has_virtual_time(depth: int) -> bool:
-    """Return whether the caller reads virtual time, `depth` frames up; code without a file counts as its caller's."""
+    """Return whether the code `depth` frames up reads virtual time. For code without a file, its caller decides."""
     frame = sys._getframe(depth)
     while frame.f_code.co_filename.startswith("<") and frame.f_back is not None:
         frame = frame.f_back
@@ -134,7 +134,7 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
     host_timer = time.perf_counter
     make_timer = timeit.Timer.__init__
 
-    def init(
+    def init(  # replaces `Timer.__init__`, whose default timer is the host's
         self: timeit.Timer, stmt: Any = "pass", setup: Any = "pass", timer: Any = now_s, globals: Any = None
     ) -> None:
         make_timer(self, stmt, setup, now_s if timer is host_timer else timer, globals)
@@ -144,7 +144,7 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
 
     imported = _find_imported({name: getattr(time, name) for name in replacements})
     with (
-        replaced(time, replacements, lambda: has_clock() and _caller_has_virtual_time(3)),
+        replaced(time, replacements, lambda: has_clock() and _caller_has_virtual_time(3)),  # 3 skips the wrappers
         replaced(timeit, {"default_timer": now_s}, has_clock),
         replaced(timeit.Timer, {"__init__": init}, has_clock),
         ExitStack() as patches,

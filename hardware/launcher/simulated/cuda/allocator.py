@@ -19,12 +19,12 @@ from hardware.simulated.costs.counts.operands import tensors
 from harness.errors import UserError
 
 _POOLS = ("all", "small_pool", "large_pool")
-_SMALL_BYTES = 2**20
+_SMALL_BYTES = 2**20  # the largest allocation of the small pool
 _HOST_LACKS = re.compile(r"can't allocate memory: you tried to allocate (\d+) bytes")
 _COUNTED_AS = {  # a statistic of torch.cuda.memory_stats -> the field of `Pool` that it reports
     **{kind: kind for kind, *_ in Pool._fields_},
     **{"active": "allocation", "segment": "allocation", "active_bytes": "allocated_bytes"},
-    "reserved_bytes": "allocated_bytes",  # only of the pools: `all` has what is cached too
+    "reserved_bytes": "allocated_bytes",  # for the small and the large pool; that of `all` includes cached memory
 }
 _ACCELERATOR = {  # functions of torch.accelerator -> those of torch.cuda
     **{name: name for name in ("empty_cache", "memory_stats", "memory_allocated", "max_memory_allocated")},
@@ -66,7 +66,7 @@ class FusedMemory:
     def deferring(self) -> Iterator[None]:
         """Run a block whose allocations are not counted until they are passed to `store`."""
         before, self._is_deferring = self._is_deferring, True
-        self._native.twinclock_fuse(1)
+        self._native.twinclock_fuse(1)  # raises the depth of fused blocks, in which allocations are not counted
         try:
             yield
         except RuntimeError as error:
@@ -92,9 +92,9 @@ class FusedMemory:
 
 
 def shortage(native: ctypes.CDLL, words: str) -> Exception | None:
-    """Return the error for a tensor on the GPU that this machine cannot allocate; None if `words` are another error.
+    """Return the error to raise if the message `words` says that this machine cannot allocate a tensor, or else None.
 
-    Only the GPU's own shortage is a `RuntimeError`: a script that catches it would go on with a smaller batch.
+    It is a `RuntimeError` only if the GPU has no room either: a script may catch that, and go on with a smaller batch.
     """
     if not (match := _HOST_LACKS.search(words)):
         return None
@@ -164,7 +164,7 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
     }
 
 
-_UNCACHED = "allocating without the caching allocator", "leave it enabled"
+_UNCACHED = "allocating without the caching allocator", "leave it enabled"  # what is refused, and what to do instead
 
 
 def _get_usage(driver: Driver, device: int) -> Usage:
@@ -182,6 +182,8 @@ def _list_stats(usage: Usage) -> list[Stat]:
 
 
 def _build_memory_stats(usage: Usage) -> dict[str, Any]:
+    """Return the nested dict behind `torch.cuda.memory_stats`. Statistics that are not simulated are 0."""
+
     def describe(stat: Stat) -> dict[str, int]:
         return {"current": stat.current, "peak": stat.peak, "allocated": stat.allocated, "freed": stat.freed}
 

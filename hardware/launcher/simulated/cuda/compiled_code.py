@@ -15,7 +15,7 @@ _OPTIMIZERS = re.compile(r"(fused|cpu)_(adam|adagrad|lamb|lion)")
 
 
 def refuse() -> None:
-    """Refuse permanently. Extensions in C++ alone still build."""
+    """Refuse to build CUDA code in this process from now on. Extensions in C++ alone still build."""
     if hasattr(torch.cuda, "_compile_kernel"):  # a private name
         patch(torch.cuda, "_compile_kernel", refused("compiling a CUDA source with NVRTC", OWN_KERNELS))
     after_import("torch.utils.cpp_extension", _refuse_cuda_sources)

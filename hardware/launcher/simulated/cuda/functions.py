@@ -92,7 +92,7 @@ def devices(driver: Driver, load: Callable[[], None]) -> Functions:  # noqa: C90
         )
 
     return {
-        **{f"cuda.{name}": function for name, function in _TORCHS.items()},  # the launcher has replaced them
+        **{f"cuda.{name}": function for name, function in _TORCHS.items()},  # restores those that the launcher replaced
         "cuda._initialized": False,
         "cuda._cached_device_count": None,
         "cuda._is_in_bad_fork": lambda: driver.is_loaded and driver.flag("is_forked").value,
@@ -125,13 +125,13 @@ def random_numbers(driver: Driver, seed: int) -> Functions:
         patch(torch.cuda, "default_generators", generators)
 
     return {
-        "cuda._queued_calls": [(make_generators, [])],
-        "cuda._lazy_seed_tracker": type(torch.cuda._lazy_seed_tracker)(),
+        "cuda._queued_calls": [(make_generators, [])],  # torch calls these when it initialises CUDA
+        "cuda._lazy_seed_tracker": type(torch.cuda._lazy_seed_tracker)(),  # a new tracker has no earlier seeds
     }
 
 
 def _make_nvtx() -> SimpleNamespace:
-    """Return NVTX's functions, which only count as long as Nsight is not there."""
+    """Return stand-ins for NVTX's functions. As without Nsight they record nothing, and only number the ranges."""
     numbers = count(1)
     no_ops = dict.fromkeys(("rangePushA", "rangePop", "rangeEnd", "markA"), lambda *_: 0)
     return SimpleNamespace(rangeStartA=lambda _: next(numbers), **no_ops)

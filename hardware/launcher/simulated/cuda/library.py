@@ -1,4 +1,4 @@
-"""Compile and load the native half, which depends on the version of torch.
+"""Compile and load the C++ library that simulates the GPU (`native/`), which depends on the version of torch.
 
 It is compiled when it is first needed, in about a quarter of a minute, and kept in the folder of compiled kernels.
 """

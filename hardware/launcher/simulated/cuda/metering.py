@@ -30,7 +30,7 @@ _aten = torch.ops.aten
 _COPY = _aten.copy_.default
 _CONVERT = _aten._to_copy.default
 _LIFT = _aten.lift_fresh.default
-_FLASH = {
+_FLASH = {  # each operator of flex_attention -> the operator of flash attention as which it is priced
     flex.FORWARD: _aten._scaled_dot_product_flash_attention.default,
     flex.BACKWARD: _aten._scaled_dot_product_flash_attention_backward.default,
 }
@@ -57,16 +57,16 @@ class Costs(DispatchMode):
     Args:
         device: the device of the rank.
         roofline: the costs of the GPU.
-        gpu: the link between host and GPU, and the host.
+        gpu: the rates of the host, and of the link between host and GPU.
         use: whether the rank has used a GPU, read at each operator.
 
     Attributes:
         roofline: the costs of the GPU.
         meter: charges the operators of the GPU.
         regions: the functions that the script has compiled.
-        memory: counts what these functions write, once the rank has GPUs.
+        memory: counts the memory that compiled functions write; None until the rank has GPUs.
         sync_debug_mode: 1 to warn when an operator makes the host wait, 2 to raise an error, as in `torch.cuda`.
-        explain: returns CUDA's exception for one that an operator on the GPU has raised.
+        explain: converts the exception of an operator, which the CPU has computed, to the one that CUDA would raise.
     """
 
     supports_higher_order_operators = True
@@ -94,7 +94,7 @@ class Costs(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:  # noqa: C901 - it runs for each operator
         if isinstance(func, HigherOrderOperator):
             return self._call_higher_order(func, args, kwargs or {})
-        if self.regions.edges:
+        if self.regions.edges:  # a compiled function has been called
             self.regions.update()
         if self.use.value and not _is_on_gpu(args, kwargs):
             return self._on_host.__torch_dispatch__(func, types, args, kwargs)
@@ -112,7 +112,7 @@ class Costs(DispatchMode):
                 output = func(*args)
                 self.launch(flash_time.SECONDS[func](self.roofline, args, output), args)
                 return output
-            elif self.use.value and not types and func.namespace not in _TORCHS:
+            elif self.use.value and not types and func.namespace not in _TORCHS:  # `types` lists tensor subclasses
                 return self._call_custom(func, args, kwargs or {})
             elif self.meter.is_compiled and self.memory is not None and is_fusible(func):
                 with self.memory.deferring():
@@ -132,7 +132,7 @@ class Costs(DispatchMode):
         self._device.wait_for_stream()
 
     def launch(self, run_s: float, arguments: Iterable[Any]) -> None:
-        """Charge a kernel that is none of torch's, and that reads the tensors among these arguments from memory."""
+        """Charge a kernel that is not one of torch's, and that reads the tensors among these arguments from memory."""
         self.meter.end_kernel(*(argument for argument in arguments if isinstance(argument, torch.Tensor)))
         self._device.charge(self._launch_s, self._latency_s + run_s)
 
@@ -141,7 +141,7 @@ class Costs(DispatchMode):
             self.memory.store(output)
 
     def _call_higher_order(self, func: Any, args: tuple, kwargs: dict) -> Any:
-        """Call an operator that takes functions, such as `torch.cond`, and charge the operators of these."""
+        """Call an operator that takes functions, such as `torch.cond`, and charge the operators that they call."""
 
         def wrap_with_costs(function: Callable) -> Callable:
             def call(*operands: Any, **options: Any) -> Any:
@@ -154,7 +154,8 @@ class Costs(DispatchMode):
             if func.name() not in _ONLY_CALLING:
                 self.meter.unpriced[func.name()] += 1
             return func(*[wrap_with_costs(arg) if callable(arg) else arg for arg in args], **kwargs)
-        shard_offset, whole_offset, operator, tensor, *others = args  # modes below this one may not know the operator
+        # DTensor's operator for random numbers is carried out here, since modes below this one may not know it.
+        shard_offset, whole_offset, operator, tensor, *others = args
         generator = torch.cuda.default_generators[tensor.device.index]
         offset = generator.get_offset()
         generator.set_offset(offset + shard_offset)
@@ -168,7 +169,7 @@ class Costs(DispatchMode):
         issued_s = self._device.issued_s
         with self:
             output = func.redispatch(torch.DispatchKeySet(torch.DispatchKey.CUDA), *args, **kwargs)
-        if self._device.issued_s == issued_s and not self.meter.is_fusing:
+        if self._device.issued_s == issued_s and not self.meter.is_fusing:  # it has called nothing with a price
             self.meter.unpriced[func.name()] += 1
         return output
 
@@ -179,12 +180,12 @@ class Costs(DispatchMode):
         self.meter.end_kernel(query, key, value)
         flash_args: tuple = query, key, value
         if func is flex.BACKWARD:
-            grad, grad_sums = args[6:8]  # they also take the places of the output and the log-sum-exp
+            grad, grad_sums = args[6:8]  # below, they also stand in for the output and the log-sum-exp
             lengths = query.size(2), key.size(2)
             flash_args = grad, *flash_args, grad, grad_sums, None, None, *lengths, 0.0, False, None, None
         whole_s = self.roofline.operator_s(_FLASH[func], flash_args, {}, tuple(output[:3]))
         density = flex.density(key, blocks, call) or 1.0  # a mask of fake tensors lists no blocks
-        if any(map(block_masks.is_made_up, blocks[::2])):
+        if any(map(block_masks.is_made_up, blocks[::2])):  # `blocks` has counts and indices in turn
             note(
                 f"flex_attention got a BlockMask without true values, and is timed for {density:.1%} of all blocks: "
                 "make the mask with create_block_mask on the GPU, or from tensors that have values under --fake"
@@ -232,7 +233,7 @@ def host(roofline: Roofline, gpu: Gpu) -> Roofline:
 
 
 def _is_on_gpu(args: tuple, kwargs: Mapping[str, Any] | None) -> bool:
-    """Return whether an operator runs on a GPU; one without tensors and device, such as a label of a trace, does."""
+    """Return whether an operator counts as the GPU's. One without tensors or a device, such as a trace label, does."""
     is_on_host = False
     for arg in args:
         leading = arg[0] if isinstance(arg, list | tuple) and arg else arg

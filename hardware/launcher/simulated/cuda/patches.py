@@ -16,6 +16,7 @@ from hardware.launcher.simulated.cuda.refusals import Refused, refused
 from harness.environment.patching import patch
 
 _CUDNN_FIRST = ((9, 0), (10, 0), (10, 3))  # the capabilities at which torch prefers cuDNN's attention
+# On CUDA, an operator whose name matches `_INDEXING` reports an error that matches `_ASSERTED` as a device-side assert.
 _INDEXING = re.compile(r"_?(embedding|index|gather|scatter|take|put|nll_loss|binary_cross_entropy|multinomial|assert)")
 _ASSERTED = re.compile(
     r"out of (bounds|range)|INDICES element|should be between 0 and 1|probability tensor|invalid multinomial"
@@ -61,10 +62,10 @@ def as_on_cuda(native: ctypes.CDLL, operator: Any, error: Exception) -> Exceptio
 
 
 def _make_can_use(backend: SDPBackend) -> Callable[..., bool]:
-    """Return a function that tells whether a kernel of attention is enabled, and takes some arguments."""
+    """Return a function that tells whether a backend of attention is enabled, and accepts the arguments of a call."""
 
     def can_use(given: Any, debug: bool = False) -> bool:
-        order = torch._C._get_sdp_priority_order()
+        order = torch._C._get_sdp_priority_order()  # put the backend first for a moment, and see if torch chooses it
         torch._C._set_sdp_priority_order([backend.value, *(number for number in order if number != backend.value)])
         arguments = given.query, given.key, given.value, given.attn_mask, given.dropout, given.is_causal
         try:
@@ -87,7 +88,7 @@ def tensor_types() -> None:
     set_default = torch.set_default_tensor_type
 
     class Type(type):
-        """Makes the CPU's tensor of the same arguments, and moves it."""
+        """The metaclass of these types: a call makes a tensor on the GPU from a tensor, from sizes or from values."""
 
         def __call__(cls, *arguments: Any, device: Any = "cuda") -> torch.Tensor:
             if len(arguments) == 1 and isinstance(arguments[0], torch.Tensor):

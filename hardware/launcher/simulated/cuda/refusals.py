@@ -15,7 +15,7 @@ from harness.errors import UserError
 _kept = list[torch.library.Library]()  # kernels stay registered while this object lives
 _NO_ADDRESSES = "let torch allocate tensors in its usual way"
 _NO_SENSORS = "the summary of the run has the share of time in which the GPU computes"
-_REFUSED = {  # what to do instead -> modules of torch, and names in them; no names for all of `__all__`
+_REFUSED = {  # advice -> {module of torch: the names that are refused}; "" refuses its `__all__`, or else its classes
     "run without CUDA graphs": {
         "cuda": "CUDAGraph graph graph_pool_handle make_graphed_callables export_dot export_graph_data",
         "cuda.graph_annotations": "dump_kernel_py_stacks",
@@ -65,7 +65,7 @@ def refused(what: str, instead: str) -> Callable[..., NoReturn]:
 
 
 def refuse_all() -> None:
-    """Refuse the calls permanently. Classes stay what they are, since annotations and `isinstance` use them."""
+    """Refuse all of `_REFUSED` for good. Classes only refuse instances, since annotations and `isinstance` use them."""
     refusals_by_id = {}
     for instead, modules in _REFUSED.items():
         for path, names in modules.items():
@@ -75,11 +75,12 @@ def refuse_all() -> None:
             for name in names.split() or getattr(module, "__all__", None) or _list_classes(module):
                 original = getattr(module, name, None)
                 refusal = refused(f"torch.{path}.{name}", instead)
-                if type(original) is type or type(original).__module__.startswith("pybind11"):
+                if type(original) is type or type(original).__module__.startswith("pybind11"):  # a class
                     patch(original, "__new__", staticmethod(refusal))
                 elif original is not None:  # some names are not in all versions
                     refusals_by_id[id(original)] = refusal
                     patch(module, name, refusal)
+    # These modules have some of the same functions, and refuse them too.
     for module in filter(None, (torch.cuda.memory, torch.cuda.graphs, sys.modules.get("torch.cuda.comm"))):
         for name, original in vars(module).items():
             if id(original) in refusals_by_id:

@@ -1,4 +1,4 @@
-"""The streams and events of `torch.cuda`, with CUDA's arguments and errors, over those of the simulated device."""
+"""The streams and events of `torch.cuda`, with CUDA's arguments and errors, built on those of the simulated device."""
 
 import threading
 from itertools import count
@@ -22,8 +22,8 @@ class Streams:
     def __init__(self, device: RankAccelerator) -> None:
         self.device = device
         self.by_id = {0: device.default}
-        self._pool: dict[tuple[int, int], RankStream] = {}
-        self._turns = {priority: count() for priority in range(_PRIORITIES[1], 1)}
+        self._pool: dict[tuple[int, int], RankStream] = {}  # by priority and position in the pool
+        self._turns = {priority: count() for priority in range(_PRIORITIES[1], 1)}  # counts the calls of `new`
         self._thread = threading.local()
 
     def new(self, priority: int) -> int:
@@ -54,7 +54,7 @@ class Streams:
 class Stream:
     """A stand-in for `torch.cuda.Stream` and `torch.Stream`, which document it."""
 
-    streams: ClassVar[Streams]
+    streams: ClassVar[Streams]  # the rank's streams, which the function `streams` sets
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class Stream:
         self.priority = max(_PRIORITIES[1], min(priority, _PRIORITIES[0]))
         self.stream_id = self.streams.new(self.priority) if stream_id is None else stream_id
         self.cuda_stream = self.native_handle = self.stream_id  # 0 for the default stream, as in CUDA
-        self._entered: list[Any] = []
+        self._entered: list[Any] = []  # the contexts of the open `with` blocks on this stream
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Stream) and (self.stream_id, self.device) == (other.stream_id, other.device)

@@ -19,8 +19,8 @@ from harness.environment.torch_private import FakeTensor, FakeTensorMode, _disab
 _NOT_THE_SCRIPTS = tuple(
     os.path.join(folder, "") for folder in (Path(torch.__file__).parent, Path(__file__).parents[3])
 )
-_BALLAST = "_twinclock_ballast"  # of a fake storage: a storage of the same size on the GPU, which is never written
-_for_good = ExitStack()
+_BALLAST = "_twinclock_ballast"  # a fake storage's attribute: a GPU storage of the same size, which is never written
+_for_good = ExitStack()  # contexts that are never left
 
 
 def reserve_nothing() -> None:

@@ -52,7 +52,7 @@ def register(native: ctypes.CDLL) -> None:
 
 
 def _fuse(kernel: Callable[..., Any], native: ctypes.CDLL) -> Callable[..., Any]:
-    """Return a kernel of which only the results count as the GPU's memory."""
+    """Wrap a kernel so that only its results count as the GPU's memory: it runs uncounted, and they are then copied."""
 
     def call(*arguments: Any, **options: Any) -> Any:
         native.twinclock_fuse(1)

@@ -1,6 +1,7 @@
 """CUDA's three kernels of `scaled_dot_product_attention`, and that of `varlen_attn`.
 
-Their arguments and results are those of the operators' schemas.
+Their arguments and results are those of the operators' schemas. `sums` is the log-sum-exp of each query's scores,
+`starts` are the offsets of packed sequences, and `within(before, after)` limits the keys that a query sees.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -14,9 +15,9 @@ from hardware.launcher.simulated.cuda.kernels.formula import Attention
 
 _ALIGNED = 32  # the memory-efficient kernel pads its log-sum-exp to a multiple of this number of queries
 _Results = tuple[Tensor | int | None, ...]
-# the starts and the longest lengths of queries and keys, dropout and is_causal
+# A backward pass's last arguments: the starts of queries and of keys, their longest lengths, dropout and is_causal.
 _Rest = tuple[Tensor | None, Tensor | None, int, int, float, bool]
-_Seeded = tuple[*_Rest, Tensor, Tensor]  # and the state of the generator
+_Seeded = tuple[*_Rest, Tensor, Tensor]  # the same, followed by the state of the generator
 
 
 def _draw_seed(query: Tensor, dropout: float) -> Tensor:
@@ -82,7 +83,7 @@ def _cudnn_backward(
 def _split_sequences(
     tensors: tuple, starts: tuple, dropout: float, is_causal: bool, seed: int, options: dict
 ) -> Iterator:
-    """Yield the rows and the call of each sequence in packed tensors of the shape (tokens, heads, features)."""
+    """Yield each sequence's slice of queries, slice of keys and `Attention`; tensors are (tokens, heads, features)."""
     unknown = [name for name in ("seqused_k", "alibi_slopes", "block_table") if options.get(name) is not None]
     if unknown or starts[0] is None:
         raise NotImplementedError(

@@ -35,7 +35,7 @@ def lstm_cell_backward(
     gates: Tensor,
     has_bias: bool,
 ) -> tuple[Tensor | None, Tensor | None, Tensor | None]:
-    """Return the gradients of the gates, the cell and the bias."""
+    """Return the gradients of the gates, the cell and the bias. `following` is the next cell of the forward pass."""
     input_gate, forget, update, output_gate = gates.chunk(4, 1)
     grad_hidden = torch.zeros_like(cell) if grad_hidden is None else grad_hidden
     grad_following = torch.zeros_like(cell) if grad_following is None else grad_following
@@ -56,7 +56,7 @@ def lstm_cell_backward(
 def gru_cell(
     input_gates: Tensor, hidden_gates: Tensor, hidden: Tensor, input_bias: Tensor | None, hidden_bias: Tensor | None
 ) -> tuple[Tensor, Tensor]:
-    """Return the next hidden state, and what the backward pass needs."""
+    """Return the next hidden state, and the five tensors that the backward pass gets as `kept`, side by side."""
     note(_STEPWISE)
     from_input = _add_bias(input_gates, input_bias).chunk(3, 1)
     from_hidden = _add_bias(hidden_gates, hidden_bias).chunk(3, 1)

@@ -1,7 +1,8 @@
 """The kernels of the package flash_attn as operators: attention, attention over a cache, and rotary embeddings.
 
 Tensors have the shape (batch, length, heads, features), or (tokens, heads, features) if `starts` packs sequences into
-them. `../stand_ins/` has the package's functions, and `flash_time.py` the time of the operators.
+them. `sums` is the log-sum-exp of each query's scores. `rows` indexes the queries of one sequence, and `columns` its
+keys. `../stand_ins/` has the package's functions, and `flash_time.py` the time of the operators.
 """
 
 from collections.abc import Callable, Iterator
@@ -57,13 +58,13 @@ def _put_heads_first(sequence: Tensor) -> Tensor:
 
 
 def _make_call(query: Tensor, key: Tensor, value: Tensor, options: Options, number: int, seed: int) -> Attention:
-    """Return the call for one sequence, whose tensors have the shape (length, heads, features)."""
+    """Return the `Attention` of the sequence with this `number`, whose tensors are (length, heads, features)."""
     tensors = _put_heads_first(query), _put_heads_first(key), _put_heads_first(value)
     call = Attention(*tensors, None, options.dropout, False, options.scale, seed + number, options.softcap)
     call = call.within(options.before, options.after)
     if (slopes := options.slopes) is None:
         return call
-    queries, keys = (torch.arange(-len(tensor), 0, device=key.device) for tensor in (query, key))
+    queries, keys = (torch.arange(-len(tensor), 0, device=key.device) for tensor in (query, key))  # aligned at the end
     bias = -(slopes if slopes.dim() == 1 else slopes[number])[:, None, None] * (queries[:, None] - keys).abs()
     return replace(call, bias=bias if call.bias is None else bias + call.bias)
 
@@ -80,7 +81,7 @@ def _split_sequences(
     key_lengths: Tensor | None, options: Options, seed: int,
 ) -> Iterator[tuple]:  # fmt: skip
     """Yield the index of the queries, the index of the keys and the call of each sequence."""
-    if starts is None:
+    if starts is None:  # each of `bounds` is (the index in the batch, the range of queries, the range of keys)
         bounds = [((sample,), (0, query.size(1)), (0, key.size(1))) for sample in range(len(query))]
     else:
         assert key_starts is not None, "cu_seqlens_q needs cu_seqlens_k"
@@ -96,7 +97,7 @@ def _split_sequences(
 
 
 def _allocate_results(query: Tensor, value: Tensor, version: int = 2) -> tuple[Tensor, Tensor]:
-    """Return the output and the log-sum-exp of queries that see no key."""
+    """Return the output and the log-sum-exp, filled with the values of a query that sees no key."""
     shape = (*query.shape[:-3], query.size(-2), query.size(-3))
     sums = query.new_full(shape, inf if version == 2 else -inf, dtype=torch.float32)
     return query.new_zeros(*query.shape[:-1], value.size(-1)), sums
@@ -143,7 +144,7 @@ def _attend_to_cache(
     query: Tensor, keys: Tensor, values: Tensor, key: Tensor | None, value: Tensor | None, lengths: Tensor | None,
     pages: Tensor | None, *rest: *_Flat,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
-    """Append key and value to the cache, and attend to it. A row of `pages` lists the entries of one sample."""
+    """Append key and value to the cache, and attend to it. A row of `pages` lists the cache's pages of one sample."""
     options = Options(*rest)
     page_size = keys.size(1)
     num_new = 0 if key is None else key.size(1)
@@ -172,7 +173,7 @@ def _attend_to_cache(
 
 
 def _rotate(x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool, inverse: bool) -> Tensor:
-    """Rotate pairs of the first features of x by angles that broadcast over it, or back."""
+    """Rotate pairs among the first features of `x`. The angles broadcast over `x`, and `inverse` rotates back."""
     half = cos.size(-1)
     output = x.clone()
     pair = (slice(0, 2 * half, 2), slice(1, 2 * half, 2)) if interleaved else (slice(half), slice(half, 2 * half))

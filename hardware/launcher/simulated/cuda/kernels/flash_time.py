@@ -25,7 +25,7 @@ _SECOND_VERSION = "flash"  # the name of FlashAttention-2 in hardware.compute.ke
 
 
 def visible_pairs(num_queries: int, num_keys: int, before: int, after: int) -> int:
-    """Return the number of scores in one sequence that its window leaves.
+    """Return the number of scores within one sequence's window; `flash.Options` explains `before` and `after`.
 
     >>> visible_pairs(4, 4, -1, -1), visible_pairs(4, 4, -1, 0), visible_pairs(4, 4, 1, 0), visible_pairs(1, 9, -1, 0)
     (16, 10, 7, 9)
@@ -69,7 +69,7 @@ def _time_computing_s(
     pairs = sum(count * visible_pairs(*size, options.before, options.after) for size, count in counts.items())
     num_queries = sum(count * size[0] for size, count in counts.items())
     longest = max(size[1] for size in counts)
-    lengths = num_queries / counts.total(), longest, pairs / num_queries
+    lengths = num_queries / counts.total(), longest, pairs / num_queries  # queries, keys, and visible keys per query
     attention = Attention(counts.total() * query.size(-2), *lengths, query.size(-1), value.size(-1), is_backward)
     return roofline.attention_s(attention, roofline.reached(query.dtype, torch.ops.aten.mm))
 
@@ -81,7 +81,7 @@ def _time_moving_s(roofline: Roofline, *operands: Any) -> float:
 def _time_attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
     query, key, value, starts, key_starts, key_lengths = args[:6]
     sizes = zip(_list_lengths(query, starts), _read_values(key_lengths) or _list_lengths(key, key_starts), strict=True)
-    is_backward = isinstance(args[6], Tensor)
+    is_backward = isinstance(args[6], Tensor)  # the gradient; a forward pass has its first option there
     computing_s = _time_computing_s(roofline, query, value, sizes, args, is_backward)
     return max(computing_s, _time_moving_s(roofline, *args, *results))
 

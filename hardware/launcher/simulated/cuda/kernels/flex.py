@@ -1,7 +1,7 @@
 """`flex_attention` as the one fused kernel that `torch.compile` makes of it, with torch's own formula for its values.
 
-Torch calls a higher-order operator, whose arguments are functions. Here it calls two plain operators, which find these
-functions by a number.
+Torch calls a higher-order operator, whose arguments are functions. Here it calls two plain operators, which look these
+functions up in `_calls`. `sums` is the log-sum-exp of each query's scores, and `blocks` are a `BlockMask`'s tensors.
 """
 
 import weakref
@@ -44,7 +44,7 @@ class Call:
     captured: Sequence[Tensor]
 
 
-_calls = weakref.WeakValueDictionary[int, Call]()
+_calls = weakref.WeakValueDictionary[int, Call]()  # by id, which the operators take as their argument `call`
 
 
 def install() -> None:
@@ -63,7 +63,7 @@ def flex_attention(
     if torch.is_autocast_enabled(device_type := query.device.type):
         query, key, value = (tensor.to(torch.get_autocast_dtype(device_type)) for tensor in (query, key, value))
     captured = _call_in_thread(_find_captured, score_mod, query.device) if torch.is_grad_enabled() else []
-    call = Call(score_mod, block_mask[-1], block_mask[-3:-1], scale, captured)
+    call = Call(score_mod, block_mask[-1], block_mask[-3:-1], scale, captured)  # the tuple ends with these fields
     _calls[id(call)] = call
     blocks = [tensor for tensor in block_mask[2:6] if tensor is not None]
     return _Function.apply(call, blocks, query, key, value, *captured)
@@ -73,7 +73,7 @@ def density(key: Tensor, blocks: Sequence[Tensor], call: int) -> float:
     """Return the fraction of the scores that a call computes: it skips blocks that are masked as a whole."""
     width = _calls[call].block_size[1]
     columns = (key.size(2) + width - 1) // width
-    computed = _call_in_thread(lambda: sum(counts.float().mean().item() for counts in blocks[::2]))
+    computed = _call_in_thread(lambda: sum(counts.float().mean().item() for counts in blocks[::2]))  # blocks per row
     return min(1.0, computed / columns)
 
 
@@ -99,9 +99,9 @@ class _Swapped(TorchFunctionMode):
     """Substitutes some tensors in all calls, and records other captured tensors that need gradients."""
 
     def __init__(self, swaps: dict[int, Tensor]) -> None:
-        self.found: dict[int, Tensor] = {}
-        self._swaps = swaps
-        self._made = dict[int, Any]()
+        self.found: dict[int, Tensor] = {}  # the captured tensors, by id
+        self._swaps = swaps  # the substitutes, by the id of the original
+        self._made = dict[int, Any]()  # results of calls in this mode, which do not count as captured
 
     def __torch_function__(
         self, func: Callable, types: Sequence[type], args: tuple = (), kwargs: dict[str, object] | None = None
@@ -118,6 +118,7 @@ class _Swapped(TorchFunctionMode):
 
 
 def _find_captured(score_mod: Callable, device: torch.device) -> list[Tensor]:
+    """Call `score_mod` once with zeros, and return the outside tensors that it uses and that need gradients."""
     score = torch.zeros((), device=device)
     index = torch.zeros((), dtype=torch.int32, device=device)
     with _Swapped({}) as mode:
@@ -139,14 +140,14 @@ def _call_in_thread(function: Callable, *arguments: Any) -> Any:
 def _mark_listed_blocks(counts: Tensor, indices: Tensor, columns: int) -> Tensor:
     """Return whether each block is in its row's list, with the shape (batch, heads, rows, columns)."""
     is_used = torch.arange(indices.size(-1), device=counts.device) < counts[..., None]
-    listed = is_used.new_zeros(*counts.shape, columns + 1)
+    listed = is_used.new_zeros(*counts.shape, columns + 1)  # unused indices go to the extra column
     return listed.scatter_(-1, torch.where(is_used, indices.long(), columns), True)[..., :columns]
 
 
 def _compute_parts(
     query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: Call
 ) -> Iterator[tuple[tuple, tuple[Tensor, ...]]]:
-    """Yield the index of some queries of one sample, and the three results for them."""
+    """Yield the index of each chunk of a sample's queries, with their output, log-sum-exp and largest score."""
     height, width = call.block_size
     num_keys = key.size(2)
     columns = (num_keys + width - 1) // width
@@ -154,7 +155,7 @@ def _compute_parts(
     listed = [_mark_listed_blocks(blocks[at], blocks[at + 1], columns) for at in range(0, len(blocks), 2)]
     partial, *full = (mask.expand(*query.shape[:2], -1, -1) for mask in listed)
     swaps = {id(old): new for old, new in zip(call.captured, captured, strict=True)}
-    step = max(1, _SCORES // (query.size(1) * num_keys))
+    step = max(1, _SCORES // (query.size(1) * num_keys))  # the queries of a chunk
 
     def compute_part(sample: int, begin: int) -> tuple[tuple, tuple[Tensor, ...]]:
         def score_mod(score: Tensor, b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
@@ -167,7 +168,7 @@ def _compute_parts(
             return visible | full[0][block] if full else visible
 
         index = (slice(sample, sample + 1), slice(None), slice(begin, begin + step))
-        key_sample = min(sample, len(key) - 1)
+        key_sample = min(sample, len(key) - 1)  # a batch of one key is shared by all samples
         tensors = query[index], key[key_sample, None], value[key_sample, None]
         return index, torch_private.math_attention(*tensors, score_mod, (mask_mod,), call.scale, {})
 
