@@ -279,13 +279,7 @@ def _name_lanes(slices: Iterable[Event]) -> Iterator[Event]:
 
 def _mark_end(until_ns: float, slices: Sequence[Event]) -> Iterator[Event]:
     """Yield a mark at the end of an incomplete timeline."""
-    for first in slices[:1] if until_ns < inf else ():
+    if until_ns < inf and slices:
         message = f"the timeline ends here: it has the first {MAX_EVENTS} events at most"
-        yield {
-            "ph": "i",
-            "s": "g",
-            "name": message,
-            "pid": first["pid"],
-            "tid": first["tid"],
-            "ts": microseconds(round(until_ns)),
-        }
+        mark: Event = {"ph": "i", "s": "g", "name": message}  # an instant event whose scope is global
+        yield mark | {"pid": slices[0]["pid"], "tid": slices[0]["tid"], "ts": microseconds(round(until_ns))}

@@ -57,9 +57,8 @@ def with_spawns(parent: Attempt, spawns: Sequence[Attempt]) -> Attempt:
     *earlier, last = [replace(spawn, start_s=start_s) for spawn, start_s in zip(spawns, starts_s, strict=False)]
     notes = [note for attempt in (parent, *spawns) for note in attempt.notes]
     if parent.steps_s:
-        notes.append(
-            f"the record has the steps of the spawned ranks, and not the {len(parent.steps_s)} of their parent"
-        )
+        num_steps = len(parent.steps_s)
+        notes.append(f"the record has the steps of the spawned ranks, and not the {num_steps} of their parent")
     if parent.failure is None and last.failure is not None:
         notes.append(f"the script went on after its last spawn had failed: {last.failure}")
     logged = last.logged or [Logged(last.end_s, len(last.steps_s), call.values) for call in parent.logged]

@@ -132,13 +132,16 @@ class Collectives:
                 description = kind, size_bytes, group.group_name, arguments[positions["tag"]], *route
                 place = meter.start(log, size_bytes if kind == "send" else 0, description)
                 if kind == "send":
-                    self.sent.add(size_bytes, frozenset(self._get_ranks(group)[0][rank] for rank in route))
+                    global_ranks, _ = self._get_ranks(group)
+                    self.sent.add(size_bytes, frozenset(global_ranks[rank] for rank in route))
             else:
                 if kind in _ROOT_GIVES and (arguments[positions["root_rank"]] == group.rank()) != _ROOT_GIVES[kind]:
                     size_bytes = 0  # this rank only receives
                 log = self._get_log(group.group_name)
-                place = meter.start(log, size_bytes if group.size() > 1 else 0, (kind, size_bytes))
-                self.sent.add(size_bytes if group.size() > 1 else 0, self._get_ranks(group)[1])
+                sent_bytes = size_bytes if group.size() > 1 else 0
+                place = meter.start(log, sent_bytes, (kind, size_bytes))
+                _, members = self._get_ranks(group)
+                self.sent.add(sent_bytes, members)
             result = operator.redispatch(keys, *arguments)
             work = self._latest = dist.Work.unbox(result[-1] if isinstance(result, tuple) else result)
             if work is None:  # NCCL returns no handle for an operation on the caller's own stream, or in a batch

@@ -55,10 +55,10 @@ class ScriptStopwatch(Stopwatch):
     def __init__(self) -> None:
         self.device: torch.device | None = None
         self._events: Stopwatch | None = None
-        self._holders: list[Callable[[], Iterable[array]]] = []
+        self._holders: list[Callable[[], Iterable[array]]] = []  # each returns readings that are still needed
 
     def see(self, tensors: Any) -> None:
-        """Use the GPU of a tensor, or of the first one in nested lists, unless one is in use."""
+        """Switch to the GPU of a tensor, or of the first one in nested lists, unless a GPU is in use already."""
         while isinstance(tensors, list) and tensors:
             tensors = tensors[0]
         if self.device is None and getattr(tensors, "is_cuda", False):
@@ -92,9 +92,10 @@ class _Cores(CoreWatch):
         ended = os.times()
         ticks = 0
         for child in descendants(os.getpid()):
-            with suppress(OSError):  # it has ended
+            with suppress(OSError):  # it has ended; the fields below are utime, stime, cutime and cstime of proc(5)
                 ticks += sum(map(int, Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[11:15]))
-        return time.process_time() + ended.children_user + ended.children_system + ticks * TICK_S, 0.0
+        own_s = time.process_time() + ended.children_user + ended.children_system + ticks * TICK_S
+        return own_s, 0.0  # no time is counted for a parent process
 
 
 class Recorder:
@@ -112,12 +113,13 @@ class Recorder:
         self._journal = os.open(files.journal, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         self._stopwatch = ScriptStopwatch()
         self._meter = Meter(self._stopwatch)
-        self._meter.calls_left = self._kept = events_kept(int(os.environ.get("WORLD_SIZE", 1)))
+        self._meter.calls_left = self._kept = events_kept(int(os.environ.get("WORLD_SIZE", 1)))  # for the timeline
         self._collectives = Collectives(self._meter, rank, self._stopwatch.see)
         self._steps = Steps(self._record_step, job.options.steps)
-        self._ends = array("d")
+        self._ends = array("d")  # the stopwatch's reading at the end of each step
         self._stopwatch.keep_readings(lambda: [self._ends])
-        self._first = self._last = self._start = time.thread_time(), 0  # CPU seconds, and bytes sent
+        # (CPU seconds, bytes sent) at the end of the first step, at the end of the latest one, and at the start
+        self._first = self._last = self._start = time.thread_time(), 0
         self._cores = _Cores(os.sched_getaffinity(0))
         self._peak_bytes = 0  # on the GPU, before the script last reset torch's counter
         patch(torch.cuda, "reset_peak_memory_stats", self._wrap_peak_reset())
@@ -145,7 +147,7 @@ class Recorder:
         return keep_and_reset
 
     def _record_step(self, parameters: list[Any]) -> None:
-        if not self._ends:
+        if not self._ends:  # the measured span begins at the end of the first step
             self._stopwatch.see(parameters)
             if self._job.cpus is not None:
                 gloo_threads.keep_quiet(self._job.everywhere, shared=self._job.shares_cores)
@@ -166,20 +168,20 @@ class Recorder:
         seconds = self._stopwatch.seconds
         device = self._stopwatch.device
         finish_s = float(seconds(np.array([self._stopwatch.now()]))[0])
-        first, last = self._start, (time.thread_time(), meter.sent_bytes)  # each has CPU seconds, and bytes sent
-        if len(self._ends) > 1:
-            first, last = self._first, self._last
+        has_two_steps = len(self._ends) > 1  # otherwise the span is the whole script
+        first_cpu_s, first_bytes = self._first if has_two_steps else self._start
+        last_cpu_s, last_bytes = self._last if has_two_steps else (time.thread_time(), meter.sent_bytes)
         logs = dict(meter.collectives)
         calls = {name: log.calls for name, log in logs.items()}
         tables = {name: seconds(log.table()) for name, log in logs.items()}
         ledger = Ledger(
             finish_s=finish_s,
-            busy_s=last[0] - first[0] if device is None else math.inf,
+            busy_s=last_cpu_s - first_cpu_s if device is None else math.inf,
             pauses=[],
             collectives=tables,
             messages=seconds(meter.messages.table()),
             waits=np.zeros((0, 2)),
-            sent_bytes=last[1] - first[1],
+            sent_bytes=last_bytes - first_bytes,
             peak_bytes=resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
             device_peak_bytes=max(self._peak_bytes, torch.cuda.max_memory_allocated(device)) if device else None,
             details=Details(self._kept, seconds(np.array(self._ends)), None, calls, meter.messages.calls, []),
@@ -201,7 +203,7 @@ def main() -> None:
     options = job.options
     parent = Parent(folder, attempt, rank, is_alone=rank == 0, knows_rank=bool(options.rank_flag))
     if not parent.is_needed():
-        os._exit(0)
+        os._exit(0)  # rank 0 has turned out to be a parent, which starts all ranks itself
     seed_rank(options.seed, rank)
     recorder = _begin_recording(job, rank, RankFiles(folder, attempt, rank))
 
@@ -223,7 +225,7 @@ def main() -> None:
 
 
 def arrive(*fields: Any) -> None:
-    """Make this new process the rank of the `Seat` with these fields, before it imports the script."""
+    """Set up a process that was spawned without a fork, before it imports the script; `fields` make its `Seat`."""
     seat = Seat(*fields)
     job = Job.read(Path(seat.folder))
     seed_rank(job.options.seed, seat.rank, seat.number)
@@ -234,7 +236,8 @@ def arrive(*fields: Any) -> None:
 def _take_seat(seat: Seat, job: Job) -> None:
     """Begin to record in this spawned process, and wrap the `Process.run` that it is about to call."""
     apply_changes(seat.variables)
-    saved_stderr, bootstrap = os.dup(2), BaseProcess._bootstrap  # type: ignore[attr-defined]
+    saved_stderr = os.dup(2)
+    bootstrap = BaseProcess._bootstrap  # type: ignore[attr-defined]  # the method that calls `run` in a new process
     recorder = _begin_recording(job, seat.rank, RankFiles(Path(seat.folder), seat.attempt, seat.rank, seat.number))
     open_standard_streams()
     _watch_first_group(seat, recorder)
@@ -261,7 +264,7 @@ def _take_seat(seat: Seat, job: Job) -> None:
 
 
 def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
-    """Let the first process group of a spawned process decide whether its parent is a rank of torchrun."""
+    """Tell the other processes, at a spawned process's first group, whether its parent is a rank of torchrun."""
     files = RoleFiles(Path(seat.folder), seat.attempt)
     restore_variables = borrow_variables({} if seat.may_group else seat.inherited)
     is_first = True
@@ -272,13 +275,13 @@ def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
             return
         is_first = False
         restore_variables()
-        if needs_other_ranks(seat, resolve_size(size)):
+        if needs_other_ranks(seat, resolve_size(size)):  # each of torchrun's ranks trains in a child
             recorder.close()  # the children of the other ranks do not record either
             unchanged = [name for name, value in seat.variables.items() if os.environ.get(name) == value]
             apply_changes({name: seat.inherited[name] for name in unchanged})
             files.spawned.unlink(missing_ok=True)
             files.shared.touch()
-        else:
+        else:  # the spawn has all ranks, so the script is a parent
             files.grouped.touch()
 
     watch_groups(note_group)

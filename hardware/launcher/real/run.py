@@ -122,23 +122,15 @@ def _run_torchrun(
 ) -> tuple[int | None, BaseException | None]:
     """Run torchrun to its end. Return its exit status, and the error or interrupt for which we ended it, or None."""
     user_flags = options.agent.flags
-    names_port = not options.agent.is_elastic and any(
-        flag.startswith(("--master-port", "--rdzv-end")) for flag in user_flags
-    )
+    names_port = any(flag.startswith(("--master-port", "--rdzv-end")) for flag in user_flags)
+    port = options.agent.master_port if names_port and not options.agent.is_elastic else 0  # 0 takes any free port
     flags = [f"--rdzv-id={uuid.uuid4()}", *(flag for flag in user_flags if not flag.startswith(_WHERE))]
     flags += ["--nnodes=1", f"--nproc-per-node={hardware.workers_offered}"]
     rank_command = ["--no-python", sys.executable, "-u", "-c", _RANK, str(folder)]
     memory = MemoryGuard(PREDICT_SIMULATED)
     ending: BaseException | None = None
     with guarded() as guard, (folder / "log").open("wb") as log:
-        command = [
-            sys.executable,
-            "-P",
-            str(_AGENT),
-            str(options.agent.master_port if names_port else 0),
-            *flags,
-            *rank_command,
-        ]
+        command = [sys.executable, "-P", str(_AGENT), str(port), *flags, *rank_command]
         agent = subprocess.Popen(command, stdout=log, stderr=log, env=_make_environment(hardware), process_group=0)
         os.write(guard, b"%d " % agent.pid)
         try:

@@ -29,7 +29,7 @@ from twinclock_imports.shared_names import BEGIN
 
 STOP = SIGRTMAX - 1  # tells the parent that a rank has taken the steps of --steps
 _START = BaseProcess.start
-_AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"
+_AGENT_STORE = "TORCHELASTIC_USE_AGENT_STORE"  # the variable that makes a rank connect to torchrun's store
 _LOOK_S = 0.02  # the time between two checks of the decision of rank 0
 _END_S = 30.0  # the time that stopped ranks get to end
 
@@ -42,8 +42,8 @@ class Seat(NamedTuple):
         attempt, number: the numbers of the attempt and of its spawn.
         variables: the environment variables to change; None removes one.
         parent: the process id of the parent.
-        inherited: the parent's values of `variables`, which it would have under torchrun.
-        may_group: whether it has its own variables from the start, and not only once it makes a process group.
+        inherited: the parent's values of `variables`, which the process would inherit under plain torchrun.
+        may_group: whether its code can make a process group. If not, it gets `variables` only once it does make one.
         num_ranks: the number of torchrun's ranks.
     """
 
@@ -76,7 +76,7 @@ class _Spawn:
 
     def is_running(self) -> bool:
         if not self.processes:
-            return True
+            return True  # its first process is about to start
         return any(not process._closed and process._popen.returncode is None for process in self.processes)
 
     def has_group(self) -> bool:
@@ -100,7 +100,7 @@ def needs_other_ranks(seat: Seat, size: int) -> bool:
     counts = range(1, size)
     while not files.name_count(seat.number, size, is_final=False).exists():
         final_counts = [count for count in counts if files.name_count(seat.number, count, is_final=True).exists()]
-        if final_counts:
+        if final_counts:  # the spawn is complete, and has fewer processes than the group
             return final_counts == [size // num_ranks]
         time.sleep(_LOOK_S)
     return False
@@ -133,7 +133,7 @@ def _wrap_to_report_size(
 
 
 class Parent:
-    """The part of a torchrun rank that starts ranks.
+    """Starts and records the ranks that a script spawns. Each of torchrun's ranks has one, even if it spawns none.
 
     Args:
         is_alone, knows_rank: see `Role`.
@@ -149,7 +149,7 @@ class Parent:
         self._files = RoleFiles(folder, attempt)
         self._environment = dict(os.environ)
         self._spawn = _Spawn(folder, attempt, 0, 0, may_group=False, is_awaited=False)  # the last one
-        self._port = ""
+        self._port = ""  # a free port, which is MASTER_PORT in the last spawn
         self.role = Role(is_alone, int(os.environ["WORLD_SIZE"]), knows_rank, self._release)
 
     def is_needed(self) -> bool:
@@ -159,11 +159,11 @@ class Parent:
             files.pid.write_text(f"{os.getpid()}\n")
             return True
         while not files.has_released(self.role.stage):
-            if files.grouped.exists():
+            if files.grouped.exists():  # the script is a parent
                 return False
             with suppress(FileNotFoundError):
                 pid, is_whole, _ = files.pid.read_text().partition("\n")
-                if files.finished.exists() or (is_whole and not Path("/proc", pid).exists()):
+                if files.finished.exists() or (is_whole and not Path("/proc", pid).exists()):  # rank 0 has ended
                     return not files.spawned.exists()
             time.sleep(_LOOK_S)
         return True
@@ -238,6 +238,7 @@ class Parent:
     def _start_processes(
         self, of_torch: Callable[..., Any], fn: Any, args: Any = (), nprocs: int = 1, *more_args: Any, **options: Any
     ) -> Any:
+        """Replace `start_processes` of torch, which is `of_torch`, so that each process gets a `Seat`."""
         __tracebackhide__ = True  # from pytest
         may_group = spawning.may_make_group(fn, args)
         join = more_args[0] if more_args else options.pop("join", True)
@@ -249,7 +250,7 @@ class Parent:
             return of_torch(fn, args, nprocs, join, *more_args[1:], **options)
         with patch(BaseProcess, "start", lambda process: self._start_with_seat(process, _START)):
             context = of_torch(fn, args, nprocs, False, *more_args[1:], **options)
-        while join and not context.join():
+        while join and not context.join():  # as torch would, but only now that `start` is no longer patched
             pass
         return None if join else context
 
@@ -281,10 +282,9 @@ class Parent:
             process._bootstrap = partial(self._bootstrap_forked, process, seat)
             start(process)
             del process._bootstrap
-        else:
-            arrival = spawning.OnArrival(
-                f"{BEGIN}; from hardware.launcher.real.rank import arrive; arrive{tuple(seat)}"
-            )
+        else:  # the new process unpickles its preparation data first, which runs this code
+            code = f"{BEGIN}; from hardware.launcher.real.rank import arrive; arrive{tuple(seat)}"
+            arrival = spawning.OnArrival(code)
             get_data = multiprocessing.spawn.get_preparation_data
             with patch(multiprocessing.spawn, "get_preparation_data", lambda name: get_data(name) | {"": arrival}):
                 start(process)
@@ -296,7 +296,7 @@ class Parent:
             self._files.name_count(spawn.number, spawn.size, is_final=True).touch()
 
     def _join(self, spawn: _Spawn, process: BaseProcess, timeout: float | None = None) -> None:
-        """Wait for a process. A parent that does so without a timeout has started all that belong together."""
+        """Wait for a process. A wait without a timeout shows that the parent has started all processes of the spawn."""
         if timeout is None:
             self._files.name_count(spawn.number, len(spawn.processes), is_final=True).touch()
         type(process).join(process, timeout)

@@ -206,11 +206,11 @@ def _simulate_groups() -> Iterator[None]:
         if group is not dist.GroupMember.NON_GROUP_MEMBER:
             c10d._world.pg_map[group] = backend, c10d._world.pg_map[group][1]  # `get_backend` returns it
             if group.rules is None and _here.rank is not None and _here.store is not None:
-                name_counts[name := f"{group.getGroupName()} of {list(ranks)}"] += 1
+                name = f"{group.getGroupName()} of {list(ranks)}"
+                name_counts[name] += 1
                 device = current_world().device
-                group.rules = nccl.rules(
-                    f"{name}, {name_counts[name]}", str(backend), _here.rank, device, _here.store, is_bound
-                )
+                unique_name = f"{name}, {name_counts[name]}"
+                group.rules = nccl.rules(unique_name, str(backend), _here.rank, device, _here.store, is_bound)
         return group, store
 
     replacements: dict[str, Callable] = {

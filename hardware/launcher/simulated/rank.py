@@ -101,9 +101,8 @@ class Life:
             clock = RankClock(engine, self.began_s, parent.before_sleep)
         device = self._make_device(rank, engine)
         library = machine.fabric.protocol.library
-        torch_world.belong_to(
-            torch_world.RankWorld(RankFabric(engine, Arena(memory, self.options.fake), library), device)
-        )
+        fabric = RankFabric(engine, Arena(memory, self.options.fake), library)
+        torch_world.belong_to(torch_world.RankWorld(fabric, device))
         patches.become(rank, clock, RankStore(engine), machine.num_ranks, parent)
         _forget_the_launcher()
         _fork_by_default()

@@ -68,10 +68,12 @@ def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Pro
     for place, proxy in zip(simulation.places, proxies, strict=True):
         account = place.timelines.account
         until_s = min(max(place.finish_s, begin_s), end_s)
-        splits.append(split := account.split(until_s).since(account.split(begin_s)))
+        split = account.split(until_s).since(account.split(begin_s))
+        splits.append(split)
         whole_bytes = simulation.machine.fabric.sent_bytes[place.rank]
+        # Each of `proxy.steps` is (its end, the bytes sent until then). Rounding can make a split's times negative.
         sent_bytes = proxy.steps[-1][1] - proxy.steps[0][1] if len(proxy.steps) > 1 else whole_bytes
-        seconds = until_s - begin_s, split.compute_s, max(0.0, split.exposed_s), max(0.0, split.idle_s)  # rounding
+        seconds = until_s - begin_s, split.compute_s, max(0.0, split.exposed_s), max(0.0, split.idle_s)
         peaks = proxy.told.get("peak_bytes"), proxy.told.get("device_peak_bytes")
         attempt.workers.append(WorkerReport(place.rank, *seconds, sent_bytes, *peaks))
     hidden_s = sum(split.hidden_s for split in splits)
@@ -81,9 +83,8 @@ def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Pro
 
 def _compute_metrics(simulation: Simulation, end_s: float, host_s: float) -> dict[str, Any]:
     machine = simulation.machine
-    metrics: dict[str, Any] = {
-        "comm/bytes_total": sum(machine.fabric.sent_bytes[place.rank] for place in simulation.places)
-    }
+    total_bytes = sum(machine.fabric.sent_bytes[place.rank] for place in simulation.places)
+    metrics: dict[str, Any] = {"comm/bytes_total": total_bytes}
     if died := sorted(machine.engine.died.items(), key=lambda death: death[::-1]):  # by time, and then by rank
         metrics["run/deaths"] = [{"rank": rank, "time_s": time_s} for rank, time_s in died]
     if end_s > 0:

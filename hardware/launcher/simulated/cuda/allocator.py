@@ -199,17 +199,16 @@ def _build_memory_stats(usage: Usage) -> dict[str, Any]:
 
 
 def _list_segments(driver: Driver) -> list[dict[str, Any]]:
+    """Return a segment with one block for each allocation, in the format of `torch.cuda.memory_snapshot`."""
     count = sum(usage.all.allocation.current for usage in driver.used())
     rows = (ctypes.c_int64 * 4 * count)()
+    num_written = driver.native.twinclock_pieces(rows, count) if count else 0  # one row for each allocation
     segments = []
-    for device, address, size, requested in sorted(
-        map(tuple, rows[: count and driver.native.twinclock_pieces(rows, count)])
-    ):
+    for device, address, size, requested in sorted(map(tuple, rows[:num_written])):
         common = {"address": address, "requested_size": requested, "frames": []}
         sizes = dict.fromkeys(("total_size", "allocated_size", "active_size"), size)
         kind = {"segment_type": "small" if size <= _SMALL_BYTES else "large", "segment_pool_id": (0, 0)}
         blocks = [common | {"size": size, "state": "active_allocated"}]
-        segments.append(
-            common | sizes | kind | {"device": device, "stream": 0, "is_expandable": False, "blocks": blocks}
-        )
+        details = {"device": device, "stream": 0, "is_expandable": False, "blocks": blocks}
+        segments.append(common | sizes | kind | details)
     return segments

@@ -26,7 +26,8 @@ def _refuse_cuda_sources(module: Any) -> None:
     def wrap_build(build: Any) -> Any:
         def call(*arguments: Any, **options: Any) -> Any:
             bound = inspect.signature(build).bind(*arguments, **options).arguments
-            files = [sources] if isinstance(sources := bound.get("sources", ()), str) else sources
+            sources = bound.get("sources", ())
+            files = [sources] if isinstance(sources, str) else sources
             has_sources = bound.get("cuda_sources") or any(str(file).endswith((".cu", ".cuh")) for file in files)
             if has_sources or bound.get("with_cuda"):
                 refused(f"the CUDA extension {bound['name']}", OWN_KERNELS)()

@@ -13,7 +13,8 @@ from hardware.simulated.costs.gpu.properties import Gpu
 
 VISIBLE = "CUDA_VISIBLE_DEVICES"
 CUDA_VERSION, NCCL_VERSION = "13.0", (2, 28, 0)  # what scripts read, unless torch is a CUDA build, which has its own
-_MOST_GPUS, _COUNTER_BYTES = 128, 8  # in a host; the first is kMaxDevices of native/memory.h
+_MOST_GPUS = 128  # in a host; kMaxDevices of native/memory.h
+_COUNTER_BYTES = 8  # each GPU has an int64 that counts the bytes which all processes have reserved
 
 
 class Stat(ctypes.Structure):
@@ -34,8 +35,8 @@ class Usage(ctypes.Structure):
     _fields_ = (
         *((name, Pool) for name in ("all", "small_pool", "large_pool")),
         ("reserved_bytes", Stat),
-        *((name, ctypes.c_int64) for name in ("limit_bytes", "most_bytes", "num_ooms")),
-        ("taken_bytes", ctypes.POINTER(ctypes.c_int64)),
+        *((name, ctypes.c_int64) for name in ("limit_bytes", "most_bytes", "num_ooms")),  # most_bytes: peak allocated
+        ("taken_bytes", ctypes.POINTER(ctypes.c_int64)),  # reserved by all processes that use the GPU
     )
 
 
@@ -54,7 +55,7 @@ class Driver:
         counters: the file of `make_counters`; None if the process shares its GPUs with no other.
 
     Attributes:
-        native: the native half of the simulated GPU, once it is loaded.
+        native: the C++ library that simulates the GPU (`native/`), once it is loaded.
     """
 
     native: ctypes.CDLL
@@ -91,11 +92,11 @@ class Driver:
         ctypes.c_int.in_dll(self.native, "twinclock_capability").value = round(10 * self.gpu.capability)
 
     def flag(self, name: str) -> ctypes.c_bool:
-        """Return a flag of the native half: "is_used" or "is_forked"."""
+        """Return a flag of the C++ library: "is_used" or "is_forked"."""
         return ctypes.c_bool.in_dll(self.native, f"twinclock_{name}")
 
     def start(self) -> None:
-        """Fix which GPUs the process sees."""
+        """Fix which GPUs the process sees, and connect each to the counter of memory that the processes share."""
         if self._visible is None:
             self._visible = self.visible()
             self.native.twinclock_show(len(self._visible), self.memory_bytes)
@@ -112,8 +113,8 @@ class Driver:
         if VISIBLE not in os.environ:
             return list(range(self.num_gpus))
         listed = [self._parse_gpu(word.strip()) for word in os.environ[VISIBLE].split(",")]
-        gpus = list(takewhile(lambda gpu: 0 <= gpu < self.num_gpus, listed))
-        return gpus if len(set(gpus)) == len(gpus) else []
+        gpus = list(takewhile(lambda gpu: 0 <= gpu < self.num_gpus, listed))  # an invalid entry ends the list
+        return gpus if len(set(gpus)) == len(gpus) else []  # a duplicate hides all GPUs
 
     def uuid(self, gpu: int) -> UUID:
         """Return the identifier of a GPU of the host."""

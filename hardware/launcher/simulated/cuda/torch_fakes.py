@@ -16,9 +16,8 @@ from hardware.launcher.simulated.fake.mode import backend_of
 from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, FakeTensorMode, _disable_current_modes, tree_leaves
 
-_NOT_THE_SCRIPTS = tuple(
-    os.path.join(folder, "") for folder in (Path(torch.__file__).parent, Path(__file__).parents[3])
-)
+_TOOL_FOLDERS = Path(torch.__file__).parent, Path(__file__).parents[3]  # torch and hardware/
+_NOT_THE_SCRIPTS = tuple(os.path.join(folder, "") for folder in _TOOL_FOLDERS)
 _BALLAST = "_twinclock_ballast"  # a fake storage's attribute: a GPU storage of the same size, which is never written
 _for_good = ExitStack()  # contexts that are never left
 

@@ -176,9 +176,8 @@ def _compute_parts(
 
 
 def _allocate_results(query: Tensor, key: Tensor, value: Tensor, *rest: object) -> tuple[Tensor, Tensor, Tensor]:
-    output = (
-        torch.empty_like(query) if query.size(3) == value.size(3) else query.new_empty(*query.shape[:3], value.size(3))
-    )
+    has_query_shape = query.size(3) == value.size(3)
+    output = torch.empty_like(query) if has_query_shape else query.new_empty(*query.shape[:3], value.size(3))
     sums = query.new_empty(query.shape[:3], dtype=torch.promote_types(query.dtype, torch.float32))
     return output, sums, torch.empty_like(sums)
 
