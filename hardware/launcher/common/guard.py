@@ -80,7 +80,7 @@ def kill(pid: int) -> None:
 def _wait_and_kill_ranks(read_end: int, write_end: int) -> None:
     """Wait in the guard's process until the launcher has ended, and then kill the ranks.
 
-    The id of a rank that ended long ago may belong to another program by now, so only our own session is killed.
+    The id of a rank that ended long ago may belong to another program by now, so ids of other sessions are skipped.
     """
     session = os.getsid(0)
     try:

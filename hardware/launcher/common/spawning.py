@@ -76,7 +76,7 @@ class _Reach:
         while unseen := {id(target): target for target in objects if id(target) not in self._seen}:
             self._seen |= unseen
             objects = [referent for target in unseen.values() for referent in self._list_referents(target)]
-            objects += [vars(owner).get(name) for owner in self._owners for name in self.names]
+            objects += [vars(owner).get(name) for owner in self._owners for name in self.names]  # as attributes
 
     def _list_referents(self, target: Any) -> list[object]:
         """Return the objects that a call of `target` may lead to, and record the names that its code uses."""

@@ -281,7 +281,7 @@ def _watch_first_group(seat: Seat, recorder: Recorder) -> None:
             apply_changes({name: seat.inherited[name] for name in unchanged})
             files.spawned.unlink(missing_ok=True)
             files.shared.touch()
-        else:  # the spawn has all ranks, so the script is a parent
+        else:  # the spawn makes a group of its own, so the script is a parent
             files.grouped.touch()
 
     watch_groups(note_group)

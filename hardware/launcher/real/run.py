@@ -35,7 +35,7 @@ from harness.errors import TwinclockError, UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
 LOOK_S = 0.25  # the time between two checks of the ranks' output and of the free memory
-_SPAWNED = 64  # --log-rank all shows at least this many ranks, since the script may start more than torchrun does
+_SPAWNED = 64  # --log-rank all covers at least this many ranks, since the script may start more than torchrun does
 _AGENT = Path(__file__).with_name("agent.py")
 _WHERE = ("--standalone", "--rdzv-backend", "--rdzv-endpoint", "--master-addr", "--master-port")  # agent.py decides
 _RANK = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"  # for python -c
@@ -106,7 +106,7 @@ def _choose_cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
 
 
 def _make_environment(hardware: RealMachine | Gpus) -> dict[str, str]:
-    """Return torchrun's environment. The user's variables win over our defaults, but not over explicit settings."""
+    """Return torchrun's environment. The user's variables may replace the network interfaces and a single thread."""
     threads = {"OMP_NUM_THREADS": str(hardware.intra_op_threads)}
     loopback = socket.if_indextoname(1)
     variables = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}"}

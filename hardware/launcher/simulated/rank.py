@@ -128,8 +128,8 @@ class Life:
         os._exit(0)
 
     def _wait_for_admission(self, engine: RankEngine, server: Server) -> Parent:
-        """Wait until this rank may run the script, and end the process if it never may."""
-        is_admitted, all_run = engine.ask("admission", START) if engine.current.rank else (True, False)  # 0 goes first
+        """Wait until this rank may run the script, and end the process if it never may. Rank 0 never waits."""
+        is_admitted, all_run = engine.ask("admission", START) if engine.current.rank else (True, False)
         if not is_admitted:
             os._exit(0)
         has_deaths = bool(self.simulation.machine.engine.deaths)
@@ -159,7 +159,7 @@ class Life:
         """Run the script; its operators cost virtual time."""
         options = self.options
         activity = engine.current
-        activity.pay = partial(device.charge, 0.0)
+        activity.pay = partial(device.charge, 0.0)  # charges the seconds that were deferred or measured
         activity.measure = self.simulation.machine.compute.meter()
         dtensor_speed.speed_up()
         Steps(partial(_end_step, engine, parent), options.steps)

@@ -4,7 +4,7 @@
 for autograd, DistributedDataParallel, FSDP2, DTensor, autocast and checkpoints, their bytes lie in the host's memory,
 and the CPU's kernels compute them. The rest is Python, which `../gpu_opening.py` puts in place:
 
-    library.py        compiles and loads the native half, once for each version of torch
+    library.py        compiles and loads the C++ code in `native/`, once for each version of torch
     driver.py         knows which GPUs a process sees, and what it has of each
     functions.py      has the low-level functions of `torch.cuda`; allocator.py and streams.py have memory and streams
     refusals.py       refuses the calls that need a real GPU, and advice.py says what to do about packages that do

@@ -92,6 +92,7 @@ class Costs(DispatchMode):
         return self.meter.unpriced + self._on_host.unpriced
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:  # noqa: C901 - it runs for each operator
+        """Run an operator and charge it. Those of the host, copies, attention and custom ones have their own paths."""
         if isinstance(func, HigherOrderOperator):
             return self._call_higher_order(func, args, kwargs or {})
         if self.regions.edges:  # a compiled function has been called

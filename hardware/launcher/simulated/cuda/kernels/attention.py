@@ -109,6 +109,7 @@ def _packed_forward(
     query: Tensor, key: Tensor, value: Tensor, starts: Tensor | None, key_starts: Tensor | None, _: int, __: int,
     dropout: float, is_causal: bool, debug: bool, **options: Any,
 ) -> tuple[Tensor, ...]:  # fmt: skip
+    """Run the forward pass of `varlen_attn`: attend within each of the sequences that are packed into the tensors."""
     seed = _draw_seed(query, dropout)
     output = torch.zeros_like(query)
     sums = query.new_zeros(query.size(1), len(query), dtype=torch.float32)

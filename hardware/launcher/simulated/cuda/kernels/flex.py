@@ -157,10 +157,10 @@ def _compute_parts(
     swaps = {id(old): new for old, new in zip(call.captured, captured, strict=True)}
     step = max(1, _SCORES // (query.size(1) * num_keys))  # the queries of a chunk
 
-    def compute_part(sample: int, begin: int) -> tuple[tuple, tuple[Tensor, ...]]:
+    def compute_part(sample: int, begin: int) -> tuple[tuple, tuple[Tensor, ...]]:  # `begin` is the first query
         def score_mod(score: Tensor, b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
             with _Swapped(swaps):
-                return call.score_mod(score, b + sample, h, q + begin, k)
+                return call.score_mod(score, b + sample, h, q + begin, k)  # torch counts `b` and `q` within the chunk
 
         def mask_mod(b: Tensor, h: Tensor, q: Tensor, k: Tensor) -> Tensor:
             block = b + sample, h, (q + begin) // height, k // width
@@ -203,6 +203,7 @@ def _backward(
     query: Tensor, key: Tensor, value: Tensor, captured: Sequence[Tensor], blocks: Sequence[Tensor], call: int,
     grad: Tensor, grad_sums: Tensor,
 ) -> list[Tensor]:  # fmt: skip
+    """Return the gradients of query, key, value and `captured`: recompute each chunk, and let autograd go back."""
     wide = torch.promote_types(query.dtype, torch.float32)  # parts of the gradients are added up
     leaves = [tensor.detach().to(wide).requires_grad_() for tensor in (query, key, value)]
     leaves += [tensor.detach().requires_grad_() for tensor in captured]
