@@ -77,7 +77,7 @@ class Simulated(Description):
             from hardware.simulated.prediction.simulation import build_prediction
 
             return build_prediction(self, seed, named, num_servers, symmetry, replays)
-        return BUILDER.get()(self, seed, named, num_servers)
+        return BUILDER.get()(self, seed, named, num_servers)  # `build_simulation`, unless a prediction has replaced it
 
     @override
     def check_alike(self, axes: Sequence[Axis]) -> None:

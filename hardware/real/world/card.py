@@ -20,14 +20,14 @@ from hardware.real.world.world import LOOPBACK, World
 from harness.environment.system import require_linux
 from harness.errors import UserError
 
-BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
-TIME_NAMESPACE = Path("/proc/self/ns/time")
-SIOCGIFADDR = 0x8915  # netdevice(7)
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # equal for all processes of one running kernel
+TIME_NAMESPACE = Path("/proc/self/ns/time")  # a time namespace may shift the kernel's monotonic clock
+SIOCGIFADDR = 0x8915  # the ioctl that reads the address of a network interface; see netdevice(7)
 
 
 @dataclass(frozen=True)
 class Card:
-    """The host, cores and device of one rank.
+    """What one rank reports about itself before the run: its host, cores and device.
 
     Args:
         host: the host's name, for messages.
@@ -86,7 +86,7 @@ def address_towards(host: str) -> str:
     try:
         family, kind, _, _, target = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
         with closing(socket.socket(family, kind)) as probe:
-            probe.connect(target)  # connecting a UDP socket sends nothing
+            probe.connect(target)  # connecting a UDP socket sends nothing, but chooses the local address
             return str(probe.getsockname()[0])
     except OSError as error:
         raise UserError(f"MASTER_ADDR={host} is no host that this one can reach ({error.strerror})") from error
@@ -97,8 +97,8 @@ def _read_interface_address(interface: str | None) -> str | None:
     if not interface:
         return None
     with closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as probe:
-        request = struct.pack("256s", interface.split(",")[0].encode()[:15])
-        try:
+        request = struct.pack("256s", interface.split(",")[0].encode()[:15])  # `struct ifreq` begins with the name
+        try:  # the reply has the IPv4 address in bytes 20 to 23
             return socket.inet_ntoa(fcntl.ioctl(probe.fileno(), SIOCGIFADDR, request)[20:24])
         except OSError as error:
             raise UserError(f"GLOO_SOCKET_IFNAME={interface} has no address here ({error.strerror})") from error
@@ -119,7 +119,7 @@ def seats(cards: Sequence[Card], threads: int, policy: str) -> list[tuple[int, .
     """Return the hardware threads of each rank. The ranks of a machine divide them, unless the launcher has done so."""
     assigned: dict[int, tuple[int, ...]] = {}
     for ranks in together(card.machine for card in cards):
-        if len({every_cpu(cards[rank]) for rank in ranks}) > 1:
+        if len({every_cpu(cards[rank]) for rank in ranks}) > 1:  # the launcher has given the ranks different cores
             assigned |= {rank: every_cpu(cards[rank]) for rank in ranks}
             continue
         cores = cards[ranks[0]].cores  # under a CPU quota, each rank has put them in another order

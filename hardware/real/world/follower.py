@@ -30,9 +30,9 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
     """Run a rank other than 0, and return its exit status. The rank waits for the job as long as the store exists.
 
     Args:
-        own: returns this rank's program for the job, with components that do not come from the store.
+        own: builds this rank's program for the job. Its algorithm, problem and data policy do not come from the store.
     """
-    deadlines_s: list[float] = []  # the time at which to exit after SIGTERM
+    deadlines_s: list[float] = []  # empty until SIGTERM comes; its first entry is then the time at which to exit
 
     def terminate(number: int, frame: FrameType | None) -> None:
         deadlines_s.append(time.monotonic() + GRACE_S)
@@ -43,16 +43,16 @@ def follow(world: World, own: Callable[[Job], Program]) -> int:
         signal.signal(signal.SIGTERM, terminate)
         _send_card(store, world)
         is_working = False
-        saves = False
-        next_beat_s = 0.0
-        while not store.has("end"):
+        saves = False  # whether the run saves checkpoints; SIGTERM then asks for one, and does not end this loop
+        next_beat_s = 0.0  # when the next heartbeat is due
+        while not store.has("end"):  # member.py lists the keys of the store
             if deadlines_s and time.monotonic() > deadlines_s[0] and not saves:
                 break
             if not is_working and store.has("job"):
                 _start_work(job := store.get("job"), world, own)
                 is_working = True
                 saves = job.saves
-            if saves and deadlines_s:  # rank 0 may be on a host that gets no signal
+            if saves and deadlines_s:  # ask the run to stop, since rank 0 may be on a host that gets no signal
                 deadlines_s.clear()
                 store.add("counter stops", 1)
             if time.monotonic() >= next_beat_s:

@@ -29,7 +29,7 @@ SENT = {field.name: field.type for field in fields(Program) if field.name not in
 HIDDEN = "#"  # the prefix of a hashed string; strings are hashed since they may be secrets
 ALIKE = "give all ranks the same command line, environment variables, YAML files and data"
 
-_PROGRAM = Decoder(*SENT.values())
+_PROGRAM = Decoder(*SENT.values())  # decodes `Job.rest`; `SENT` has the names and types of the fields in it
 
 
 @dataclass(frozen=True)
@@ -37,7 +37,7 @@ class Job:
     """The work that rank 0 gives to the other ranks.
 
     Args:
-        crew: the ranks of the run.
+        crew: the cores, devices and other settings of the run's ranks.
         names: the names of the ranks, for errors.
         settings: the settings of rank 0's components, see `_flatten_value`.
         num_samples: the size of rank 0's training set.
@@ -85,7 +85,7 @@ class Job:
 
         A rank repeats a dry run whose result `results` cannot decode.
         """
-        findings: dict[str, Any] = {"_dry_runs": {}}
+        findings: dict[str, Any] = {"_dry_runs": {}}  # restores the nesting that `_encode_dry_runs` has flattened
         for message in self.dry_runs:
             with suppress(NoData):
                 key, result = results.decode(message)
@@ -93,7 +93,7 @@ class Job:
                     findings["_dry_runs"][key] = result
                 elif key != "loss_terms" or self._has_same_files(result.sites):
                     findings[key] = result
-        # the round trip through `findings` keeps every other attribute from being set
+        # `Problem.findings` returns only known attributes, so the round trip keeps the store from setting any others.
         return problem.with_findings(problem.with_findings(findings).findings())
 
     def program(self, rank: int, **components: Any) -> Program:
@@ -113,7 +113,7 @@ class Job:
         return Program(**components, **_PROGRAM.decode(self.rest))
 
     def _has_same_files(self, sites: Any) -> bool:
-        """Return whether this rank runs the same source files as rank 0, whose paths identify the terms of the loss."""
+        """Return whether this rank has rank 0's source files. `sites`, which identify loss terms, hold their paths."""
         exist = all(os.path.exists(site.file) for site in sites if os.path.isabs(site.file))
         return exist and {os.path.abspath(folder) for folder in sys.path} <= set(self.path)
 
@@ -139,6 +139,7 @@ def _flatten_value(value: Any, key: str) -> dict[str, str]:
 
 
 def _flatten_settings(components: Mapping[str, Any]) -> dict[str, str]:
+    """Flatten the settings of the components and the path of the initial weights, so that ranks can compare them."""
     settings: dict[str, str] = {}
     for name in COMPONENTS:
         settings |= _flatten_value(components[name], name)
@@ -149,6 +150,7 @@ def _flatten_settings(components: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _encode_dry_runs(problem: Problem) -> Iterator[bytes]:
+    """Encode each result of the problem's dry runs separately, as a pair of its key and its value."""
     findings = problem.findings()
     dry_runs = findings.pop("_dry_runs", {})
     for entry in [*findings.items(), *dry_runs.items()]:

@@ -35,7 +35,7 @@ from harness.errors import LostConnection, UserError, WorkerFailed
 
 SETTLE_S = 1.0  # seconds to wait after a first failure, which may be only the consequence of another failure
 FAREWELL_S = 3.0  # seconds that the other ranks get to learn how the run ended
-ARRIVAL_S = 60.0  # seconds to wait for ranks that have not reached the store yet, which ends with this process
+ARRIVAL_S = 60.0  # seconds to keep the store, which ends with this process, for ranks that have not reached it yet
 LOOPBACK_ONLY = "; for ranks on other hosts, set MASTER_ADDR to an address of this host that they reach"
 
 
@@ -63,7 +63,7 @@ def cards_of(world: World, timeout_s: float) -> list[Card]:
         )
     cards = [store.get(f"card {rank}") for rank in range(world.size)]
     for rank, card in enumerate(cards):
-        if not isinstance(card, Card):
+        if not isinstance(card, Card):  # a rank that cannot make its card sends the error instead
             raise UserError(f"rank {rank}: {card}")
     return cards
 
@@ -76,6 +76,12 @@ def lead(
 
 
 class _Leader:
+    """Rank 0's main thread, which watches the run while other threads train and receive snapshots.
+
+    Of several failures, the one with the earliest time is reported. So a time of minus infinity gives a failure
+    precedence, and one of infinity lets any other failure explain it.
+    """
+
     def __init__(
         self, store: WorldStore, crew: Crew, cards: Sequence[Card], program: Program, monitor: Monitor
     ) -> None:
@@ -95,7 +101,7 @@ class _Leader:
         self._failures: list[Failed] = []
         self._timeout_s = crew.timeout_s
         self._beats: dict[int, tuple[int, float]] = {}  # each rank's number of heartbeats, and when it last changed
-        self._watched_s = 0.0
+        self._watched_s = 0.0  # when the heartbeats were last checked
 
     def run(self) -> Execution:
         """Run until all ranks have finished or one has failed."""
@@ -113,7 +119,7 @@ class _Leader:
             while thread.is_alive() and not self._has_failed():
                 thread.join(wait_s)
                 self._monitor(processed(self._counters))
-                wait_s = self._pauses.look()
+                wait_s = self._pauses.look()  # begins or ends a pause for an evaluation
                 self._watch_heartbeats()
             self._wait_for_reports()
         except KeyboardInterrupt as interrupt:
@@ -136,7 +142,7 @@ class _Leader:
             say_failed(self._line, as_failure("the receiver of snapshots", error))
 
     def _has_failed(self) -> bool:
-        return self._store.add("failures", 0) > 0
+        return self._store.add("failures", 0) > 0  # adding 0 reads a counter
 
     def _watch_heartbeats(self) -> None:
         """Fail the run if a rank's heartbeat has stopped; unless a launcher ends the world, nothing else notices."""
@@ -193,7 +199,7 @@ class _Leader:
             return [Failed(error, float("-inf"))]
 
     def _name_lost_rank(self, error: BaseException) -> BaseException:
-        """Add the rank that has ended to a lost-connection error, if this host can identify the rank."""
+        """Replace a lost-connection error by one that names the dead rank, if that rank was on this machine."""
         if not isinstance(error, LostConnection):
             return error
         here = [(rank, card) for rank, card in enumerate(self._cards) if card.machine == self._cards[0].machine]

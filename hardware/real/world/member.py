@@ -75,7 +75,7 @@ class StoreLine:
         self._store = store
         self._rank = rank
         self._num_ranks = job.crew.num_workers
-        self._arrived: Counter[str] = Counter()
+        self._arrived: Counter[str] = Counter()  # how often this rank has reached the barrier of each name
         self.sent: list[Message] = []
         self.clock = WorldClock(store, rank, job.clocks)
 
@@ -94,10 +94,10 @@ class StoreLine:
         number = self._arrived[arrived.place]
         self._arrived[arrived.place] += 1
         key = f"{arrived.place} {number}"
-        if self._store.add(key, 1) == (arrived.num_ranks or self._num_ranks):
+        if self._store.add(key, 1) == (arrived.num_ranks or self._num_ranks):  # the last rank opens the barrier
             self._store.put(f"{key} all", None)
             self._store.delete(key)
-            self._store.delete(f"{arrived.place} {number - 1} all")  # every rank has left that barrier
+            self._store.delete(f"{arrived.place} {number - 1} all")  # every rank has left the previous barrier
         self._store.wait(f"{key} all", timeout_s or None)
         if arrived.place != "start":
             return None
@@ -141,7 +141,7 @@ class WorldPlace(RankPlace):
 
     @override
     def read_sent_bytes(self, ranks: Sequence[int]) -> int:
-        total_bytes = self.shown_bytes[0] if self.rank in ranks else 0
+        total_bytes = self.shown_bytes[0] if self.rank in ranks else 0  # the one element is this rank's count
         other_ranks = [rank for rank in ranks if rank != self.rank]
         if other_ranks:
             with self.untimed():
@@ -168,20 +168,12 @@ class WorldPlace(RankPlace):
         with self._sending:
             self.observed_s.append(observation.host_s)
             self._send(replace(observation, host_s=float(self._clock.of_rank_0(np.array(observation.host_s)))))
-        if observation.parameters.nbytes >= MAPPED_BYTES:
+        if observation.parameters.nbytes >= MAPPED_BYTES:  # a large snapshot, which rank 0 keeps on disk
             wait_for_snapshots(self._store)
 
 
 def work(job: Job, rank: int, line: StoreLine, store: WorldStore, own: Callable[[Job], Program]) -> None:
-    """Run one rank from start to end; report any error.
-
-    Args:
-        job: the job.
-        rank: the rank.
-        line: the connection to rank 0.
-        store: the store of the world.
-        own: returns this rank's program for the job.
-    """
+    """Run one rank from start to end, and report any error to rank 0. `own(job)` builds this rank's program."""
     try:
         with line.clock.answer_in_background():
             _run_rank(job, own(job), rank, line, store)
@@ -205,7 +197,7 @@ def _run_rank(job: Job, program: Program, rank: int, line: StoreLine, store: Wor
             place.ask(Arrived("ready"))  # wait for all ranks first, so that the library's rendezvous cannot time out
             meter = connect(store.group("ranks"), program, place)
             ledger = train(program, place, meter, data_warning)
-        line.clock.compare()
+        line.clock.compare()  # the second comparison; all times are then converted to rank 0's clock
         observed_s = line.clock.of_rank_0(np.array(place.observed_s)).tolist()
         line.say(Finished(line.clock.moved(ledger), {}, place.interleaving, place.measures, observed_s))
         place.ask(Arrived("end"))

@@ -31,7 +31,7 @@ def answer_questions(store: WorldStore, rank: int, read_bytes: Callable[[], int]
         with suppress(dist.DistError):
             for number in count():
                 key = f"bytes {rank}/{number}"
-                if not store.take(key):
+                if not store.take(key):  # the value False ends this thread
                     return
                 store.put(f"{key} sent", read_bytes())
 
@@ -46,7 +46,7 @@ def answer_questions(store: WorldStore, rank: int, read_bytes: Callable[[], int]
 
 
 def _send_question(store: WorldStore, rank: int, wants_answer: bool) -> str:
-    """Ask a rank for its bytes, or else end its thread. Return the question's key."""
+    """Ask a rank for its bytes or, without `wants_answer`, end its answering thread. Return the question's key."""
     number = store.add(f"bytes {rank}", 1) - 1
     key = f"bytes {rank}/{number}"
     store.put(key, wants_answer)

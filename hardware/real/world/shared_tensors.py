@@ -22,15 +22,15 @@ def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier
         with closing(Segment(size_bytes)) as segment:
             common = tensor_over(segment.map(), *layout).copy_(tensor.detach())
             store.put(key, (os.getpid(), segment.fd, _identify_file(segment.fd), layout))
-            barrier()
+            barrier()  # the other ranks may now read the key
             barrier()  # wait until the other ranks have opened the memory
         return common
-    barrier()
+    barrier()  # wait until rank 0 has written the key
     agrees = store.has(key) and store.get(key)[-1] == layout
     require(agrees, f"worker.memory.shared({name!r})", "must be given one name, shape and dtype by all workers", layout)
     pid, descriptor, identity, _ = store.get(key)
     path = f"/proc/{int(pid)}/fd/{int(descriptor)}"
-    # never open a file that has a name
+    # Open only rank 0's anonymous memory, and never a file that has a name (`st_nlink` counts its names).
     if not os.path.exists(path) or _identify_file(path) != identity or os.stat(path).st_nlink:
         raise UserError(
             f"worker.memory.shared({name!r}) needs memory that all workers share, and rank {rank} cannot reach that "
@@ -38,7 +38,7 @@ def share(store: WorldStore, rank: int, name: str, tensor: torch.Tensor, barrier
         )
     with open(path, "r+b") as file:
         common = tensor_over(mmap.mmap(file.fileno(), size_bytes), *layout)
-    barrier()
+    barrier()  # rank 0 may now close its descriptor
     return common
 
 

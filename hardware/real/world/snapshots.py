@@ -4,7 +4,10 @@ a rank                                  rank 0
 snapshot <n>, snapshot <n> chunk <i> -> writes the chunks to disk and deletes them
                                      <- snapshot <n> taken <i>, so that the store holds few chunks at a time
 raises its own flag                  <- pause <n>
-lowers it                            <- pause <n> over, with its length and the next probe
+lowers it                            <- pause <n> over, with its length and the new `Monitor.probes_from`
+
+A snapshot is a copy of a model for evaluation. All ranks number their snapshots and notes with one counter, and rank 0
+takes them in that order. A raised flag tells a rank to pause.
 """
 
 import threading
@@ -38,7 +41,7 @@ class SnapshotSender:
 
     def send(self, observation: Observation) -> None:
         """Send a snapshot. The call waits for rank 0 only if the snapshot has many chunks."""
-        packed, tensors = self._packer.pack(observation)
+        packed, tensors = self._packer.pack(observation)  # the large tensors are separate, and follow in chunks
         key = f"snapshot {self._store.add('snapshots', 1) - 1}"
         self._store.put(key, (self._rank, packed, [(tensor.shape, tensor.dtype) for tensor in tensors]))
         views = [bytes_of(tensor) for tensor in tensors]
@@ -56,7 +59,7 @@ def send_note(store: WorldStore, note: Note) -> None:
 
 def wait_for_snapshots(store: WorldStore) -> None:
     """Wait until rank 0 has all snapshots in flight, so that ranks that paused together continue together."""
-    waited = 0
+    waited = 0  # the number of snapshots that rank 0 is known to have
     while (sent := store.add("snapshots", 0)) > waited:
         store.wait(f"snapshot {sent - 1} done")
         waited = sent
@@ -66,9 +69,9 @@ class SnapshotReceiver:
     """Receives the snapshots of the other ranks, in a thread of rank 0.
 
     Args:
-        keep: takes a rank and its snapshot.
-        fail: takes the error that has ended the thread.
-        keep_note: takes a note of a rank's bytes or measures.
+        keep: is called with a rank and its snapshot.
+        fail: is called with the error that has ended the thread.
+        keep_note: is called with each note of a rank's bytes or measures.
     """
 
     def __init__(
@@ -127,7 +130,7 @@ class LeadingFlag(PauseFlag):
     def __init__(self, store: WorldStore) -> None:
         super().__init__()
         self._store = store
-        self._number = 0
+        self._number = 0  # the number of pauses that have ended
 
     @override
     def raise_(self) -> None:

@@ -2,6 +2,11 @@
 
 torchrun's store outlives a restart, with all its keys. TORCHELASTIC_RESTART_COUNT cannot tell the starts apart on
 several hosts, since an agent does not count a restart that another agent has caused.
+
+    another rank                    rank 0
+    questions <rank>            ->  reads this counter, which numbers the rank's questions over all starts
+                                <-  answer <rank> <question>, with the number of this start
+    heard <start> <rank>        ->  stops answering that rank
 """
 
 import time
@@ -9,7 +14,7 @@ from datetime import timedelta
 
 import torch.distributed as dist
 
-LOOK_S = 0.02
+LOOK_S = 0.02  # seconds between two rounds of rank 0's answers
 
 
 def agreed_start(store: dist.Store, rank: int, size: int, timeout_s: float) -> int:

@@ -21,7 +21,7 @@ from pathlib import Path
 TORCHRUN = "torchrun"
 SRUN = "srun"
 SUBMITIT = "submitit"
-VARIABLE = "TWINCLOCK_WORLD"
+VARIABLE = "TWINCLOCK_WORLD"  # the environment variable in which `assume_world` keeps a world, as JSON
 LOOPBACK = "127.0.0.1"
 FIRST_PORT, PORTS = 20_000, 10_000  # below the kernel's range of ephemeral ports
 
@@ -40,8 +40,8 @@ class World:
         attempt: how often torchrun has started this world before.
         is_one_host: whether the launcher says that all ranks share a host.
         is_in_agent: whether the store is torchrun's own.
-        planned_hosts: if not 0, the world is that of another job on this many hosts. Its run cannot train here.
-        planned_gpus: the GPUs that this other job has with hardware=gpus, if known.
+        planned_hosts: if not 0, this only describes the world of another job on this many hosts, and cannot train.
+        planned_gpus: the number of GPUs that this other job has with hardware=gpus; 0 if unknown.
     """
 
     launcher: str
@@ -98,11 +98,7 @@ def joined_world(environment: Mapping[str, str], arguments: Sequence[str]) -> Wo
     """Return the world if this process should join it as a rank.
 
     A process of torchrun always joins. A Slurm task joins only with hardware=torchrun, since it may also be a separate
-    run.
-
-    Args:
-        environment: the environment variables.
-        arguments: the command line.
+    run. `arguments` is the command line.
     """
     world = find_world(environment)
     if world is None or world.launcher == TORCHRUN:
@@ -145,7 +141,7 @@ def _read_srun_world(environment: Mapping[str, str]) -> World:
     rank = int(environment["SLURM_PROCID"])
     job = int(environment.get("SLURM_JOB_ID", 0))
     nodes = read_variable("NODELIST", "localhost")
-    step_number = 100 * job + int(environment.get("SLURM_STEP_ID", 0))
+    step_number = 100 * job + int(environment.get("SLURM_STEP_ID", 0))  # gives jobs and steps different ports
     has_one_node = not re.search(r",|\[\w+-", nodes)  # Slurm writes several nodes as "one,two" or "gpu[1-2]"
     return World(
         launcher=SRUN,
@@ -169,6 +165,6 @@ def first_host(nodes: str) -> str:
     >>> first_host("gpu[003-005,9],login"), first_host("one,two"), first_host("a[1-2]-ib[0-1]")
     ('gpu003', 'one', 'a1-ib0')
     """
-    first = re.match(r"(?:[^,\[]|\[[^\]]*\])*", nodes)
+    first = re.match(r"(?:[^,\[]|\[[^\]]*\])*", nodes)  # all before the first comma outside brackets
     assert first is not None
-    return re.sub(r"\[(\w+)[^\]]*\]", r"\1", first[0])
+    return re.sub(r"\[(\w+)[^\]]*\]", r"\1", first[0])  # each bracket becomes its first number

@@ -28,7 +28,7 @@ from hardware.real.world.world_store import WorldStore
 
 QUESTIONS = 25  # the number of time requests to rank 0; the one with the shortest round trip counts
 QUESTIONS_MIDWAY = 8  # the same during the run, which waits for the answers
-REST_S = 2.0  # a rank asks again only after this time for each rank of the world, since rank 0 answers them in turn
+REST_S = 2.0  # times the number of ranks, the seconds before a rank asks again, since rank 0 answers them in turn
 MOST_MIDWAY = 4096  # the most comparisons during the run that a rank remembers
 LEAD_S = 0.02  # seconds from rank 0's decision until the clock starts, so that all ranks learn the time first
 
@@ -37,8 +37,6 @@ class WorldClock:
     """One rank's conversion to rank 0's clock.
 
     Args:
-        store: the store of the world.
-        rank: the rank.
         clocks: the name of the clock that each rank reads; equal names are one clock.
 
     Attributes:
@@ -49,13 +47,13 @@ class WorldClock:
         self._store = store
         self._rank = rank
         with_rank_0, *foreign = together(clocks)
-        self._askers = [ranks[0] for ranks in foreign]
-        self._asker = next((ranks[0] for ranks in foreign if rank in ranks), None)
+        self._askers = [ranks[0] for ranks in foreign]  # the first rank of each other clock asks for all its ranks
+        self._asker = next((ranks[0] for ranks in foreign if rank in ranks), None)  # None on rank 0's own clock
         assert 0 in with_rank_0
         self.readings: list[tuple[float, float, float]] = []
         self._midway: list[tuple[float, float, float]] = []  # the readings of this rank alone, during the run
         self._rest_s = REST_S * len(clocks)
-        self._due_s = -np.inf
+        self._due_s = -np.inf  # the earliest time at which this rank asks again during the run
 
     def compare(self) -> None:
         """Compare this clock with rank 0's; all ranks must call this together."""
@@ -73,7 +71,7 @@ class WorldClock:
         """Return the time at which the run starts, on this rank's clock. Rank 0 chooses the time."""
         if self._rank == 0:
             self._store.put("start", time.perf_counter() + LEAD_S)
-        return float(self._store.get("start")) - self.readings[-1][1]
+        return float(self._store.get("start")) - self.readings[-1][1]  # minus the latest offset
 
     def of_rank_0(self, own_s: np.ndarray) -> np.ndarray:
         """Convert times of this rank's clock to rank 0's clock."""
@@ -84,7 +82,7 @@ class WorldClock:
         """Compare the clocks, and convert past times to rank 0's clock as they will be converted after the run."""
         if self._asker is not None:
             self._midway.append(self._read_midway())
-        if len(self._midway) > MOST_MIDWAY:
+        if len(self._midway) > MOST_MIDWAY:  # drop the reading whose two neighbours are closest in time
             at_s = np.array(self._midway)[:, 0]
             del self._midway[1 + int(np.argmin(at_s[2:] - at_s[:-2]))]
         return self.of_rank_0(own_s)
@@ -133,7 +131,10 @@ class WorldClock:
         return {"clocks": clocks}
 
     def _read_midway(self) -> tuple[float, float, float]:
-        """Extrapolate the drift so far. An answer of rank 0, which is busy, corrects that only beyond its own error."""
+        """Return a reading during the run, which extrapolates the drift so far.
+
+        If it is due, rank 0 is asked too. Rank 0 is busy, so its answer corrects the offset only beyond its own error.
+        """
         first_s, first_offset_s, error_s = self.readings[0]
         now_s = time.perf_counter()
         offset_s = first_offset_s
@@ -165,7 +166,7 @@ class WorldClock:
     def _answer_midway(self) -> None:
         with suppress(dist.DistError):  # without a store the run has failed already
             for key in map("clock midway {}".format, count(1)):
-                if not self._store.take(key):
+                if not self._store.take(key):  # `answer_in_background` sends False to end this thread
                     return
                 self._answer(key, QUESTIONS_MIDWAY)
 

@@ -34,8 +34,8 @@ JOIN_S = 600.0  # seconds to wait for rank 0 to open the store, which it does be
 KNOCK_S = 0.05  # seconds between two attempts to reach the store
 FOREVER_S = 1e6  # torch needs a limit for each wait, so a wait without one begins again after this time
 UPDATE_BITS = 30  # one counter holds updates in its low bits and samples above them, so that one `add` counts both
-FULL_UPDATES = 2**28  # from a quarter of what that counter holds, updates and samples have a further counter each
-FULL_SAMPLES = 2**31
+FULL_UPDATES = 2**28  # the common counter is full at this many updates, a quarter of what its low bits hold
+FULL_SAMPLES = 2**31  # or at this many samples; further updates and samples then have a counter each
 FIRST_WAIT_S, LONGEST_WAIT_S = 2e-4, 2e-2  # seconds between two attempts to take a lock
 
 MESSAGES = Decoder(Card, Job, Message, SentNote, MeasuredNote, Conclusion, Tally, TwinclockError)
@@ -71,6 +71,7 @@ class WorldStore:
         chunks = [content[at : at + CHUNK_BYTES] for at in range(0, len(content), CHUNK_BYTES)]
         for number, chunk in enumerate(chunks[1:], start=1):
             self._mine.set(f"{key}/{number}", chunk)
+        # Readers wait for `key`, so it is written last. It holds the number of chunks and the first chunk.
         self._mine.set(key, len(chunks).to_bytes(8, "little") + chunks[0])
 
     def get(self, key: str, timeout_s: float | None = None) -> Any:
@@ -128,6 +129,7 @@ class WorldStore:
 
     @property
     def _mine(self) -> Any:
+        """The calling thread's own connection."""
         if not hasattr(self._own, "store"):
             self._own.store = self._store.clone()
         return self._own.store
@@ -143,7 +145,7 @@ def store_of(world: World) -> WorldStore:
     Raises:
         WorkerFailed: if it cannot be opened, or stays unreachable for a long time.
     """
-    is_private = world.is_one_host and not world.is_in_agent
+    is_private = world.is_one_host and not world.is_in_agent  # whether the store listens on loopback only
     address = LOOPBACK if is_private else world.address
     try:
         if not world.hosts_store:
@@ -160,7 +162,7 @@ def store_of(world: World) -> WorldStore:
             wait_for_workers=False,
             master_listen_fd=listener.detach() if listener else None,
         )
-        start = f"attempt {world.attempt}"
+        start = f"attempt {world.attempt}"  # prefixes all keys, since torchrun's store outlives a restart
         if world.is_in_agent and not world.is_one_host:
             start = f"start {agreed_start(dist.PrefixStore('twinclock', store), world.rank, world.size, JOIN_S)}"
     except (dist.DistError, OSError) as error:
@@ -188,7 +190,7 @@ class StoreCounters:
 
     def __init__(self, store: WorldStore) -> None:
         self._store = store
-        self._is_full = False
+        self._is_full = False  # whether this process has seen the common counter of samples and updates full
 
     def add(self, counter: str, amount: int) -> int:
         """Add to a counter; return its previous value."""
@@ -223,18 +225,12 @@ class StoreCounters:
 
 
 class StoreLocks:
-    """The locks of a run, see `hardware.real.control.locks.Locks`. A process that is killed does not release its locks.
-
-    Args:
-        store: the store of the world.
-        rank: the rank of the process.
-        timeout_s: the longest wait.
-    """
+    """The locks of a run, see `hardware.real.control.locks.Locks`. A killed process does not release its locks."""
 
     def __init__(self, store: WorldStore, rank: int, timeout_s: float) -> None:
         self._store = store
         self._rank = rank
-        self._timeout_s = timeout_s
+        self._timeout_s = timeout_s  # the longest wait for a lock
 
     def try_acquire(self, name: str) -> bool:
         """Take the lock if it is free; return whether it was taken."""

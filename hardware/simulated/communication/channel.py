@@ -50,9 +50,6 @@ def _tabulate_sent_bytes(rows: list[list[int]]) -> np.ndarray:
 class Channel:
     """Matches the calls of one group's ranks.
 
-    Args:
-        ranks: global ranks, by rank in the group.
-
     Attributes:
         members: the gloo threads of each group rank that uses this channel; None for a rank whose device orders its
             collectives.
@@ -68,7 +65,7 @@ class Channel:
         simulated = fabric.simulated(self._devices)
         self._simulated = [ranks[rank] for rank in simulated]  # their global ranks
         self._places = {rank: index for index, rank in enumerate(simulated.tolist())}  # their indices in an exchange
-        self._words = listed(ranks)
+        self._words = listed(ranks)  # the ranks as error messages show them
         self._group = frozenset(ranks)
         self._collectives: dict[int, Collective] = {}  # by number, those that some rank has yet to call
         self._mailbox = Mailbox(fabric, ranks)
@@ -127,7 +124,7 @@ class Channel:
             call.place = engine.place()
         if collective is None:
             # The exchange outlives the calls. It gets only sizes, since their tensors would count as memory in use.
-            sent_bytes: list[list[int]] | None = [] if unequal else None
+            sent_bytes: list[list[int]] | None = [] if unequal else None  # `_complete` fills it before it is read
             parts = call.targets if sent_bytes is None else partial(_tabulate_sent_bytes, sent_bytes)
             carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
             description = f"{call}, collective {number} of ranks {self._words}"

@@ -39,7 +39,7 @@ class Exchange:
     Attributes:
         valued: the signal that happens when all ranks have called and the values have been copied.
         has_values: False if the tensors of one of the ranks are fake, so that nothing is copied.
-        is_made_up: whether one of the ranks has sent placeholders.
+        is_made_up: whether one of the ranks has sent placeholder values of `twinclock launch --fake`.
         began_s: virtual time at which the last rank arrived; infinite until known.
         number: the exchange's number in the order in which exchanges begin.
         parts: by index, the parts of the ranks that have called.
@@ -105,8 +105,8 @@ class Part:
         name: the name in a timeline, such as "all_reduce" or "send".
         size_bytes: payload that this rank hands in; for a message, the sender's payload on both sides.
         why: returns a text that explains why a part has not ended by a virtual time.
-        breaks: returns the times at which connections break that the part may need, with the dead global ranks, in
-            the order of time.
+        breaks: returns a pair (time, dead global rank) for each connection that the part may need and that breaks,
+            earliest first.
         peer: the global rank on the other side of a message, if known.
 
     Attributes:
@@ -122,9 +122,8 @@ class Part:
         valued: happens when its values have been copied.
         ended: happens when all that it sends and receives has arrived.
         arrived_s: virtual time at which its device reached it; infinite until then.
-        call_s, skew_s: the seconds before that which its rank spent in the call, and waiting for slower ranks.
-        threads: the threads that execute it, one of which must be free; None if it begins as soon as its device reaches
-            it.
+        call_s, skew_s: the seconds that its rank spent before `arrived_s` in the call, and waiting for slower ranks.
+        threads: gloo's threads, one of which must be free to execute it; None if it begins when its device reaches it.
     """
 
     __slots__ = (

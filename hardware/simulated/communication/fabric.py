@@ -44,8 +44,8 @@ class Fabric:
         sent: the payload by rank and step, for ranks whose steps are counted.
         group_sizes: the numbers of ranks that have taken part in one exchange.
         host_bytes: the part of `sent_bytes` that has passed from a GPU through the host.
-        direct_pairs: the ranks whose messages go over NCCL, while others pass through the host; None if there is no
-            such choice, as between CPUs and in a user's script.
+        direct_pairs: the pairs of ranks whose messages go over NCCL, while others pass through the host; None if there
+            is no such choice, as between CPUs and in a user's script.
         sizing: replaces the sizes of exchanges; None if exchanges have the sizes of their tensors.
     """
 
@@ -60,7 +60,7 @@ class Fabric:
         self.sent = defaultdict[int, SentLog](SentLog)
         self.group_sizes: set[int] = set()
         self.direct_pairs: Pairs | None = None
-        self.has_timeouts = True  # False if ranks may wait for an absent worker, which takes any time
+        self.has_timeouts = True  # False if ranks may have to wait for an absent worker for any length of time
         self.sizing: Sizing | None = None
         self.links: AnyLinks = Links(network, engine, num_ranks) if links is None else links
         self.hosts = network.hosts(num_ranks)
@@ -68,8 +68,8 @@ class Fabric:
         self._channels: dict[GroupKey, list[Channel]] = defaultdict(list)
         self._plans = PlanCache(network, num_ranks)
         self._latencies_s: dict[tuple[int, int], float] = {}
-        self._pushes: PushQueue | None = None
-        self._numbers = count()
+        self._pushes: PushQueue | None = None  # set by `queue_pushes` if the run has asynchronous servers
+        self._numbers = count()  # numbers the exchanges as they begin
 
     def channel(self, key: GroupKey, rank: int) -> Channel:
         """Return the channel of a group for `rank`.
@@ -123,6 +123,7 @@ class Fabric:
             exchange.number = next(self._numbers)
 
             def ended(indices: np.ndarray) -> None:
+                """End the parts with these indices now. The links call this as the ranks' transfers finish."""
                 if self.engine.deaths and self._list_dead(exchange.unended(), env.now):
                     return  # dead ranks neither send nor receive
                 exchange.ended(indices, env.now)
@@ -138,7 +139,7 @@ class Fabric:
                 table = None  # the parts turn out to have equal sizes
             plan = self._plans.get(GLOO if through_host else self.protocol, kind, payload_bytes, root, table, devices)
 
-            def begin(_: object = None) -> None:
+            def begin(_: object = None) -> None:  # as a callback of SimPy it gets the event
                 begin_plan = self._begin_through_host if through_host else self._begin
                 begin_plan(plan, devices, ended)
                 if kind == "message" and self.protocol.buffers(payload_bytes):
@@ -178,7 +179,7 @@ class Fabric:
         """Return a text that explains why a part has not ended by `by_s`; "" if the reason is unknown."""
         missing = part.missing(by_s)
         anyone = range(len(self.sent_bytes))  # any rank may send to a receive that names no sender
-        concerned = missing or (anyone if part.exchange is None else part.exchange.unended())
+        concerned = missing or (anyone if part.exchange is None else part.exchange.unended())  # whom it waits for
         if dead := self._list_dead(concerned, by_s):
             return self._describe_deaths(dead)
         if missing:

@@ -13,15 +13,11 @@ from hardware.simulated.communication.exchange import Part
 
 
 class GlooThreads:
-    """Begins each collective of a rank when a thread is free for it.
-
-    Args:
-        number: the number of threads.
-    """
+    """Begins each collective of a rank when one of its `number` threads is free."""
 
     def __init__(self, number: int) -> None:
         self._number = number
-        self._waiting: deque[tuple[Part, float]] = deque()
+        self._waiting: deque[tuple[Part, float]] = deque()  # collectives without a thread, and when they were called
         self._running: list[Part] = []
 
     def take(self, part: Part, at_s: float) -> None:
@@ -50,7 +46,7 @@ class GlooThreads:
         """Start the oldest queued collective as soon as a running one has ended."""
         oldest = part, called_s = self._waiting[0]
 
-        def take(ended: Part) -> None:
+        def take(ended: Part) -> None:  # every running collective calls this when it ends, and the first one counts
             if self._waiting and self._waiting[0] is oldest:  # no other thread has taken this collective
                 self._waiting.popleft()
                 self.take(part, max(ended.ended.at_s, called_s))

@@ -9,6 +9,7 @@ from hardware.simulated.network.links import Links, Traffic
 from hardware.simulated.network.protocol import Gloo, Nccl
 from hardware.simulated.network.topologies import Switch
 
+# The protocol of these messages. It adds no overheads to the latency and bandwidth of the links.
 GLOO = Gloo({}, segment_bytes=2**20, segments=2, in_flight=2, setup_s=0.0, overhead_s=0.0, efficiency=1.0)
 
 
@@ -31,7 +32,7 @@ class HostRoute:
 
 def after_both(ended: Callable[[np.ndarray], None]) -> Callable[[np.ndarray], None]:
     """Return a callback for the two transfers of a message, which ends a side once both transfers have ended there."""
-    counts = np.zeros(2, np.int64)
+    counts = np.zeros(2, np.int64)  # the transfers that have ended for the sender and for the receiver
 
     def count(sides: np.ndarray) -> None:
         counts[sides] += 1

@@ -23,19 +23,15 @@ UNCONNECTED = "all ranks must take part in the first call of an NCCL group: call
 
 
 class Mailbox:
-    """Holds the sends and receives of one group that are not matched yet.
-
-    Args:
-        ranks: global ranks, by rank in the group.
-    """
+    """Holds the sends and receives of one group that are not matched yet."""
 
     def __init__(self, fabric: "Fabric", ranks: Sequence[int]) -> None:
         self._fabric = fabric
-        self._ranks = ranks
+        self._ranks = ranks  # global ranks, by rank in the group
         self._sends = defaultdict[int | None, list[Post]](list)  # keyed by the receiver, like the receives
         self._receives = defaultdict[int | None, list[Post]](list)
-        self._joined = set[int]()
-        self._connected = Signal()
+        self._joined = set[int]()  # the ranks that have used the group's NCCL communicator
+        self._connected = Signal()  # happens when that communicator is created; messages on it wait for this
         self._carry = lru_cache(4096)(self._make_carry)  # programs send equal messages again and again
 
     def join(self, rank: int) -> None:
@@ -64,13 +60,14 @@ class Mailbox:
         return f"{why} ({rule})" if rule else why
 
     def _find_broken_rule(self, part: Part, by_s: float) -> str:
+        """Return the text of the NCCL rule that keeps a message from ending; "" if none applies."""
         if part.exchange is not None:
             return QUEUED if part.missing(by_s) else ""
         posts = [post for queue in (*self._sends.values(), *self._receives.values()) for post in queue]
         unmatched = next((post for post in posts if post.part is part), None)
-        if unmatched is None:
+        if unmatched is None:  # `put` may still hold it back until the communicator exists
             return "" if self._connected.happened else UNCONNECTED
-        return MIXED if any(map(unmatched.matches, posts)) else ""
+        return MIXED if any(map(unmatched.matches, posts)) else ""  # its other side is there, but on another route
 
     def _get_queues(self, post: Post) -> tuple[list[Post], list[Post]]:
         """Return the two queues of unmatched posts for this receiver: the post's own side, then the opposite side."""
@@ -94,6 +91,7 @@ class Mailbox:
         return engine.env.now < engine.deaths.get(self._ranks[post.rank], float("inf"))
 
     def _match(self, post: Post) -> None:
+        """Queue a post or, if its other side is queued, copy the values and create the exchange of the two."""
         route = post.part.route
         own_queue, opposite_queue = self._get_queues(post)
         if self._fabric.engine.deaths:  # what a dead rank has posted can never be carried
@@ -120,7 +118,7 @@ class Mailbox:
                     buffer = buffer.view(-1)[: sender.tensor.numel()].view(sender.tensor.shape)
                 buffer.copy_(sender.tensor)
         else:
-            announce(receiver.tensor, *announced(sender.tensor))
+            announce(receiver.tensor, *announced(sender.tensor))  # a fake tensor passes on only its attached numbers
         key = source, target, sender.part.size_bytes, receiver.peer is None, route == "host"
         receiver.peer = sender.rank
         exchange = Exchange((source, target), self._carry(*key))
@@ -129,7 +127,7 @@ class Mailbox:
         for index, part in enumerate((sender.part, receiver.part)):
             exchange.parts[index] = part
             part.exchange = exchange
-            if part.arrived_s < float("inf"):
+            if part.arrived_s < float("inf"):  # its device reached it before the exchange existed
                 exchange.arrived(part.arrived_s)
         now_s = self._fabric.engine.env.now
         exchange.moved(now_s)

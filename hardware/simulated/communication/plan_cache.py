@@ -20,7 +20,7 @@ class PlanCache:
         self._hosts = network.hosts(num_ranks)
         self._sites = network.sites(num_ranks)
         self._window_bytes = network.site_window_bytes
-        self.measured = MeasuredPlans(network, num_ranks)
+        self.measured = MeasuredPlans(network, num_ranks)  # adjusts plans to a protocol's measured `timings`
         self._plans: dict[Hashable, Plan] = {}
         self._plans_bytes = 0
 
@@ -45,7 +45,7 @@ class PlanCache:
             sites = self._sites[devices]
             if isinstance(parts, tuple):  # turn `Targets` into the bytes that each rank sends to each other one
                 parts = payload_bytes * np.eye(len(parts))[list(parts)]
-            if parts is None and np.ptp(sites):
+            if parts is None and np.ptp(sites):  # the range of the sites' numbers is 0 if all ranks share a site
                 plan = protocol.plan_across(kind, hosts, sites, payload_bytes, root, self._window_bytes)
             else:
                 plan = protocol.plan(kind, hosts, payload_bytes, root, parts)

@@ -19,17 +19,13 @@ SPACING = 0.6
 
 
 class PushQueue:
-    """The turns of the messages to some servers.
-
-    Args:
-        servers: the ranks of the servers.
-    """
+    """Gives each message to one of the ranks in `servers` its turn on the slowest link of its route."""
 
     def __init__(self, network: Network, num_ranks: int, servers: range) -> None:
         self.servers = servers
         self._network = network
         self._wires = network.wires(num_ranks)
-        self._next_turn_s = defaultdict[int, float](float)  # by link
+        self._next_turn_s = defaultdict[int, float](float)  # by link, the time at which the next push may begin
         self._find_link = cache(self._find_bottleneck)
 
     def take_turn(self, source: int, server: int, size_bytes: int, ready_s: float, origin_s: float) -> float:
@@ -51,14 +47,14 @@ class PushQueue:
     def _find_bottleneck(self, source: int, server: int) -> int | None:
         """Return the last of the slowest links of a route, without the sender's link. None means an empty route."""
         (route,) = self._wires.route(np.array([source]), np.array([server]))
-        links = route[route >= 0].tolist()
+        links = route[route >= 0].tolist()  # short routes are padded with -1
         return min(reversed(links[1:] or links), key=lambda link: self._wires.bandwidth_bytes_per_s[link], default=None)
 
     def _find_end_s(self, link: int, size_bytes: float, start_s: float, origin_s: float) -> float:
         """Return the virtual time at which a link has carried some bytes, as its rate changes; infinity for never."""
         name = self._wires.names[link]
         bandwidth = float(self._wires.bandwidth_bytes_per_s[link])
-        background = self._network.background.get(name, 0.0)
+        background = self._network.background.get(name, 0.0)  # the bytes per second that other traffic takes
         now_s = start_s
         bytes_per_s = bandwidth - background
         for from_s, factor in sorted(self._network.changes.get(name, {}).items()):

@@ -18,26 +18,25 @@ class SlowStart:
 
     Args:
         first_bytes: the window of a new connection, in bytes of payload.
-        wires: the links.
     """
 
     def __init__(self, first_bytes: float, wires: Wires) -> None:
         self._wires = wires
+        # The window in bytes of each connection, by its source and target.
         self._windows: defaultdict[tuple[int, int], float] = defaultdict(lambda: first_bytes)
 
     def delay_s(self, plan: Plan, devices: np.ndarray) -> float:
         """Return how much longer a plan takes because of small windows, and grow the windows.
 
         Args:
-            plan: the transfers.
             devices: the device of each rank of the plan, shape (ranks,).
         """
         total_s = 0.0
         for step, times in plan.rounds:
             sources = devices[step.sources]
             destinations = devices[step.destinations]
-            under_way = min(plan.depth, times) * step.payload_bytes
-            route = self._wires.route(sources, destinations)
+            under_way = min(plan.depth, times) * step.payload_bytes  # the bytes that each sender has in flight
+            route = self._wires.route(sources, destinations)  # (transfers, links); short routes are padded with -1
             round_trip_s = 2 * (np.where(route >= 0, self._wires.latency_s[route], 0.0).sum(1) + plan.overhead_s)
             rate = np.where(route >= 0, self._wires.bandwidth_bytes_per_s[route], np.inf).min(1) * plan.efficiency
             rows = zip(*map(np.ndarray.tolist, (sources, destinations, under_way, round_trip_s, rate)), strict=True)

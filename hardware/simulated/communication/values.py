@@ -27,7 +27,7 @@ class Call:
         matched: tensors whose dtypes and shapes must be equal on all ranks.
         inputs: the tensors that this rank gives.
         outputs: the tensors that this rank gets.
-        gives: whether its inputs are for others; False for all but the root of a broadcast, and for the root of a
+        gives: whether other ranks get its inputs. It is False for the receivers of a broadcast, and for the root of a
             reduce or gather.
         factor: a number, or a tensor of one, by which its inputs are multiplied before they are reduced; None for 1.
         targets: the receiver of each rank, for an all-to-all in which each rank sends to only one other.

@@ -48,7 +48,7 @@ class Compute(Component, ABC):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        drawn(self.jitter)
+        drawn(self.jitter)  # raises for an invalid text
 
     def meter(self) -> Callable[[], float] | None:
         """Return a function that gives the measured seconds since its last call, or None if nothing is measured."""
@@ -149,13 +149,13 @@ class Roofline(Compute):
         link_bytes_per_s: bandwidth of an accelerator to the others in its host, each way; None if unknown.
         switch_efficiency: the fraction of `link_bytes_per_s` at which the switch between them can add up; 0 if it
             cannot.
-        gpu: what scripts for GPUs find, if the launcher runs them; None if there is no torch.cuda.
+        gpu: the properties that torch.cuda reports to a script under the launcher; None if there is no torch.cuda.
         batch_overhead_s: time that a batch takes besides its operators: to sample it, and to call the model.
         backward_start_s: time that a backward pass takes besides its operators: to prepare the graph.
         warm_up_s: time that a worker's first backward pass takes beyond later ones, before caches have what it uses.
         phase_s: time that a host takes for a phase of work of torch's FSDP, DDP, pipelines and optimizers besides its
             operators; see `phases.py`.
-        own_phase_s: the same for some kinds of phases.
+        own_phase_s: replaces `phase_s` for some kinds of phases, by their keys in `phases.LABELS`.
         operator_launch_s: by torch's name of an operator, the extra seconds that it takes to begin.
         operator_efficiency: by torch's name of an operator, the fraction of `flops_per_s` that it reaches; 1 for
             others.
@@ -251,7 +251,7 @@ class Roofline(Compute):
         return 0.0 if kind is None else self.own_phase_s.get(kind, self.phase_s)
 
     def precision_of(self, dtype: str, product: Any = torch.ops.aten.mm) -> str:
-        """Return the name of the rate at which a kind of matmul of a dtype runs, by torch's present switches."""
+        """Return the key in `flops_per_s` for `product`, a matmul, convolution or attention, by torch's switches."""
         is_tf32 = dtype == "float32" and "tf32" in self.flops_per_s and allows_tf32(product)
         return self.matmul_precision or ("tf32" if is_tf32 else dtype)
 
@@ -273,9 +273,10 @@ class Roofline(Compute):
         name = operator.overloadpacket.__name__
         if name in ALLOCATE:
             return 0.0
-        if is_pass(operator):
+        if is_pass(operator):  # a native pass over a minibatch, which is priced by its nonzeros
             assert self.nonzero_s is not None
             return self.nonzero_s * count_work(operator, inputs)
+        # Time the memory traffic. An operator of `PICK`, such as an embedding, reads only some rows of a table.
         if name not in PICK:
             inputs, output = narrow_table(operator, inputs, output)
         loaded = tensors_read(operator, name, inputs, options)
@@ -284,13 +285,14 @@ class Roofline(Compute):
         if name in PICK:
             moved += min(nbytes(stored), nbytes(tensors(inputs[:1])))
         move_s = moved / self._choose_bandwidth(moved)
-        product = counted(operator)
+        product = counted(operator)  # None unless it is a matmul, a convolution or attention
         extra_s = self.kernel_latency_s + moved * self.operator_byte_s.get(name, 0.0)
         if self.operator_row_s and (row_s := self.operator_row_s.get(rows.kind(operator))):
             extra_s += row_s * rows.count(operator, inputs, output)
         if self.kernels is not None and product is None:
             is_elementwise = rows.kind(operator) == rows.ELEMENTWISE and name not in ("cat", "stack")
             move_s = max(move_s, self.kernels.strided_s(name, is_elementwise, (loaded | stored).values()))
+        # Time the arithmetic, in the dtype of the result. Integers and operators that only move values have none.
         dtype = next((tensor.dtype for tensor in stored.values() if tensor.dtype.is_floating_point), None)
         if dtype is None or name in PICK or name in MOVE:
             return extra_s + move_s
@@ -305,7 +307,7 @@ class Roofline(Compute):
         """Return the seconds in which a matmul, a convolution or attention with a result of this dtype computes."""
         product = operator.overloadpacket
         name = operator.overloadpacket.__name__
-        first = first_matrix(name)
+        first = first_matrix(name)  # the position of a matmul's left matrix among the inputs; None for other products
         reached = self.reached(dtype if first is None else inputs[first].dtype, product)
         reached *= self.operator_efficiency.get(name, 1.0)
         if is_attention(name):
@@ -328,7 +330,7 @@ class Roofline(Compute):
         return self.cached_bytes_per_s[min(fits)] if fits else self.memory_bytes_per_s
 
     def reached(self, dtype: torch.dtype, product: Any) -> float:
-        """Return the flops per second in a dtype, for a kind of matmul or, with None, for other operators."""
+        """Return the flops per second in a dtype. `product` is a matmul, convolution or attention, or else None."""
         name = _name_dtype(dtype) if product is None else self.precision_of(_name_dtype(dtype), product)
         if name == "float8" and name not in self.flops_per_s and not self.streams:
             name = "float32"  # in which a CPU emulates it
@@ -373,7 +375,8 @@ class Measured(Compute):
 
     @override
     def meter(self) -> Callable[[], float]:
-        import torch._dynamo  # noqa: F401, PLC0415 - torch's optimizers would, in a second of their first step
+        # Torch's optimizers would import this in their first step, which would be charged a second for it.
+        import torch._dynamo  # noqa: F401, PLC0415
 
         last_s = time.thread_time()
 

@@ -30,9 +30,12 @@ _PRICE = "seconds on the simulated GPU"  # key in the metadata of an autograd no
 class GpuMeter(Meter):
     """A meter that knows the kernels of `cuda_operators.py` and, with `Roofline.fused`, those of `fusion.py`.
 
+    Each operator is treated in one of three ways. It is free if `charged_as` has set one price for its whole block or
+    autograd node. It joins the open kernel if fusion is on and can take it. Otherwise `Meter` charges it alone.
+
     Attributes:
         is_fusing: whether elementwise operators and reductions are fused now.
-        is_compiled: whether all of them are, although `Roofline.fused` chooses those of `partial_fusion.py`.
+        is_compiled: whether compiled code runs now, which is fused in full even if `Roofline.fused` is "partial".
         fuses_attention: whether `scaled_dot_product_attention` is one kernel.
     """
 
@@ -46,14 +49,15 @@ class GpuMeter(Meter):
     ) -> None:
         super().__init__(roofline, charge, read, lambda: self._is_hidden or free(), made)
         self.is_fusing = bool(roofline.fused)
-        self._is_hidden = False
-        self._has_prices = False
+        self._is_hidden = False  # True inside `hidden`
+        self._has_prices = False  # whether `charged_as` has ever put a price on an autograd node
         self.is_compiled = False
-        self._named = NamedKernels() if roofline.fused == PARTIAL else None
+        self._named = NamedKernels() if roofline.fused == PARTIAL else None  # chooses the operators to fuse
         self.fuses_attention = roofline.kernels is None or roofline.kernels.attention != UNFUSED
         self._fusion = Fusion(self._run_fused, made or (lambda _: None))
         self._exits = ExitStack()
-        self._matmuls = deque[tuple[int, float]](maxlen=2)  # the storage of each of the last results, and its seconds
+        # For `_fuse_accumulation`: the storage of the result and the seconds of the last matmuls of a backward pass.
+        self._matmuls = deque[tuple[int, float]](maxlen=2)
 
     def __enter__(self) -> Self:
         self._exits.enter_context(self.prepared())
@@ -75,7 +79,7 @@ class GpuMeter(Meter):
         if func.is_view or func in ALIAS or self._free():
             return super().__torch_dispatch__(func, types, args, kwargs)
         if types and any(map(wraps_others, types)):
-            return NotImplemented
+            return NotImplemented  # a DTensor, for example, then calls operators on its parts
         return self._fuse(func, types, args, kwargs or {}, is_chosen)
 
     @override
@@ -152,6 +156,7 @@ class GpuMeter(Meter):
         return True
 
     def _fuse(self, func: Any, types: Any, args: tuple, kwargs: dict, is_chosen: bool) -> Any:
+        """Run an operator. Add it to the open fused kernel if it `is_chosen` and fusible; else charge it alone."""
         operands = tensors((*args, *kwargs.values())).values()
         name = func.overloadpacket.__name__
         is_scalar = operands and not any(tensor.dim() for tensor in operands)  # such as an optimizer's step counter
@@ -161,6 +166,7 @@ class GpuMeter(Meter):
         if not (is_chosen and is_fusible(func) and _is_on_device(operands, kwargs)):
             self._fusion.end(operands)
             output = super().__torch_dispatch__(func, types, args, kwargs)
+            # Remember a matmul of a backward pass, whose result may be added to a gradient next.
             if is_chosen and first_matrix(name) is not None and torch._C._current_graph_task_id() != -1:
                 seconds = self._roofline.operator_s(func, args, kwargs, output)
                 self._matmuls.append((output.untyped_storage()._cdata, seconds))
@@ -183,7 +189,7 @@ class GpuMeter(Meter):
 
     def _run_fused(self, moved_bytes: int) -> None:
         seconds = self._roofline.kernel_latency_s + moved_bytes / self._roofline.memory_bytes_per_s
-        self._charge(self._launch_s(_ADD), seconds)
+        self._charge(self._launch_s(_ADD), seconds)  # an addition stands for the launch of any kernel
 
     def _charge_kernel(self, seconds: float) -> None:
         self.end_kernel()

@@ -32,9 +32,10 @@ _NORM_PASSES = 3, 5  # over a tensor of the input's size: the sums need a pass o
 _NORM_ELEMENT_S = 6.0e-10, 1.55e-9  # with channels first, one thread block goes through all elements of a channel
 _NORM_BLOCKS = 2  # the thread blocks that are assumed to run at this rate on one multiprocessor
 
-# Kernels in which a thread goes through one window, in units of an element of a strided kernel.
+# The costs of kernels in which a thread goes through one window, in units of 1 / `strided_elements_per_s`.
 _WINDOW_COST = 3.0  # pooling and depthwise convolutions on an H100 (ScalingIntelligence/KernelBench, results/timing)
-# Forward, from the same; backward, from depthwise convolutions on a V100 (msr-fiddle/pipedream, profiler).
+# The cost of a tap, which is one position in a window, forward and backward. The first is from the same timings, and
+# the second from depthwise convolutions on a V100 (msr-fiddle/pipedream, profiler).
 _TAP_COSTS = 0.22, 0.48
 _CUDNN_TAP_COST = 0.1  # depthwise convolutions of 16 bits (pytorch/pytorch, pull requests 91735 and 129609)
 
@@ -81,7 +82,7 @@ def _price_convolution(rates: Rates, name: str, inputs: tuple, output: Any) -> f
     if name == "convolution_backward":
         wants_bias_gradient = inputs[-1][2]  # the last argument says which gradients are computed
         return seconds + (inputs[0].nbytes / rates.bytes_per_s if wants_bias_gradient else 0.0)
-    if inputs[2] is None or rates.is_compiled:
+    if inputs[2] is None or rates.is_compiled:  # `inputs[2]` is the bias
         return seconds
     return seconds + max(2 * output.nbytes / rates.bytes_per_s, output.numel() / rates.strided_elements_per_s)
 
@@ -89,7 +90,7 @@ def _price_convolution(rates: Rates, name: str, inputs: tuple, output: Any) -> f
 def _price_pass(rates: Rates, convolution: Convolution) -> float:
     """Return the seconds of one pass of a convolution. Tensor cores need its operands with channels last."""
     move_s = convolution.moved_bytes / rates.bytes_per_s
-    if convolution.in_channels == 1 and convolution.groups > 1:
+    if convolution.in_channels == 1 and convolution.groups > 1:  # a depthwise convolution
         return max(move_s, _price_depthwise(rates, convolution))
     seconds = _PASS_S + hypot(move_s, _count_flops(rates, convolution) / rates.flops_per_s)
     is_matmul = convolution.taps == 1 and not convolution.is_strided
@@ -140,9 +141,9 @@ def _price_batch_norm(rates: Rates, name: str, inputs: tuple, output: Any) -> fl
     is_backward = name.endswith("_backward")
     images = inputs[1 if is_backward else 0]  # the backward operator takes the output's gradient first
     pass_s = images.nbytes / rates.bytes_per_s
-    is_training = inputs[7 if is_backward else 5]
+    is_training = inputs[7 if is_backward else 5]  # the argument `train` or `training`
     if not is_training:
-        return (3 if is_backward else 2) * pass_s
+        return (3 if is_backward else 2) * pass_s  # evaluation needs no pass for the batch's statistics
     move_s = _NORM_PASSES[is_backward] * pass_s
     if is_channels_last(images) or prod(images.shape[2:]) == 1 or rates.is_compiled:
         return move_s

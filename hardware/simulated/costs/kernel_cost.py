@@ -9,8 +9,8 @@ from harness.kernels.base import Kernel
 class KernelCost:
     """The seconds of a native kernel on one core, with rows from memory and the model in the core's caches."""
 
-    sample_s: float
-    nonzero_s: float
+    sample_s: float  # for each sample
+    nonzero_s: float  # for each nonzero of a sample
 
     def of(self, kernel: Kernel) -> "KernelCost":
         """Return the cost per sample and per coordinate of a kernel other than per-sample SGD."""

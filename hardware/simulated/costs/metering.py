@@ -36,7 +36,7 @@ class Price:
 
     Args:
         run_s: the seconds that it runs; None for a view.
-        unpriced: the name of the operator if it has no price of its own.
+        unpriced: the operator's name if it has no cost model and is timed as one pass over its tensors; else "".
         holds: returns whether torch's switches are still those under which it was priced; None if none matter.
     """
 
@@ -54,7 +54,7 @@ class Meter(DispatchMode):
         charge, read, free, made: the callbacks that `Compute.watch` describes.
 
     Attributes:
-        unpriced: the calls of operators without a price of their own, by torch's name.
+        unpriced: counts the calls of operators without a cost model of their own, by torch's name.
         steps: recognises the step counters of optimizers.
         last_pass: torch's number of the last backward pass that was charged. The numbers increase.
     """
@@ -109,11 +109,11 @@ class Meter(DispatchMode):
 
     @property
     def sees_waits(self) -> bool:
-        """Whether it reports the calls for which the host waits, which `price` and `charge` do not."""
+        """Whether the meter must see the calls for which the host waits; `price` and `charge` do not report them."""
         return self._roofline.streams
 
     def prepared(self) -> AbstractContextManager[None]:
-        """Return a context in which another mode may pass calls to this meter, which is not entered itself."""
+        """Return the context that the meter needs if `repeats/mode.py` passes calls to it without entering it."""
         return nullcontext()
 
     @property
@@ -144,7 +144,7 @@ class Meter(DispatchMode):
             self._charge(view_s, 0.0)
 
     def time_launch(self, price: Price) -> float:
-        """Return the seconds that the host needs for a call now. The first of a backward pass also starts the pass."""
+        """Return the seconds that the host needs for a call now. The first call of a backward pass also starts it."""
         if price.run_s is None:
             return 0.0 if price.operator is DETACH else self._roofline.view_s
         return self._launch_s(price.operator)

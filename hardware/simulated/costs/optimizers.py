@@ -13,7 +13,7 @@ from harness.environment.torch_private import tree_leaves
 
 MODULE = importlib.import_module("torch.optim.optimizer")  # torch.optim does not export it
 _COUNTING = ("Adadelta", "Adagrad", "Adam", "AdamW", "Adamax", "ASGD", "NAdam", "RAdam", "RMSprop", "Rprop")
-_LABELS = {f"Optimizer.step#{name}.step" for name in _COUNTING}  # the labels of their steps in a trace
+_LABELS = {f"Optimizer.step#{name}.step" for name in _COUNTING}  # profiler labels of the optimizers that count steps
 
 
 def for_each(applies: Callable[[], bool]) -> AbstractContextManager[None]:
@@ -38,9 +38,10 @@ class StepCounters:
 
     def concern(self, operator: Any, inputs: tuple, output: Any) -> bool:
         """Return whether an operator that was just called changes or reads a step counter."""
-        if operator.namespace == "profiler":
+        if operator.namespace == "profiler":  # torch's profiler labels show where an optimizer's step begins and ends
             self.is_stepping = operator is BEGIN_PHASE and inputs[0] in _LABELS
             return False
         if not self.is_stepping:
             return False
+        # Within a step, an operator whose tensors are all scalars is taken to work on a counter.
         return all(leaf.dim() == 0 for leaf in tree_leaves((inputs, output)) if isinstance(leaf, torch.Tensor))

@@ -18,7 +18,7 @@ class Pace:
     Args:
         factor: factor of all its computing time: 4 for a straggler, 0.5 for a device that is twice as fast.
         slowdowns: by virtual time in seconds, a further factor that holds from that time until the next entry.
-        jitter: see `drawn`.
+        jitter: the distribution of a random factor of each computation; see `drawn`.
         seed: seeds the jitter; it includes the rank.
 
     Attributes:
@@ -37,8 +37,8 @@ class Pace:
     ) -> None:
         changes = sorted((slowdowns or {}).items())
         self._factor = factor
-        self._from_s = self._run_times_s = [time_s for time_s, _ in changes]
-        self._factors = [1.0] + [further for _, further in changes]
+        self._from_s = self._run_times_s = [time_s for time_s, _ in changes]  # `schedule_slowdowns` shifts `_from_s`
+        self._factors = [1.0] + [further for _, further in changes]  # before the first change, and after each
         draw = drawn(jitter)
         self._jitter = None if draw is None else _Factors(draw, np.random.default_rng(seed))
         self.is_even = factor == 1.0 and not changes and draw is None
@@ -58,7 +58,7 @@ class Pace:
         left_s = seconds * self._factor * (1.0 if self._jitter is None else self._jitter.mean(parts))
         now_s = at_s
         index = bisect_right(self._from_s, at_s)
-        for until_s in self._from_s[index:]:
+        for until_s in self._from_s[index:]:  # go through the changes until the work that is left ends before one
             possible_s = (until_s - now_s) / self._factors[index]
             if possible_s >= left_s:
                 break

@@ -13,7 +13,7 @@ from torch.profiler import record_function
 
 from hardware.simulated.torch_tools.replaced import replaced
 
-BEGIN_PHASE = torch.ops.profiler._record_function_enter_new.default
+BEGIN_PHASE = torch.ops.profiler._record_function_enter_new.default  # the operator that begins a labelled block
 LABELS = {  # how the labels of each kind of phase begin
     "fsdp": ("FSDP",),
     "ddp": ("DistributedDataParallel",),
@@ -22,8 +22,8 @@ LABELS = {  # how the labels of each kind of phase begin
     "pipeline_pass": ("PipelineStage",),
     "gpipe_pass": ("Forward", "Backward"),  # inside which there is a pipeline_pass
 }
-_PIPELINING = "torch.distributed.pipelining"  # imported by those who use it, since that takes long
-_METHODS = {
+_PIPELINING = "torch.distributed.pipelining"  # its import is slow, so it is labelled only if it is imported already
+_METHODS = {  # the methods that get a label, by their class in that package
     "schedules.PipelineScheduleSingle": ("step",),
     "schedules.PipelineScheduleMulti": ("step",),
     "stage.PipelineStage": ("forward_one_chunk", "backward_one_chunk", "backward_weight_one_chunk"),

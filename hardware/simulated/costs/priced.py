@@ -32,9 +32,9 @@ def has_price(operator: Any) -> bool:
     """
     name = operator.overloadpacket.__name__
     if counted(operator) is not None or operator.namespace in ("c10d", "_c10d_functional", "_dtensor", "fsdp"):
-        return True
+        return True  # a matmul, a convolution or attention, or an operator of torch.distributed
     if operator.namespace != "aten" or "ctc" in name:
-        return is_pass(operator)
+        return is_pass(operator)  # of the remaining ones, only our native passes over minibatches have a price
     related = getattr(torch.ops.aten, name.removesuffix("_"), operator.overloadpacket)  # not all overloads have tags
     tags = set(operator.tags).union(*(getattr(related, overload).tags for overload in related.overloads()))
     return name in _LISTED or bool(tags & _TAGS) or _ONE_PASS.fullmatch(name) is not None

@@ -6,7 +6,7 @@ from typing import Any
 
 import torch
 
-Rule = Callable[[tuple, Mapping[str, Any]], bool]
+Rule = Callable[[tuple, Mapping[str, Any]], bool]  # tells from a call's arguments and options whether the host waits
 
 _ALWAYS = {
     *("_local_scalar_dense", "equal", "allclose", "nonzero", "masked_select", "masked_scatter_backward", "bincount"),
@@ -28,6 +28,7 @@ def may_wait(operator: Any) -> bool:
 
 @cache
 def _find_rule(operator: Any) -> Rule | None:
+    """Return the rule that decides which calls of an operator make the host wait; None if none do."""
     name = operator.overloadpacket.__name__
     if name in _ALWAYS:
         return lambda inputs, options: True

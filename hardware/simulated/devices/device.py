@@ -83,7 +83,7 @@ class ConnectionLost(ExchangeFailed, PeersDied):
 
     def __init__(self, part: Part, by_s: float, origin_s: float = 0.0, dead: frozenset[int] = frozenset()) -> None:
         self.dead = dead
-        self.is_pending = part.is_from_anyone and part.exchange is None
+        self.is_pending = part.is_from_anyone and part.exchange is None  # a receive that no send has matched yet
         cause = part.why(by_s)
         self.missing = part.missing(by_s)
         run_s = by_s - origin_s
@@ -99,7 +99,7 @@ class Device(ABC):
         account: records how time is spent.
         futures: futures of exchanges that have no value yet.
         memory: counts the device's memory, if tensors are fake.
-        on_exchange: if it is set, gets each new exchange and the function that waits for it, and wraps that function.
+        on_exchange: if set, it is called with each new part and the function that waits for it, and returns a wrapper.
     """
 
     streams: ClassVar[bool]
@@ -175,7 +175,7 @@ class Device(ABC):
     def _wait_for_times_of_deaths(self, part: Part, timeout_s: float) -> None:
         """During the set-up, wait until the part ends or the run's clock starts."""
         engine = self._engine
-        if engine.held_until is not None:
+        if engine.held_until is not None:  # this signal happens when the times of deaths become known
             either = Signal()
             for signal in (part.ended, engine.held_until):
                 signal.then(partial(engine.happen, either))
@@ -247,7 +247,7 @@ class HostDevice(Processor[Part], Device):
     @override
     def make_tally(self, factor: float) -> Tally | None:
         activity = self._engine.current
-        if not self._pace.is_even or activity.beside is not None:
+        if not self._pace.is_even or activity.beside is not None:  # as in the shortcut of `Processor.charge`
             return None
         return Tally(
             uncharged=pointer(c_int64.from_buffer(activity, vars(Activity)["uncharged"].offset)),
@@ -281,6 +281,7 @@ class HostDevice(Processor[Part], Device):
 
     @override
     def _block_host(self, part: Part, timeout_s: float) -> None:
+        """Wait for the part, and then for the core, which the worker shares with exchanges and background work."""
         core = self._core
         if not core.prolongs_waits:
             super()._block_host(part, timeout_s)
@@ -301,7 +302,7 @@ class HostDevice(Processor[Part], Device):
                 notice.
         """
         current = self._engine.current
-        worker = self._engine.current.beside
+        worker = self._engine.current.beside  # None unless this is a background activity
         enough_offers = self._offers + offers
         while worker and not worker.finished and self._offers < enough_offers:
             blocked_until_s = min(until_s, worker.local_s)
@@ -315,8 +316,6 @@ class ExchangeWork(dist.Work):
     """The `Work` handle of a collective or send/recv in flight.
 
     Args:
-        device: the rank's device.
-        part: the rank's part.
         tensors: the value of its future.
         source: returns the group's rank that `tensors` came from, once it is known.
         timeout_s: virtual seconds after which torch would give up.
@@ -340,7 +339,7 @@ class ExchangeWork(dist.Work):
         self._timeout_s = timeout_s
         self._block = block
         self._future: ExchangeFuture | None = None
-        self._over = False
+        self._over = False  # whether `wait` has returned
 
     def wait(self, timeout: timedelta | None = None) -> bool:
         """Wait for the operation: on a CPU the host waits, and on an accelerator the current stream waits."""

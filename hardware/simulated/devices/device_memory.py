@@ -29,8 +29,8 @@ class DeviceMemory:
 
     def __init__(self) -> None:
         self.now_bytes = self.peak_bytes = self.kept_bytes = self.begun_bytes = 0
-        self._sizes: dict[int, int] = {}
-        self._watched: dict[int, weakref.ref] = {}
+        self._sizes: dict[int, int] = {}  # the rounded bytes of each live storage, by its address
+        self._watched: dict[int, weakref.ref] = {}  # weak references, whose callbacks report that a storage is freed
 
     def begin(self) -> None:
         """Start a new measurement of the peak."""

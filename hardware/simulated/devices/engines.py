@@ -20,8 +20,8 @@ class Queue(Protocol):
 class Kernels:
     """Lets kernels that run at the same time share the multiprocessors equally, so that streams add no throughput.
 
-    A stream is evaluated far ahead of the others. The kernel that is evaluated later is therefore delayed at once,
-    and the other streams make up their loss at the end of their work. An event that they have recorded keeps its time.
+    One stream may be simulated far ahead of the others. A kernel that is simulated later is delayed at once, and the
+    other streams get their delay at the end of their work. The events that they have recorded keep their times.
     """
 
     def __init__(self) -> None:
@@ -36,6 +36,7 @@ class Kernels:
         busy = [other for other in self._streams if other.end_s > begin_s and other.computing.within(begin_s, end_s)]
         if not busy:
             return 0.0
+        # The kernel loses the time in which the other streams compute. They lose as much in all, in equal parts.
         until_s = min(begin_s + len(busy) * alone_s, max(other.end_s for other in busy))
         delay_s = min(until_s - begin_s, sum(other.computing.within(begin_s, until_s) for other in busy))
         for other in busy:
@@ -60,7 +61,7 @@ class CopyEngine:
     def run(self, seconds: float, issued_s: float, stream: Queue) -> None:
         """Simulate a copy as the next work of a stream."""
         begin_s = max(stream.end_s, issued_s)
-        if self._copying.within(begin_s, begin_s + seconds):
+        if self._copying.within(begin_s, begin_s + seconds):  # the engine is busy, so queue behind its last copy
             begin_s = self._end_s
         stream.end_s = begin_s + seconds
         self._end_s = max(self._end_s, stream.end_s)

@@ -1,12 +1,14 @@
 """Futures of collectives and send/recv, which complete whenever Python or C++ waits for them.
 
 With real backends, torch's own threads complete futures. A simulated rank has only one thread, so the rank that asks
-for a value completes the future: that of an exchange by waiting for the exchange, and one that torch has combined from
-others (`collect_all`, the buckets of a DistributedDataParallel that has joined) by completing the outstanding ones, the
-oldest first, until it has a value. For futures that a backward pass is given, torch waits in a callback at the end of
-the pass. The callback that completes them is queued before that one and raises their errors: C++ would mistake such an
-error, which Python keeps as a value, for the tensors it expects. An exchange that begins in such a callback (a static
-graph's first gradients) is completed at once.
+for a value completes the future itself:
+
+- For the future of an exchange, it waits for the exchange.
+- For a future that torch has combined from others (`collect_all`, the buckets of a DistributedDataParallel that has
+  joined), it completes the outstanding futures, the oldest first, until the combined one has a value.
+- For the futures of a backward pass, torch waits in a callback at the end of the pass. We queue an earlier callback,
+  which completes them and raises their errors: Python keeps an error as a value, which C++ would mistake for tensors.
+  An exchange that begins in such a callback (a static graph's first gradients) is completed at once.
 """
 # mypy: disable-error-code="attr-defined"
 
@@ -29,9 +31,9 @@ from harness.errors import UserError
 
 _LOOK_S = 1e-3  # host seconds between two polls of a future that a thread of the script may complete
 _DDP = "simulated DistributedDataParallel"
-_Meanings = dict[str, Callable[..., Any]]
+_Meanings = dict[str, Callable[..., Any]]  # replacements of torch's functions, by name
 _Future = torch._C.Future
-_has_value = _Future.done
+_has_value = _Future.done  # torch's original methods, which `simulated` replaces
 _wait = _Future.wait
 _value = _Future.value
 
@@ -40,7 +42,7 @@ class Outstanding:
     """The futures of one rank that have no value yet, the oldest first.
 
     Attributes:
-        works: works of which C++ keeps only its own half, by the reducer that holds them.
+        works: by the id of a DDP reducer, the `Work` that it holds. C++ alone would not keep the Python object alive.
     """
 
     def __init__(self, engine: Timekeeper) -> None:
@@ -65,7 +67,7 @@ class Outstanding:
             self._complete_oldest()
         while not _has_value(future):  # a thread of the script may do it
             time.sleep(_LOOK_S)
-            self._engine.poll(Signal())
+            self._engine.poll(Signal())  # this poll always fails, which takes virtual time and lets other ranks run
 
     def try_to_complete(self, future: _Future) -> bool:
         """Return whether one of torch's futures has a value by this rank's time."""
@@ -124,7 +126,7 @@ class ExchangeFuture(torch.futures.Future):
     def _complete_or_raise(self) -> None:
         self.complete()
         if _has_value(self):  # it has none while its exchange is still being started
-            _wait(self)
+            _wait(self)  # raises the error, if the exchange has failed
 
     def value(self) -> object:
         """Return the value, after waiting for the exchange."""
@@ -171,8 +173,8 @@ class _Follower(torch.futures.Future):
         callback: Callable[[torch.futures.Future], object],
     ) -> None:
         super().__init__()
-        self._first = first
-        self._before = before
+        self._first = first  # the future of the exchange, at the start of the chain of `then` calls
+        self._before = before  # the previous future in that chain, which the callback gets
         self._callback = callback
 
     def make(self) -> None:
@@ -274,7 +276,7 @@ def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterat
         (torch._C, {"wait": complete_before(_wait)}),
         (native, works | {"_register_work": register_work}),
     ]
-    if missing(_DDP):
+    if missing(_DDP):  # this version of torch lacks internals that are replaced below, so DDP is refused
         replacements.append((torch.nn.parallel.DistributedDataParallel, {"__init__": lambda *_, **__: require(_DDP)}))
     else:
         torch_register_hook = dist._register_comm_hook

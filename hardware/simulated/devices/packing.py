@@ -4,7 +4,7 @@
     communicating    ##  ##  ##  ##                 ########
 
 Old intervals are moved together, so that each combination of activities keeps its total time. Nothing moves across the
-begin or the end of an exchange whose overlap with computing may still be asked for.
+begin or the end of an exchange whose overlap with computing may still be asked for. Such a time is called a cut.
 """
 
 from collections.abc import Callable, Sequence
@@ -64,11 +64,11 @@ class Packer:
         account = self._device.account
         if self._num_events % EVENTS or max(len(account.steps), len(account.exchanges)) < account.events_kept:
             return
-        if account.packed_from_s < inf:
+        if account.packed_from_s < inf:  # the end of the timeline is known, and packing begins there
             self._pack_until(self._old_s)
         elif account.steps and account.steps[-1].at_s == inf:
             return  # the device has not reached the last step of the timeline
-        else:
+        else:  # the timeline is full now, so record where it ends
             ends_s = [step.at_s for step in account.steps[-1:]]
             ends_s += [exchange.end_s for exchange in account.exchanges[-1:]]
             account.packed_from_s = max(ends_s)
@@ -105,26 +105,27 @@ def pack_intervals(activities: Sequence[np.ndarray], cuts_s: np.ndarray) -> list
     [[[2.0, 4.0], [6.0, 8.0]], [[4.0, 6.0], [6.0, 8.0]]]
     """
     clipped = [np.clip(intervals[intervals[:, 1] > cuts_s[0]], cuts_s[0], cuts_s[-1]) for intervals in activities]
+    # The edges divide time into pieces in which no activity begins or ends.
     edges_s = np.unique(np.concatenate([cuts_s, *(intervals.ravel() for intervals in clipped)]))
     begins_s = edges_s[:-1]
 
     def count_passed(times_s: np.ndarray) -> np.ndarray:
-        return np.searchsorted(np.sort(times_s), begins_s, side="right")
+        return np.searchsorted(np.sort(times_s), begins_s, side="right")  # for each piece, the times up to its begin
 
     is_active = [count_passed(intervals[:, 0]) > count_passed(intervals[:, 1]) for intervals in clipped]
     # Sort the pieces between edges by cut, then by their activities, and merge the equal ones.
     kinds = np.array([*is_active, count_passed(cuts_s)])  # (activities + 1, pieces)
     order = np.lexsort(kinds)
     kinds = kinds[:, order]
-    firsts = np.flatnonzero(np.append(True, np.diff(kinds).any(axis=0)))
+    firsts = np.flatnonzero(np.append(True, np.diff(kinds).any(axis=0)))  # the first piece of each run of equal ones
     lengths_s = np.add.reduceat(np.diff(edges_s)[order], firsts)
-    moved_s = np.minimum(cuts_s[0] + np.append(0.0, np.cumsum(lengths_s)), cuts_s[-1])
+    moved_s = np.minimum(cuts_s[0] + np.append(0.0, np.cumsum(lengths_s)), cuts_s[-1])  # the new edges
     pieces = np.column_stack([moved_s[:-1], moved_s[1:]])
     return [pieces[row[firsts] > 0] for row in kinds[:-1]]
 
 
 def _forget_collectives(device: StreamDevice, end_s: float) -> None:
-    """Drop the first collectives, as far as they have ended by `end_s` and no stream still owes time to them."""
+    """Drop the oldest collectives that have ended by `end_s`, up to one whose slowdown a stream has yet to pay."""
     count = 0
     for span_s in device.collectives:
         owing = (stream for stream in device.all_streams if stream.made_up <= count)

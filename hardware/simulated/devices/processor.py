@@ -32,18 +32,14 @@ PartT = TypeVar("PartT", bound=AnyPart)
 
 
 class Processor(ABC, Generic[PartT]):
-    """A CPU, which issues and computes on one timeline. `Device` documents the methods.
-
-    Args:
-        core: the core time that exchanges and background activities take.
-    """
+    """A CPU, which issues and computes on one timeline. `Device` documents the methods."""
 
     streams: ClassVar[bool] = False
 
     def __init__(self, timekeeper: Timekeeper, pace: Pace, core: SharedCore) -> None:
         self._timekeeper = timekeeper
         self._pace = pace
-        self._core = core
+        self._core = core  # the core time that exchanges and background activities take
         # The compute time since the last exchange and collective. Compiled code adds to both; see `Tally`.
         self._since_exchange_s = c_double()
         self._since_collective_s = c_double()

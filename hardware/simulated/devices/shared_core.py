@@ -11,12 +11,12 @@ from hardware.simulated.network.protocol import Gloo, Protocol
 class SharedCore:
     """The costs of sharing a core with communication; `Gloo` describes the fields. By default all are zero."""
 
-    call_s: float = 0.0
-    after_computing_s: float = 0.0
-    skew: float = 0.0
-    core_share: float = 0.0
-    message_share: float = 0.0
-    slice_s: float = 0.0
+    call_s: float = 0.0  # to begin an exchange
+    after_computing_s: float = 0.0  # more for that, if computing has evicted the library from the caches
+    skew: float = 0.0  # the wait for slower ranks at a collective, as a fraction of the compute time before it
+    core_share: float = 0.0  # the fraction of a collective's time for which the core cannot compute
+    message_share: float = 0.0  # the same for a message
+    slice_s: float = 0.0  # how long a computing worker keeps the core from a background activity that waits
     transport: str = "gloo"
 
     @cached_property

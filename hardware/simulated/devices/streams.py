@@ -1,7 +1,7 @@
 """An accelerator: the host issues work ahead, and streams execute it.
 
-A stream is a FIFO of computations, records of events, waits and exchanges. It is evaluated as a recurrence, as far as
-the ends of its waits are known; only the ends of exchanges need SimPy. An exchange is put on the stream of its lane,
+A stream is a FIFO of computations, records of events, waits and exchanges. Its tasks are timed one after the other, up
+to a wait whose end is not known yet; only the ends of exchanges need SimPy. An exchange goes on the stream of its lane,
 behind the work of the current stream, and `wait` makes the current stream wait for its end, while the host continues.
 ProcessGroupNCCL uses CUDA streams in the same way. The messages of a batch begin together.
 
@@ -34,7 +34,7 @@ from hardware.simulated.devices.engines import CopyEngine, Kernels
 from hardware.simulated.engine.activity import Activity, Signal, TimedOut
 from hardware.simulated.engine.engine import Engine
 
-Task = Callable[["Stream"], None]
+Task = Callable[["Stream"], None]  # times one piece of work when the stream reaches it
 
 
 class Mark(Signal):
@@ -49,11 +49,7 @@ class Mark(Signal):
 
 
 class StreamCalls(ABC):
-    """The methods that torch calls on a stream.
-
-    Attributes:
-        device: the device of the stream.
-    """
+    """The methods that torch calls on a stream."""
 
     device: Any
 
@@ -107,7 +103,7 @@ class Stream(StreamCalls):
     def __init__(self, device: "StreamDevice", carries: bool = False) -> None:
         self.device = device
         self.end_s = self.behind_s = 0.0
-        self.made_up = 0  # the number of collectives whose slowdown this stream has been charged
+        self.made_up = 0  # for how many of `device.collectives` this stream has made up the compute time that it lost
         self.computing = device.account.stream()
         self._waiting = None if carries else device.account.waiting
         self._tasks: deque[tuple[Signal | Task, float]] = deque()  # tasks, and when they were issued

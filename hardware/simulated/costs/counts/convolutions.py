@@ -54,14 +54,14 @@ def list_passes(name: str, inputs: tuple, output: Any) -> list[Convolution]:
     """Return the passes of a call of torch's `convolution` or `convolution_backward`."""
     is_backward = name == "convolution_backward"
     x, weight, _, stride, _, _, is_transposed, _, groups = inputs[1:10] if is_backward else inputs[:9]
-    y = inputs[0] if is_backward else output
+    y = inputs[0] if is_backward else output  # the output or its gradient, which has the same shape
     is_last = is_channels_last(x) or is_channels_last(weight)
     results: list[Result] = ["output", "input gradient", "weight gradient"]
     if is_transposed:
         x, y = y, x
         results = ["input gradient", "output", "weight gradient"]
-    output_mask = [False, *inputs[-1][:2]] if is_backward else [True, False, False]
-    channels = weight.size(1), weight.size(0) // groups
+    output_mask = [False, *inputs[-1][:2]] if is_backward else [True, False, False]  # which results are computed
+    channels = weight.size(1), weight.size(0) // groups  # in and out, of one group
     pixels = _count_pixels(x), _count_pixels(y)
     return [
         Convolution(result, groups, *channels, *pixels, tuple(weight.shape[2:]), prod(stride) > 1, is_last, x.itemsize)

@@ -142,7 +142,7 @@ def _count_causal_attention(call: Arguments) -> float:
 
 def _count_bags(call: Arguments) -> float:
     """Count the lookup of bags, which has a vector kernel unless it takes their maxima."""
-    return _SCALAR * call["indices"].numel() * call["weight"].size(1) if call.get("mode") == 2 else 0.0
+    return _SCALAR * call["indices"].numel() * call["weight"].size(1) if call.get("mode") == 2 else 0.0  # 2 is "max"
 
 
 def _count_bag_gradients(call: Arguments) -> float:
@@ -154,7 +154,7 @@ def _count_distances(call: Arguments) -> float:
 
 
 def _count_alignments(functions: int, call: Arguments) -> float:
-    """Count the table of CTC, which has a state for each time, label and blank between labels."""
+    """Count CTC: `functions` calls of `exp` or `log` for each time and state. A state is a label or a blank."""
     alphas = call["log_probs"].size(0) * (2 * call["targets"].numel() + call["log_probs"].size(1))
     return _TRANSCENDENTAL * functions * alphas
 
@@ -178,6 +178,7 @@ _SCALAR_LOOPS = """
 """
 _LONG_LOOPS = "binary_cross_entropy_with_logits mish mish_backward multi_margin_loss_backward std std_mean var var_mean"
 _RANDOM = "normal rand rand_like randint randint_like randn randn_like random randperm uniform"
+# The input elements that each kind of interpolation reads for one output element.
 _NEIGHBOURS = {"nearest1d": 1, "nearest2d": 1, "nearest3d": 1, "linear1d": 2, "bilinear2d": 4, "trilinear3d": 8}
 _NEIGHBOURS |= {"bicubic2d": 16}
 

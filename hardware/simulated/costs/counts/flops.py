@@ -67,6 +67,8 @@ def allows_tf32(product: Any) -> bool:
 
 
 def _count_per_matrix(flops: Callable[[int, int], float]) -> Callable[..., float]:
+    """Turn a formula for one m x n matrix into a function of the shapes of a call, whose first is a batch of them."""
+
     def count(matrix: Sequence[int], *others: Sequence[int]) -> float:
         return prod(matrix[:-2]) * flops(*matrix[-2:])
 
@@ -109,7 +111,7 @@ LAYERS: dict[str, Callable[[tuple], float]] = {  # operators that have matmuls i
     "mkldnn_rnn_layer": _count_lstm,
     "mkldnn_rnn_layer_backward": lambda inputs: 2 * _count_lstm(inputs),
 }
-LINEAR_ALGEBRA: dict[str, Callable[..., float]] = {
+LINEAR_ALGEBRA: dict[str, Callable[..., float]] = {  # the flops as functions of the shapes of the tensor arguments
     "_linalg_eigh": _count_per_matrix(lambda m, n: 9 * n**3),
     "_linalg_solve_ex": _count_solve,
     "_linalg_svd": _count_per_matrix(_count_svd),

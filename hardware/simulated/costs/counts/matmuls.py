@@ -68,18 +68,18 @@ def matmul_of(name: str, inputs: tuple) -> Matmul:
     n = right.shape[-1]
     if "grouped" not in name or left.dim() == right.dim() == 3:
         return Matmul(prod(left.shape[:-2]), m, k, n)
-    if right.dim() == 3:
+    if right.dim() == 3:  # the groups divide the rows of the left matrix
         return Matmul(len(right), m / len(right), k, n)
-    if left.dim() == 3:
+    if left.dim() == 3:  # they divide the columns of the right matrix
         return Matmul(len(left), m, k, n / len(left))
-    groups = len(inputs[2 if name == "_grouped_mm" else 4])
+    groups = len(inputs[2 if name == "_grouped_mm" else 4])  # they divide the inner dimension, at these offsets
     return Matmul(groups, m, k / groups, n)
 
 
 def list_trilinear_sizes(inputs: tuple) -> list[int]:
     """Return the size of each dimension over which `_trilinear`, the operator of `nn.Bilinear`, multiplies."""
     sizes = [1] * (inputs[0].dim() + len(inputs[3]))
-    for operand, missing in zip(inputs[:3], inputs[3:6], strict=True):
+    for operand, missing in zip(inputs[:3], inputs[3:6], strict=True):  # three operands, and the dimensions they lack
         present = [dimension for dimension in range(len(sizes)) if dimension not in missing]
         for dimension, size in zip(present, operand.shape, strict=True):
             sizes[dimension] = size
@@ -95,7 +95,7 @@ def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> At
     value = arguments["value"]
     position_dim = -3 if name.startswith(_POSITIONS_FIRST) else -2
     starts = arguments.get("cum_seq_q", arguments.get("cu_seqlens_q")) if position_dim == -3 else None
-    num_packed = 1 if starts is None else max(1, len(starts) - 1)
+    num_packed = 1 if starts is None else max(1, len(starts) - 1)  # `starts` has the bounds of packed sequences
     queries = query.shape[position_dim] / num_packed
     keys = key.shape[position_dim] / num_packed
     heads = num_packed * prod(query.shape[:-1]) // max(1, query.shape[position_dim])

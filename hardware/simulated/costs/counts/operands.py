@@ -10,11 +10,11 @@ from hardware.simulated.torch_tools.operators import LIKE, NEW, OVERWRITE, PICK,
 
 
 def tensors_read(operator: Any, name: str, inputs: tuple, options: Mapping[str, Any]) -> dict[int, torch.Tensor]:
-    """Return the tensors that a call reads, without the table from which it picks."""
-    if name in LIKE or name in NEW:
+    """Return the tensors that a call reads, by their ids. A table from which it picks rows is left out."""
+    if name in LIKE or name in NEW:  # such as `zeros_like` and `new_ones`, which read no values
         return {}
-    first = 1 if name in PICK or name in OVERWRITE else 0
-    _, filled = effects(operator)
+    first = 1 if name in PICK or name in OVERWRITE else 0  # skip the table of `embedding`, or the target of `copy_`
+    _, filled = effects(operator)  # the `out=` arguments, which are written and not read
     return tensors((*inputs[first:], *[value for option, value in options.items() if option not in filled]))
 
 
@@ -51,7 +51,7 @@ def shapes(arguments: Iterable) -> tuple:
 
 
 def tensors(tree: Iterable) -> dict[int, torch.Tensor]:
-    """Return the tensors among arguments and in their lists, each once, by identity; of sparse ones the parts."""
+    """Return the tensors among arguments and in their lists, by their ids. A sparse one gives values and indices."""
     by_id: dict[int, torch.Tensor] = {}
     for leaf in tree:
         if isinstance(leaf, torch.Tensor):

@@ -35,10 +35,10 @@ def count(operator: Any, inputs: tuple, output: Any) -> int:
         return 0
     if operator.overloadpacket.__name__ not in _JOIN:
         return _count_elementwise_rows(*[(tensor.shape, tensor.stride()) for tensor in (output, *dense)])
-    parts = [part for part in inputs[0] if part.numel()]
+    parts = [part for part in inputs[0] if part.numel()]  # `cat` and `stack` copy each part into a slice of the output
     strides = list(output.stride())
     if operator.overloadpacket.__name__ == "stack":
-        del strides[inputs[1] if len(inputs) > 1 else 0]
+        del strides[inputs[1] if len(inputs) > 1 else 0]  # the parts lack the new dimension
     return sum(_count_elementwise_rows((part.shape, tuple(strides)), (part.shape, part.stride())) for part in parts)
 
 
@@ -53,7 +53,7 @@ def _count_elementwise_rows(output: Layout, *inputs: Layout) -> int:
     dims = [dim for dim in range(-len(shape), 0) if shape[dim] > 1]
     dims.sort(key=lambda dim: strides[dim])
     row_length = 1
-    for dim in dims:
+    for dim in dims:  # from the innermost outwards, a dimension joins the row if it continues the row in all tensors
         if any(_get_stride(layout, dim) != row_length * _get_stride(layout, dims[0]) for layout in (output, *inputs)):
             break
         row_length *= shape[dim]

@@ -37,15 +37,15 @@ class _Replacements:
     """The replacements, which are registered while any thread has a meter."""
 
     def __init__(self) -> None:
-        self.thread = threading.local()
+        self.thread = threading.local()  # its attribute `meter` is the meter of the calling thread
         self._lock = threading.Lock()
-        self._users = 0
+        self._users = 0  # the blocks of `charge_to` that are open, in all threads
         self._library: Any = None
 
     @contextmanager
     def charge_to(self, meter: Charging) -> Iterator[None]:
         """Replace the operators of the calling thread in a block."""
-        require("a simulated GPU")
+        require("a simulated GPU")  # raises if this version of torch lacks what the feature needs
         before = getattr(self.thread, "meter", None)
         self.thread.meter = meter
         with self._lock:
@@ -70,6 +70,7 @@ class _Replacements:
                     self._library = None
 
     def _call(self, operator: Any, on_gpu: Callable[..., Tensor | None], *args: Any, **kwargs: Any) -> Tensor:
+        """Run an operator by `on_gpu`, a `_run_...` function below. If that returns None, run it as on any CPU."""
         meter = getattr(self.thread, "meter", None)
         on_cpu = partial(_run_decomposed, operator, args, kwargs)
         is_plain = meter is not None and type(args[0]) in (Tensor, nn.Parameter, FakeTensor) and args[0].numel() > 0
@@ -95,7 +96,7 @@ def _run_rms_norm(
     if meter.is_fusing:
         return None
     y = _make_meta_tensor(x.shape, x.dtype)
-    backward = _aten.native_layer_norm_backward.default, (y, x, weight), (x, weight)
+    backward = _aten.native_layer_norm_backward.default, (y, x, weight), (x, weight)  # a `Call` that is only priced
     return meter.charged_as(on_cpu, (x, weight), (_aten.native_layer_norm.default, (x, weight), y), backward)
 
 

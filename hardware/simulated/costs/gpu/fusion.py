@@ -5,8 +5,8 @@ Megatron-LM's hand-written kernels do. Operators still run one by one, so that n
 until something comes that cannot be fused: a matmul, attention, a collective, a random draw. The kernel then reads
 each of its inputs once, and writes those of its results that are
 
-    needed      by what has ended the kernel, or
-    kept        by the program or by autograd, but for activations that no more bytes than their own can recompute.
+    needed      by the operation that has ended the kernel, or
+    kept        by the program or by autograd, except activations that can be recomputed from no more than their bytes.
 
 An activation that is kept and not written takes no memory. It keeps its sources alive instead, and a later kernel reads
 those. So a norm in float32 saves only its input for the backward pass, and a loss only its logits. The rule is a greedy
@@ -27,6 +27,7 @@ from hardware.simulated.costs.counts.operands import distinct_bytes, tensors, te
 from hardware.simulated.torch_tools.operators import LIKE, NEW, OVERWRITE
 
 _SLACK = 1.25  # sources may have this many times the bytes of a result: statistics of rows, tables of angles
+# Operators that are fusible, although torch tags them neither as elementwise nor as reductions.
 _ALSO = {"_to_copy", "cat", "stack", "copy_", "fill_", "zero_", "masked_fill_", "slice_backward", "select_backward"}
 _ALSO |= {"_softmax", "_safe_softmax", "_log_softmax", "_softmax_backward_data", "_log_softmax_backward_data"}
 _ALSO |= {"native_layer_norm", "native_layer_norm_backward", "_fused_rms_norm", "_fused_rms_norm_backward"}
@@ -40,7 +41,7 @@ Place = tuple[int, int, int]  # storage, offset and bytes of a tensor
 class Source(NamedTuple):
     """A tensor in memory that a kernel reads."""
 
-    storage: torch.UntypedStorage  # which this keeps alive
+    storage: torch.UntypedStorage  # a strong reference, which keeps the storage alive
     nbytes: int
 
 
@@ -75,7 +76,7 @@ def is_fusible(operator: Any) -> bool:
 
 
 class Fusion:
-    """The fused kernels of one thread.
+    """The fused kernels of one thread. The open kernel is the one that is still collecting operators.
 
     Args:
         run: called with the bytes that a kernel reads and writes.
@@ -129,19 +130,20 @@ class Fusion:
         updates = self._updates
         open_results = set(self._open)
         results = [self._unwritten[key] for key in keys if self._unwritten[key] not in open_results] + self._open
-        moved = dict(self._updated)
-        written = dict[Result, dict[Place, Source]]()
+        moved = dict(self._updated)  # the bytes that the kernel writes to each place
+        written = dict[Result, dict[Place, Source]]()  # each result that it writes, as the one source of later results
         self._open = []
         self._updates = []
         self._updated = {}
         read: dict[Place, Source] = {}
         for result in (*results, *updates):
+            # Trace the result back to tensors in memory. Then write it, or leave it to be recomputed from them.
             recomputed_from = dict(result.sources)
             for operand in result.operands:
                 recomputed_from |= written.get(operand, operand.sources)
             result.operands = []
             result.sources = recomputed_from
-            storage = result.storage() if self._unwritten.get(result.key) is result else None
+            storage = result.storage() if self._unwritten.get(result.key) is result else None  # None: nothing to write
             may_recompute = result.is_activation or postpones
             is_cheap = may_recompute and _count_source_bytes(recomputed_from) <= _SLACK * result.nbytes
             if storage is not None and (result.key in keys or not is_cheap):
@@ -163,6 +165,7 @@ class Fusion:
     def _add(
         self, read: Mapping[int, torch.Tensor], written: Iterable[torch.Tensor], arguments: Mapping[int, Any]
     ) -> None:
+        """Record a `Result` for each tensor that a call writes. `arguments` has the call's tensors by their ids."""
         operands = []
         sources = {}
         for tensor in read.values():
@@ -176,7 +179,7 @@ class Fusion:
             result = Result(tensor.untyped_storage(), self._forget_storage, is_recorded)
             result.operands = operands
             result.sources = sources
-            if id(tensor) in arguments and result.key not in self._unwritten:
+            if id(tensor) in arguments and result.key not in self._unwritten:  # a write in place to a tensor in memory
                 self._updates.append(result)
                 self._updated[_locate_tensor(tensor)] = tensor.nbytes
                 continue

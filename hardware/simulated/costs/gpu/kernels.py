@@ -23,7 +23,7 @@ _IDLE_WAVES = 0.25  # the waves that a matmul loses at its end; less than half a
 _IDLE_TILES = 0.7  # at the end of attention whose tiles differ in length, in units of the longest tile
 _HEAD_SIZE, _HEAD_STEP = 128, 32  # the head size to which rates refer; heads are padded to a multiple of the step
 _VECTOR_BYTES = 16  # the width of the loads and stores of fast matmuls
-_NORM_PASSES = {"native_layer_norm": 1, "_fused_rms_norm": 1}
+_NORM_PASSES = {"native_layer_norm": 1, "_fused_rms_norm": 1}  # how often each norm goes over its input
 _NORM_PASSES |= {f"{name}_backward": 2 for name in _NORM_PASSES}  # for the gradients of inputs and of weights
 # GroupNorm's forward pass was measured on an H100 (ScalingIntelligence/KernelBench on GitHub, results/timing).
 _NORM_PASSES |= {"native_group_norm": 2, "native_group_norm_backward": 2}
@@ -64,7 +64,7 @@ class Kernels(Component):
         require(self.attention in known_kernels, "hardware.compute.kernels.attention", rule, self.attention)
 
     def matmul_s(self, matmul: Matmul, flops_per_s: float, multiprocessors: int) -> float:
-        """Return the seconds of a matmul whose operands arrive in time."""
+        """Return the seconds of a matmul that does not wait for loads. A wave is one tile on each multiprocessor."""
         waves = matmul.batch * _count_tiles(matmul.m) * _count_tiles(matmul.n) / multiprocessors
         wave_s = self.tile_s + 2 * TILE * TILE * matmul.k * multiprocessors / flops_per_s
         return (waves + min(waves, _IDLE_WAVES)) * wave_s
@@ -74,7 +74,7 @@ class Kernels(Component):
         if self.unaligned_flops_per_s is None or 1 in (*left.shape[-2:], right.size(-1), left.itemsize):
             return inf  # vectors have kernels of their own, and float8 has no slow ones: its operands are padded
         vector = _VECTOR_BYTES // left.itemsize
-        elements = gcd(vector, max(left.stride()[-2:]), max(right.stride()[-2:]), right.size(-1))
+        elements = gcd(vector, max(left.stride()[-2:]), max(right.stride()[-2:]), right.size(-1))  # in one load
         return inf if elements == vector else elements * self.unaligned_flops_per_s * multiprocessors
 
     def attention_s(self, attention: Attention, flops_per_s: float, multiprocessors: int) -> float:
@@ -82,18 +82,19 @@ class Kernels(Component):
         kernel = self.attention if self.attention != UNFUSED else next(iter(self.attention_forward))
         reached = flops_per_s * (self.attention_backward if attention.is_backward else self.attention_forward)[kernel]
         softmax = self.attention_softmax_size[kernel]
+        # Pad the heads and add the softmax's cost, on a scale that leaves a head of `_HEAD_SIZE` as it is.
         key_size, value_size = (
             (ceil(size / _HEAD_STEP) * _HEAD_STEP + softmax) * _HEAD_SIZE / (_HEAD_SIZE + softmax)
             for size in (attention.key_size, attention.value_size)
         )
         width = 3 * key_size + 2 * value_size if attention.is_backward else key_size + value_size
-        key_s = 2 * TILE * width * multiprocessors / reached  # of one key in one tile
+        key_s = 2 * TILE * width * multiprocessors / reached  # the seconds of one key in one tile of queries
         tiles = _count_tiles(attention.queries)
         tile_keys = attention.visible + self.attention_tile_keys[kernel]
         waves = attention.heads * tiles / multiprocessors
         if attention.visible == attention.keys and waves > 1 and tiles >= 1:  # equal tiles end in whole waves
             return key_s * ceil(waves) * tile_keys
-        longest = min(attention.keys, 2 * attention.visible) * min(1.0, tiles)
+        longest = min(attention.keys, 2 * attention.visible) * min(1.0, tiles)  # the keys of the longest tile
         return key_s * (waves * tile_keys + _IDLE_TILES * longest)
 
     def strided_s(self, name: str, is_elementwise: bool, operands: Collection[torch.Tensor]) -> float:

@@ -23,30 +23,30 @@ import torch
 from hardware.simulated.costs.counts.operands import tensors
 
 PARTIAL = "partial"
-_NAMES = re.compile(
+_NAMES = re.compile(  # the qualified names of functions that stand for a hand-written kernel
     r"(?i:(rms|layer)_?norm|rotary|rotate)|(\b|_)fused_|Norm\.|(\b|_)norm$|(?<![a-z])rope(?![a-z])|Ro(pe|PE)"
 )
 _CASTS = ("Recipe.", "Cast.")  # of algorithms/parts/float8, for which Transformer Engine has kernels
 _OPTIMIZERS = str(Path(torch.optim.__file__).parent)
 _DEPTH = 16  # frames between an operator and the function that names it, with those of torch and of the meter
-_KEPT = 2**16  # the last autograd nodes that are recognised
+_KEPT = 2**16  # at least this many of the latest autograd nodes are remembered
 
 
 class NamedKernels:
     """Recognises the operators of one thread that belong to a hand-written kernel."""
 
     def __init__(self) -> None:
-        self._nodes = list[int]()  # autograd's numbers, which increase
+        self._nodes = list[int]()  # the sequence numbers of the autograd nodes of such kernels, in increasing order
 
     def include(self, inputs: tuple) -> bool:
         """Return whether the running operator is part of such a kernel. Call it for views too, which have nodes."""
         is_recorded = torch.is_grad_enabled()
-        if not is_recorded and (node := torch._C._current_autograd_node()) is not None:
+        if not is_recorded and (node := torch._C._current_autograd_node()) is not None:  # in a backward pass
             number = node._sequence_nr()
             place = bisect_left(self._nodes, number)
             if self._nodes[place : place + 1] == [number]:
                 return True
-        if not _is_called_by_name(sys._getframe(2)):
+        if not _is_called_by_name(sys._getframe(2)):  # skips this method and the meter's
             return False
         if is_recorded and any(tensor.requires_grad for tensor in tensors(inputs).values()):
             self._nodes.append(torch.autograd._get_sequence_nr() - 1)  # the node is made before its operator runs

@@ -1,9 +1,10 @@
 """A dispatch mode that charges what its meter would, and prices each signature of an operator only once.
 
-Every call is still seen and charged, in its order. Nothing is assumed about the next step, so models whose operators or
-shapes change get the same times as from the meter alone. Calls that the library does not take go to the meter: those
-under another dispatch mode, on sparse tensors or subclasses, of operators that are not ATen's, and those for which the
-host of a GPU may wait.
+A signature is what the price of a call depends on: its operator, and the shapes and dtypes of its arguments. The
+compiled library of native.py runs the calls and numbers their signatures. Every call is still seen and charged, in its
+order. Nothing is assumed about the next step, so models whose operators or shapes change get the same times as from the
+meter alone. Calls that the library does not take go to the meter: those under another dispatch mode, on sparse tensors
+or subclasses, of operators that are not ATen's, and those for which the host of a GPU may wait.
 """
 
 from collections import Counter, defaultdict
@@ -36,9 +37,9 @@ class Repeats:
 
     def __init__(self, devices: Iterable[Compute] = ()) -> None:
         self._native = native() if any(map(_is_priced_by_signature, devices)) else None
-        self._prices: dict[tuple[int, bool], Prices] = {}
-        self._charges = defaultdict[tuple[int, float], object](KnownCharge * KEPT_CHARGES)
-        self._unpriced: list[Counter[str]] = []  # of each meter
+        self._prices: dict[tuple[int, bool], Prices] = {}  # by kind of device, and whether an optimizer is stepping
+        self._charges = defaultdict[tuple[int, float], object](KnownCharge * KEPT_CHARGES)  # see `Tally.charges`
+        self._unpriced: list[Counter[str]] = []  # the `Meter.unpriced` of each rank
 
     def count_unpriced(self) -> Counter[str]:
         """Return the calls of all ranks to operators without a price of their own."""
@@ -50,7 +51,7 @@ class Repeats:
         """Return a context that charges the same as `meter`, which is the result of `compute.watch`.
 
         Args:
-            tally: the numbers to which the meter's charges add, if they do nothing else.
+            tally: lets compiled code repeat charges by itself; None if a charge does more than add to its numbers.
         """
         if isinstance(meter, Meter):
             self._unpriced.append(meter.unpriced)
@@ -70,6 +71,10 @@ def _is_priced_by_signature(compute: Compute) -> bool:
 
 class _Repeating(DispatchMode):
     """Charges the calls that the library reports by their numbers, and passes all others to the meter.
+
+    The library runs a call, and then calls `_charge`. If the price is unknown or `_charge` raises, `_left` records
+    that, and the library passes the same call to `__torch_dispatch__`, which prices it or raises. An operator that the
+    library does not know yet comes there with nothing in `_left`, and is intercepted from then on.
 
     Args:
         prices: the known prices outside of an optimizer's step, and inside.
@@ -123,7 +128,7 @@ class _Repeating(DispatchMode):
             return False
         self._meter.charge(price)
         tally = self._tally
-        if tally is not None and price.holds is None and not price.unpriced:
+        if tally is not None and price.holds is None and not price.unpriced:  # compiled code may repeat this charge
             launch_s = self._meter.time_launch(price)
             tally.repeat_s = tally.factor * launch_s + tally.factor * (price.run_s or 0.0)
             tally.last_pass = self._meter.last_pass

@@ -15,9 +15,9 @@ class Tally(Structure):
     """The numbers with which `signatures.cpp` repeats `Processor.charge`. Both add in the same order, and so agree.
 
     Attributes:
-        uncharged, local_s: those of the activity.
+        uncharged, local_s: point to these fields of the rank's `Activity`.
         computed_until_s: the end of the last interval of computing. Compiled code only extends that interval.
-        since_exchange_s, since_collective_s: the processor's compute time since then.
+        since_exchange_s, since_collective_s: the processor's compute time since its last exchange and collective.
         charges: `KEPT_CHARGES` slots, which all ranks with the same kind of device and the same factor share.
         factor: the factor of all prices.
         last_pass: the last backward pass whose start was charged.
