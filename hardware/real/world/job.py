@@ -103,11 +103,12 @@ class Job:
             UserError: naming the first setting that differs from rank 0's.
         """
         settings = _flatten_settings(components)
-        for key in (key for key in settings | self.settings if settings.get(key) != self.settings.get(key)):
-            values = [side.get(key, "none") for side in (settings, self.settings)]
-            if any(value.startswith(HIDDEN) for value in values):
+        differing_keys = [key for key in settings | self.settings if settings.get(key) != self.settings.get(key)]
+        for key in differing_keys:
+            value, value_of_rank_0 = [side.get(key, "none") for side in (settings, self.settings)]
+            if value.startswith(HIDDEN) or value_of_rank_0.startswith(HIDDEN):
                 raise UserError(f"rank {rank} has another {key} than rank 0: {ALIKE}")
-            raise UserError(f"rank {rank} has {key}={values[0]}, and rank 0 has {values[1]}: {ALIKE}")
+            raise UserError(f"rank {rank} has {key}={value}, and rank 0 has {value_of_rank_0}: {ALIKE}")
         if (size := components["problem"].num_samples) != self.num_samples:
             raise UserError(f"rank {rank} has {size:,} training samples, and rank 0 has {self.num_samples:,}: {ALIKE}")
         return Program(**components, **_PROGRAM.decode(self.rest))

@@ -217,9 +217,8 @@ def dismiss(world: World, status: int) -> None:
         begin_s = time.monotonic()
         store.put("end", status)
         while store.add("left", 0) < world.size - 1:
-            is_awaiting_ranks = world.hosts_store and not all(
-                store.has(f"card {rank}") for rank in range(1, world.size)
-            )
+            arrivals = (store.has(f"card {rank}") for rank in range(1, world.size))
+            is_awaiting_ranks = world.hosts_store and not all(arrivals)
             if time.monotonic() > begin_s + (ARRIVAL_S if is_awaiting_ranks else FAREWELL_S):
                 break
             time.sleep(0.02)

@@ -24,9 +24,11 @@ def agreed_start(store: dist.Store, rank: int, size: int, timeout_s: float) -> i
         dist.DistError: on other ranks, if rank 0 does not answer in time. Rank 0 later reports the missing ranks.
     """
     if rank:
-        key = f"answer {rank} {store.add(f'questions {rank}', 1)}"
+        question = store.add(f"questions {rank}", 1)
+        key = f"answer {rank} {question}"
         store.wait([key], timedelta(seconds=timeout_s))
-        store.add(f"heard {(start := int(store.get(key)))} {rank}", 1)
+        start = int(store.get(key))
+        store.add(f"heard {start} {rank}", 1)
         return start
     start = store.add("starts", 1)
     waiting = list(range(1, size))

@@ -44,7 +44,8 @@ class GlooThreads:
 
     def _await_thread(self) -> None:
         """Start the oldest queued collective as soon as a running one has ended."""
-        oldest = part, called_s = self._waiting[0]
+        oldest = self._waiting[0]
+        part, called_s = oldest
 
         def take(ended: Part) -> None:  # every running collective calls this when it ends, and the first one counts
             if self._waiting and self._waiting[0] is oldest:  # no other thread has taken this collective

@@ -366,12 +366,8 @@ class Measured(Compute):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        require(
-            not self.streams,
-            "hardware.compute.streams",
-            "must be false: measured CPU time has no streams",
-            self.streams,
-        )
+        rule = "must be false: measured CPU time has no streams"
+        require(not self.streams, "hardware.compute.streams", rule, self.streams)
 
     @override
     def meter(self) -> Callable[[], float]:

@@ -183,9 +183,12 @@ class GpuMeter(Meter):
         It then reads and writes the gradient while it computes (Megatron-LM's gradient accumulation fusion).
         """
         matmul_s = dict(self._matmuls).get(term.untyped_storage()._cdata) if isinstance(term, Tensor) else None
-        if matmul_s is not None and (more_s := 2 * gradient.nbytes / self._roofline.memory_bytes_per_s - matmul_s) > 0:
-            self._charge(0.0, more_s)
-        return matmul_s is not None
+        if matmul_s is None:
+            return False
+        move_s = 2 * gradient.nbytes / self._roofline.memory_bytes_per_s
+        if move_s > matmul_s:
+            self._charge(0.0, move_s - matmul_s)
+        return True
 
     def _run_fused(self, moved_bytes: int) -> None:
         seconds = self._roofline.kernel_latency_s + moved_bytes / self._roofline.memory_bytes_per_s

@@ -39,7 +39,8 @@ def kind(label: str) -> str | None:
 def of_pipelines(applies: Callable[[], bool]) -> Iterator[None]:
     """Label the steps and passes of pipelines, in all threads for which `applies()`, until the context ends."""
     with ExitStack() as stack:
-        for path, methods in _METHODS.items() if _PIPELINING in sys.modules else ():
+        methods_by_class = _METHODS if _PIPELINING in sys.modules else {}
+        for path, methods in methods_by_class.items():
             module, _, name = path.partition(".")
             owner: Any = getattr(sys.modules[f"{_PIPELINING}.{module}"], name)
             labelled = {method: _add_label(f"{name}.{method}", getattr(owner, method)) for method in methods}

@@ -58,4 +58,5 @@ def _does_put_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
     used_indices = [index for index in indices if index is not None]
     has_one_index = len(used_indices) == 1 and used_indices[0].device == inputs[0].device
     fills = has_one_index and values.numel() == 1 and values.is_cpu
-    return not (fills and not any(accumulates[:1])) and _does_index_wait(inputs, options)
+    is_masked_fill = fills and not any(accumulates[:1])  # the argument `accumulate` may be left out
+    return not is_masked_fill and _does_index_wait(inputs, options)

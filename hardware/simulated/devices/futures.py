@@ -72,7 +72,8 @@ class Outstanding:
     def try_to_complete(self, future: _Future) -> bool:
         """Return whether one of torch's futures has a value by this rank's time."""
         while not _has_value(future):
-            if not (self._engine.poll(Signal()) if not self._futures else self._futures[0].done()):
+            is_oldest_done = self._futures[0].done() if self._futures else self._engine.poll(Signal())
+            if not is_oldest_done:  # without futures the poll always fails, and only takes virtual time
                 return False
             self._complete_oldest()
         return True

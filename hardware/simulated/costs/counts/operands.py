@@ -55,7 +55,8 @@ def tensors(tree: Iterable) -> dict[int, torch.Tensor]:
     by_id: dict[int, torch.Tensor] = {}
     for leaf in tree:
         if isinstance(leaf, torch.Tensor):
-            for part in (leaf,) if leaf.layout is torch.strided else _list_sparse_parts(leaf):
+            parts = (leaf,) if leaf.layout is torch.strided else _list_sparse_parts(leaf)
+            for part in parts:
                 by_id[id(part)] = part
         elif isinstance(leaf, list | tuple):
             by_id |= tensors(leaf)
