@@ -104,7 +104,7 @@ class Job:
         """
         settings = _flatten_settings(components)
         differing_keys = [key for key in settings | self.settings if settings.get(key) != self.settings.get(key)]
-        for key in differing_keys:
+        for key in differing_keys:  # the first one raises
             value, value_of_rank_0 = [side.get(key, "none") for side in (settings, self.settings)]
             if value.startswith(HIDDEN) or value_of_rank_0.startswith(HIDDEN):
                 raise UserError(f"rank {rank} has another {key} than rank 0: {ALIKE}")
@@ -114,7 +114,7 @@ class Job:
         return Program(**components, **_PROGRAM.decode(self.rest))
 
     def _has_same_files(self, sites: Any) -> bool:
-        """Return whether this rank has rank 0's source files. `sites`, which identify loss terms, hold their paths."""
+        """Return whether this rank has rank 0's source files. Their paths, in `sites`, identify the loss's terms."""
         exist = all(os.path.exists(site.file) for site in sites if os.path.isabs(site.file))
         return exist and {os.path.abspath(folder) for folder in sys.path} <= set(self.path)
 

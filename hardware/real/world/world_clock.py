@@ -28,7 +28,8 @@ from hardware.real.world.world_store import WorldStore
 
 QUESTIONS = 25  # the number of time requests to rank 0; the one with the shortest round trip counts
 QUESTIONS_MIDWAY = 8  # the same during the run, which waits for the answers
-REST_S = 2.0  # times the number of ranks, the seconds before a rank asks again, since rank 0 answers them in turn
+# A rank asks again only after `REST_S` times the number of ranks, since rank 0 answers the ranks in turn.
+REST_S = 2.0
 MOST_MIDWAY = 4096  # the most comparisons during the run that a rank remembers
 LEAD_S = 0.02  # seconds from rank 0's decision until the clock starts, so that all ranks learn the time first
 

@@ -67,7 +67,7 @@ class Mailbox:
         unmatched = next((post for post in posts if post.part is part), None)
         if unmatched is None:  # `put` may still hold it back until the communicator exists
             return "" if self._connected.happened else UNCONNECTED
-        return MIXED if any(map(unmatched.matches, posts)) else ""  # its other side is there, but on another route
+        return MIXED if any(map(unmatched.matches, posts)) else ""  # a post that matches must be on another route
 
     def _get_queues(self, post: Post) -> tuple[list[Post], list[Post]]:
         """Return the two queues of unmatched posts for this receiver: the post's own side, then the opposite side."""
@@ -119,7 +119,7 @@ class Mailbox:
                 buffer.copy_(sender.tensor)
         else:
             announce(receiver.tensor, *announced(sender.tensor))  # a fake tensor passes on only its attached numbers
-        key = source, target, sender.part.size_bytes, receiver.peer is None, route == "host"
+        key = source, target, sender.part.size_bytes, receiver.peer is None, route == "host"  # see `_make_carry`
         receiver.peer = sender.rank
         exchange = Exchange((source, target), self._carry(*key))
         exchange.has_values = has_values

@@ -48,6 +48,7 @@ class PushQueue:
         """Return the last of the slowest links of a route, without the sender's link. None means an empty route."""
         (route,) = self._wires.route(np.array([source]), np.array([server]))
         links = route[route >= 0].tolist()  # short routes are padded with -1
+        # The first link is the sender's own, which counts only if it is the whole route.
         return min(reversed(links[1:] or links), key=lambda link: self._wires.bandwidth_bytes_per_s[link], default=None)
 
     def _find_end_s(self, link: int, size_bytes: float, start_s: float, origin_s: float) -> float:

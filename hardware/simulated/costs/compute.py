@@ -251,7 +251,7 @@ class Roofline(Compute):
         return 0.0 if kind is None else self.own_phase_s.get(kind, self.phase_s)
 
     def precision_of(self, dtype: str, product: Any = torch.ops.aten.mm) -> str:
-        """Return the key in `flops_per_s` for `product`, a matmul, convolution or attention, by torch's switches."""
+        """Return the key in `flops_per_s` of a matmul, convolution or attention, given torch's present switches."""
         is_tf32 = dtype == "float32" and "tf32" in self.flops_per_s and allows_tf32(product)
         return self.matmul_precision or ("tf32" if is_tf32 else dtype)
 

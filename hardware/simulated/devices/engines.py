@@ -48,14 +48,10 @@ class Kernels:
 
 
 class CopyEngine:
-    """Copies in one direction between the host and the GPU, one copy at a time.
-
-    Args:
-        copying: records the intervals in which the engine copies.
-    """
+    """Copies in one direction between the host and the GPU, one copy at a time."""
 
     def __init__(self, copying: Intervals) -> None:
-        self._copying = copying
+        self._copying = copying  # records the intervals in which the engine copies
         self._end_s = 0.0
 
     def run(self, seconds: float, issued_s: float, stream: Queue) -> None:

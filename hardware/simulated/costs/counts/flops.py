@@ -67,7 +67,7 @@ def allows_tf32(product: Any) -> bool:
 
 
 def _count_per_matrix(flops: Callable[[int, int], float]) -> Callable[..., float]:
-    """Turn a formula for one m x n matrix into a function of the shapes of a call, whose first is a batch of them."""
+    """Return a function that applies a formula for one m x n matrix to all matrices in a call's first argument."""
 
     def count(matrix: Sequence[int], *others: Sequence[int]) -> float:
         return prod(matrix[:-2]) * flops(*matrix[-2:])

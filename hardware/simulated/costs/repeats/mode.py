@@ -1,6 +1,6 @@
 """A dispatch mode that charges what its meter would, and prices each signature of an operator only once.
 
-A signature is what the price of a call depends on: its operator, and the shapes and dtypes of its arguments. The
+A signature is all that a call's price can depend on, such as its operator and its tensors' shapes and strides. The
 compiled library of native.py runs the calls and numbers their signatures. Every call is still seen and charged, in its
 order. Nothing is assumed about the next step, so models whose operators or shapes change get the same times as from the
 meter alone. Calls that the library does not take go to the meter: those under another dispatch mode, on sparse tensors
