@@ -64,12 +64,12 @@ def as_on_cuda(native: ctypes.CDLL, operator: Any, error: Exception) -> Exceptio
 def _make_can_use(backend: SDPBackend) -> Callable[..., bool]:
     """Return a function that tells whether a backend of attention is enabled, and accepts the arguments of a call."""
 
-    def can_use(given: Any, debug: bool = False) -> bool:
+    def can_use(params: Any, debug: bool = False) -> bool:
         order = torch._C._get_sdp_priority_order()  # put the backend first for a moment, and see if torch chooses it
         torch._C._set_sdp_priority_order([backend.value, *(number for number in order if number != backend.value)])
-        arguments = given.query, given.key, given.value, given.attn_mask, given.dropout, given.is_causal
+        arguments = params.query, params.key, params.value, params.attn_mask, params.dropout, params.is_causal
         try:
-            return given.query.is_cuda and _choose_backend(*arguments, enable_gqa=given.enable_gqa) == backend.value
+            return params.query.is_cuda and _choose_backend(*arguments, enable_gqa=params.enable_gqa) == backend.value
         finally:
             torch._C._set_sdp_priority_order(order)
 
