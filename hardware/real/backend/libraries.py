@@ -26,7 +26,7 @@ class Connections:
     """The connections that a new NCCL group opens.
 
     Args:
-        pairs: the global ranks whose messages go over NCCL.
+        pairs: the pairs of global ranks whose messages go over NCCL.
         untimed: returns a context in which the run's clock is paused.
         on_cpus: the global ranks without a GPU. A group with one of them uses gloo.
     """
@@ -52,7 +52,7 @@ class Library:
         self.group._register_backend(torch.device("cuda" if name == "nccl" else "cpu"), self.kind, backend)
 
     def collective(self, name: str) -> Callable[..., dist.Work]:
-        """Return the function that runs the collective with this name."""
+        """Return the function that runs a collective. Only `group` offers coalesced all-gathers and reduce-scatters."""
         return getattr(self.group if name.endswith(("single_coalesced", "gather_coalesced")) else self.backend, name)
 
 
@@ -66,7 +66,7 @@ class Gloo(Library):
         store = dist.PrefixStore("gloo", options.store)
         backend = dist.ProcessGroupGloo(store, options.group_rank, options.group_size, gloo_options)
         super().__init__(backend, "gloo", options)
-        self._is_pair_on_network = options.group_size == 2 and address != LOOPBACK
+        self._is_pair_on_network = options.group_size == 2 and address != LOOPBACK  # see `pair_gather.py`
 
     @override
     def collective(self, name: str) -> Callable[..., dist.Work]:
@@ -111,7 +111,7 @@ class Nccl(Library):
         super().__init__(dist.ProcessGroupNCCL(store, self._rank, self._size, nccl_options), "nccl", options)
 
     def message(self, receives: bool, tensor: torch.Tensor, peer: int) -> dist.Work:
-        """Start a send or a receive on the communicator of the two ranks."""
+        """Start a send or a receive, with tag 0, on the communicator of the two ranks."""
         return (self.backend.recv if receives else self.backend.send)([tensor], peer, 0)
 
     def batch(self, messages: Iterable[Message]) -> dist.Work:
@@ -138,10 +138,10 @@ class Nccl(Library):
             work.wait()
             torch.cuda.synchronize(self._device)  # kernels of different communicators must not wait for each other
 
-        finish(self.backend.allreduce([make_element()], dist.AllreduceOptions()))
-        if peers:
+        finish(self.backend.allreduce([make_element()], dist.AllreduceOptions()))  # uses the group's communicator
+        if peers:  # one batch sends to every peer, and receives from it
             finish(self.batch([(receives, make_element(), peer) for peer in peers for receives in (False, True)]))
         for peer in peers:
-            if abs(peer - self._rank) in (1, self._size - 1):
-                for receives in (peer < self._rank, peer > self._rank):
+            if abs(peer - self._rank) in (1, self._size - 1):  # a neighbor; the first and the last rank are neighbors
+                for receives in (peer < self._rank, peer > self._rank):  # the lower rank sends first, and then receives
                     finish(self.message(receives, make_element(), peer))

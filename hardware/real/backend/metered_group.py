@@ -1,8 +1,8 @@
 """A `torch.distributed` backend that records the times and the payload of operations, over gloo or NCCL.
 
 Unmodified code (`dist.all_reduce`, DistributedDataParallel, FSDP) runs on it. The calls below are timed, and all others
-pass through untimed. Nearly all timed calls lead to `_start_collective` or `_start_message`. Each operation gets a
-`place` in a log of the `Meter`, and `breakdown.py` matches the logs of all ranks.
+pass through untimed. Nearly all timed calls lead to `_start_collective` or `_start_message`. Each operation gets a row
+in a log of the `Meter`, and the number `place` identifies that row. `breakdown.py` matches the logs of all ranks.
 
 Workers on the CPUs of one host may pass most operations through shared memory instead (`hardware/real/transport`).
 An NCCL group also has a gloo group, for tensors on the CPU and for messages that NCCL cannot carry (`routes.py`).
@@ -75,7 +75,7 @@ class MeteredGroup(dist.ProcessGroup):
         name: the library, "gloo" or "nccl".
         address: the address at which gloo listens; by default it is reachable only on this machine.
         connections: the connections that NCCL opens in advance.
-        progress: this process's operations in shared memory; None if all are the library's.
+        progress: runs this process's operations in shared memory; None if all operations go over gloo or NCCL.
     """
 
     def __init__(
@@ -109,7 +109,7 @@ class MeteredGroup(dist.ProcessGroup):
             if name == "nccl":
                 self.nccl = Nccl(options, timeout, device)
                 self.nccl.connect(self._routes.direct_peers)
-        gloo_threads.arrange_new()
+        gloo_threads.arrange_new()  # gives the threads that gloo has just started the scheduling policy of the others
         self._shared = SharedGroup(progress, self._gloo.backend, timeout.total_seconds()) if progress else None
 
         # Torch passes the calls that this class lacks to the registered backend.
@@ -290,11 +290,14 @@ class MeteredGroup(dist.ProcessGroup):
         peer_rank = ANYONE if peer is None else peer
         sends = name == "send"
         source, target = (self._own_rank, peer_rank) if sends else (peer_rank, self._own_rank)
-        call = name, size_bytes, self._group, tag, source, target
+        call = name, size_bytes, self._group, tag, source, target  # a `meter.Call`
         return self._meter.start(self._meter.messages, size_bytes if sends else 0, call)
 
     def _start_collective(self, name: str, sent: Iterable[Tensor], opts: Any, *arguments: Any) -> dist.Work:
-        """Run and record the backend's method `name`, or only begin it if it is asynchronous. `sent` is the payload."""
+        """Run and record the backend's method `name`, or only begin it if it is asynchronous.
+
+        `arguments` and `opts` are passed to that method. `sent` is only measured: its tensors are this rank's payload.
+        """
         meter = self._meter
         log = self._log
         arguments = tuple(map(unwrap_tensors, arguments))
@@ -343,7 +346,7 @@ class MeteredGroup(dist.ProcessGroup):
         return work
 
     def _find_maximum(self, value: float) -> float:
-        """Return the largest value that a rank of the group has passed, unmetered."""
+        """Return the maximum of `value` over the ranks of the group, by an all-reduce that is not recorded."""
         tensor = torch.tensor([value], dtype=torch.float64, device="cpu")
         options: Any = dist.AllreduceOptions()
         options.reduceOp = dist.ReduceOp.MAX
@@ -379,9 +382,11 @@ class MeteredGroup(dist.ProcessGroup):
             self._shared.hold_barriers(future)
 
     def _keep_at_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
+        """Return the payload of a collective in which only the root sends."""
         return tensors if opts.rootRank == self._own_rank else ()
 
     def _drop_at_root(self, tensors: Iterable[Tensor], opts: Any) -> Iterable[Tensor]:
+        """Return the payload of a collective in which every rank but the root sends."""
         return () if opts.rootRank == self._own_rank else tensors
 
 
@@ -399,7 +404,7 @@ def init_metered_group(
     connections: Connections = NO_CONNECTIONS,
     progress: Progress | None = None,
 ) -> Meter:
-    """Make a metered group the default process group, and meter later groups too; see `MeteredGroup`."""
+    """Make a `MeteredGroup` the default process group, and return the meter that it shares with all later groups."""
     meter = Meter(stopwatch_of(device, name))
     if device.type == "cuda" and name == "nccl":
         meter.stream = torch.cuda.current_stream(device)

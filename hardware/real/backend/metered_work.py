@@ -21,11 +21,11 @@ from hardware.real.timing.meter import Log, Meter
 from hardware.real.transport.handle import Handle
 from harness.environment.patching import patch
 
-_patches = ExitStack()  # of the functions that record stalls
+_patches = ExitStack()  # holds the replacements of torch's waiting functions; closing it restores the originals
 
 
 class MeteredWork(dist.Work):
-    """Wraps the library's handle of an asynchronous operation, and times its `wait`."""
+    """Wraps the handle of an asynchronous operation, and times its `wait`. `place` identifies its row in `log`."""
 
     def __init__(self, work: dist.Work | Handle, meter: Meter, log: Log, place: int) -> None:
         super().__init__()
@@ -70,15 +70,15 @@ class MeteredWork(dist.Work):
 
     def _record_source(self, source: int) -> int:
         if self._log is self._meter.messages:
-            self._meter.hear(self._place, source)
+            self._meter.hear(self._place, source)  # a receive from any rank learns its sender only here
         return source
 
 
 @cache
 def keep_works_of_reducers() -> None:
-    """Keep the handle alive that DistributedDataParallel gives to its reducer under `Join`.
+    """Patch torch, once, to keep the handle alive that DistributedDataParallel gives to its reducer under `Join`.
 
-    C++ keeps only its own half of a handle that is written in Python, and the `wait` of that half never returns.
+    A `MeteredWork` is a Python object with a C++ base. The reducer keeps only that base, whose `wait` never returns.
     """
     works = WeakKeyDictionary[dist.Reducer, dist.Work]()
     hand_over = dist.Reducer._set_forward_pass_work_handle
@@ -91,9 +91,10 @@ def keep_works_of_reducers() -> None:
 
 
 def record_stalls(meter: Meter) -> None:
-    """Record the stalls of this process with this meter, in place of any earlier one."""
+    """Wrap torch's waiting functions, so that they record this process's stalls in `meter` and in no earlier one."""
     stop_recording_stalls()
 
+    # Each of these tests gets the arguments of a wrapped call, and tells whether that call may stall the computing.
     def has_streams(*_: Any, **__: Any) -> bool:
         return meter.stream is not None
 
@@ -127,5 +128,5 @@ def _wrap_wait(meter: Meter, owner: Any, name: str, may_stall: Callable[..., boo
         with meter.record_stall():
             return wait(*arguments, **options)
 
-    vars(record_wait)["unmetered"] = wait
+    vars(record_wait)["unmetered"] = wait  # the stopwatch calls the original by this name; see `stopwatch_of`
     _patches.enter_context(patch(owner, name, record_wait))

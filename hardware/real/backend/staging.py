@@ -19,14 +19,13 @@ from harness.core.declarations.headers import expects_whole, is_copied_in_backgr
 class Staging:
     """The arguments of an operation, with host copies in place of tensors; the operation writes the first argument.
 
-    Args:
-        arguments: tensors, lists of them and lists of lists, and any other arguments.
+    `arguments` may be tensors, lists of them, lists of lists, and any other values, which stay as they are.
     """
 
     def __init__(self, arguments: tuple[Any, ...]) -> None:
-        self._pairs: list[tuple[torch.Tensor, torch.Tensor]] = []
+        self._pairs: list[tuple[torch.Tensor, torch.Tensor]] = []  # each original tensor, with its copy on the host
         self.written: tuple[Any, ...] = tuple(self._copy_to_host(argument) for argument in arguments[:1])
-        self._outputs = len(self._pairs)
+        self._outputs = len(self._pairs)  # the number of pairs that belong to the first argument
         self.arguments = (*self.written, *(self._copy_to_host(argument) for argument in arguments[1:]))
 
     def give_back(self) -> list[torch.Tensor]:
@@ -40,17 +39,14 @@ class Staging:
             return [self._copy_to_host(part) for part in value]
         if not isinstance(value, torch.Tensor):
             return value
+        # A receive buffer that every message fills (`expects_whole`) needs none of its old values.
         copy = torch.empty_like(value, device="cpu") if expects_whole(value) else value.detach().to("cpu", copy=True)
         self._pairs.append((value.detach(), copy))
         return copy
 
 
 class DoneWork(dist.Work):
-    """The handle of an operation that has completed.
-
-    Args:
-        outputs: the tensors that it has written.
-    """
+    """The handle of an operation that has completed, and has written the tensors `outputs`."""
 
     def __init__(self, outputs: list[torch.Tensor]) -> None:
         super().__init__()
@@ -89,7 +85,7 @@ class StagedMessage(dist.Work):
         """Block until the operation has completed."""
         result = self._work.wait(timeout)
         if self._receives:
-            self._receives = False
+            self._receives = False  # a second `wait` must not copy again
             self._staging.give_back()
         return result
 
@@ -113,8 +109,8 @@ def collective(call: Callable[..., dist.Work], *arguments: Any) -> dist.Work:
 
 
 def message(call: Callable[..., dist.Work], receives: bool, *arguments: Any) -> dist.Work:
-    """Start sending or receiving a host copy of a tensor."""
-    tensor = arguments[0][0]
+    """Start sending or receiving a host copy of a tensor. `call` is gloo's method, and gets `arguments`."""
+    tensor = arguments[0][0]  # the first argument is a list with the message's tensor
     if tensor.is_cuda and is_copied_in_background(tensor):
         return background_copies.start_message(call, receives, tensor, *arguments[1:])
     staging = Staging(arguments)

@@ -20,7 +20,7 @@ class Counters(Protocol):
         """Add to a counter; return its previous value."""
 
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        """Add to `samples` and `updates` at once; return their previous values."""
+        """Add to `samples` and `updates` at once; return their previous values. `alone` means no other rank counts."""
 
     def swap(self, counter: str, expected: int, desired: int) -> int:
         """Set a counter if it has the expected value; return its value afterwards."""
@@ -30,7 +30,7 @@ class Counters(Protocol):
 
 
 def processed(counters: Counters) -> int:
-    """Return the number of processed samples for the progress bar."""
+    """Return the samples to show in the progress bar. The counter "advanced" has samples that are only for that bar."""
     return max(counters.value("samples"), counters.value("advanced"))
 
 
@@ -76,7 +76,7 @@ class SharedCounters:
 
     def __init__(self, segment: Segment) -> None:
         self._segment = segment
-        self._values = memoryview(segment.map()).cast("q")
+        self._values = memoryview(segment.map()).cast("q")  # one int64 for each counter, in the order of `COUNTERS`
         self._lock = open_mutex(segment, 8 * len(COUNTERS))
 
     def add(self, counter: str, amount: int) -> int:
@@ -87,7 +87,7 @@ class SharedCounters:
             return self._add(COUNTERS.index(counter), amount)
 
     def count(self, samples: int, updates: int, alone: bool) -> tuple[int, int]:
-        """Add to `samples` and `updates` at once; return their previous values."""
+        """Add to `samples` and `updates`; return their previous values. A rank that counts `alone` takes no lock."""
         with nullcontext() if alone else self._lock:
             return self._add(SAMPLES, samples), self._add(UPDATES, updates)
 

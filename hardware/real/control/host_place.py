@@ -1,4 +1,8 @@
-"""Starts the run's clock once the set-up of all real ranks has ended. Ranks agree on the moment through counters."""
+"""Starts the run's clock once the set-up of all real ranks has ended. Ranks agree on the moment through counters.
+
+The counter "ready" counts the ranks that have ended their set-up. The counter "setup_ns" is 0 until some rank proposes
+a length of the set-up: the last rank that is ready, or one whose patience has run out. All adopt the first proposal.
+"""
 
 import time
 
@@ -23,7 +27,7 @@ class HostPlace(Place):
 
     @override
     def hold_events(self) -> None:
-        self.clock.is_held = True
+        self.clock.is_held = True  # no fault is due until `_agree_on_setup` clears this
 
     @override
     def start_clock(self, num_ranks: int, patience_s: float) -> float | None:
@@ -41,7 +45,7 @@ class HostPlace(Place):
         return self._agree_on_setup(NO_SETUP)
 
     def _agree_on_setup(self, proposed_ns: int) -> float | None:
-        """Take the first proposal of any rank off this rank's clock, and return it in seconds."""
+        """Propose a set-up time. Take the first proposal of any rank off this clock, and return it in seconds."""
         setup_ns = self.swap("setup_ns", 0, proposed_ns)
         self.clock.leave_out_setup(max(0, setup_ns) / 1e9)
         return None if setup_ns == NO_SETUP else setup_ns / 1e9

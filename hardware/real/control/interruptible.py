@@ -8,10 +8,7 @@ def interruptible(work: Callable[[], None]) -> None:
     """Run `work` in its own thread and wait for it. Ctrl-C raises KeyboardInterrupt at once and abandons the work.
 
     Python handles signals in the main thread, between two bytecode instructions, and a compiler may execute no bytecode
-    for seconds.
-
-    Raises:
-        BaseException: what `work` raised.
+    for seconds. Whatever `work` raises is raised again in the calling thread.
     """
     raised: list[BaseException] = []
 

@@ -44,8 +44,6 @@ def held(locks: Locks, name: str, who: str, waits: Waits) -> Iterator[None]:
     """Hold a lock in this thread until the context ends.
 
     Args:
-        locks: the locks.
-        name: the name of the lock.
         who: the name of the waiting worker, for errors.
         waits: records the wait, if there is one.
     """
@@ -105,10 +103,10 @@ class SharedLocks:
     def __init__(self, segment: Segment, timeout_s: float, tell: Callable[[WorkerFailed], None]) -> None:
         self._timeout_s = timeout_s
         self._tell = tell
-        self._bytes = _ThreadsBytes(segment) if is_linux() else _ProcessBytes(segment)
+        self._bytes = _ThreadsBytes(segment) if is_linux() else _ProcessBytes(segment)  # locks single bytes of the file
         # by thread: the start of its wait, the worker's name, the lock's name
         self._waiting: dict[int, tuple[float, str, str]] = {}
-        self._watching = threading.Lock()  # held while the watchdog thread runs
+        self._watching = threading.Lock()  # the first wait takes it for good, so that only one watchdog thread starts
 
     def try_acquire(self, name: str) -> bool:
         """Take the lock if it is free; return whether it was taken."""
@@ -143,7 +141,7 @@ class SharedLocks:
 
 
 class _ThreadsBytes(threading.local):
-    """Locks on bytes that belong to an open file (F_OFD_SETLK, fcntl(2)), of which every thread has its own."""
+    """Linux's locks on bytes, which belong to an open file (F_OFD_SETLK, fcntl(2)). Each thread opens the file anew."""
 
     def __init__(self, segment: Segment) -> None:
         self._file = segment.reopen()
@@ -195,6 +193,7 @@ class _ProcessBytes:
 
 
 def _find_offset(name: str) -> int:
+    """Return the offset of the byte that stands for a lock: a hash of its name, which is equal in all processes."""
     return int.from_bytes(blake2b(name.encode(), digest_size=OFFSET_BYTES).digest(), "little")
 
 

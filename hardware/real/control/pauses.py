@@ -5,7 +5,7 @@
 
 The flag is raised at an arbitrary moment, so workers in lockstep almost always stop before the same step. A rank that
 is blocked instead, such as a server, loses no run time either: the run's clock stops once the last worker has stopped.
-Threads in compiled code see the flag at the end of their stretch (`stretches.py`).
+Threads in compiled code see the flag only when they return to Python, at the end of a "stretch" (`stretches.py`).
 """
 
 import threading
@@ -26,7 +26,7 @@ class PauseFlag:
     """A flag in shared memory that tells workers to pause, with the total length of their pauses so far."""
 
     def __init__(self, segment: Segment | None = None) -> None:
-        self._segment = segment or Segment(24)
+        self._segment = segment or Segment(24)  # three float64
         self._values = memoryview(self._segment.map()).cast("d")  # `is_raised`, `stopped_s` and `probes_from`
 
     def __reduce__(self) -> tuple:
@@ -39,10 +39,10 @@ class PauseFlag:
 
     @property
     def probes_from(self) -> float:
-        """`Monitor.probes_from` at the end of the last pause."""
+        """The sample count from which probes (extra evaluations that locate the target's crossing) are still needed."""
         return self._values[2]
 
-    @probes_from.setter
+    @probes_from.setter  # the runner copies `Monitor.probes_from` here at the end of each pause
     def probes_from(self, samples: float) -> None:
         self._values[2] = samples
 
@@ -60,7 +60,7 @@ class PauseFlag:
         self._values[0] = 0.0
 
     def wait(self, counters: Counters, look: Callable[[], None]) -> None:
-        """Sleep in a worker until the flag is lowered.
+        """Count this worker as paused, and sleep until the flag is lowered.
 
         Args:
             look: called regularly; may raise to end the wait.
@@ -80,7 +80,7 @@ class Pauses:
 
     Args:
         timeout_s: the time after which a rank that is blocked during a pause would fail.
-        has_more: returns whether there are snapshots that the monitor has not been given.
+        has_more: returns whether there are snapshots that the monitor has not been given; by default always False.
         hand_over: gives these snapshots to the monitor; called in a pause.
 
     Attributes:
@@ -105,8 +105,10 @@ class Pauses:
         self._num_workers = num_workers
         self._timeout_s = timeout_s
         self.spans: list[tuple[float, float]] = []
-        self._before = self._stopped = 0  # the "paused" counter when the flag was raised; the workers stopped since
-        self._raised_s = self._last_stop_s = self._deadline_s = 0.0
+        self._before = 0  # the value of the counter "paused" when the flag was raised
+        self._stopped = 0  # the number of workers that have stopped since then
+        self._raised_s = self._last_stop_s = 0.0  # when the flag was raised, and when the latest stop was noticed
+        self._deadline_s = 0.0  # when the evaluation begins even if some workers have not stopped
 
     def look(self) -> float:
         """Begin, continue or end a pause that the monitor wants; return the seconds until the next call."""
@@ -118,6 +120,8 @@ class Pauses:
             self._stopped = 0
             self._raised_s = now_s
             self._flag.raise_()
+
+        # Evaluate once all workers have stopped, or once some have and the deadline for the others has passed.
         if (stopped := self._counters.value("paused") - self._before) > self._stopped:
             if not self._stopped:  # the wait for the first worker shows how long steps are
                 self._deadline_s = now_s + min(PATIENCE_S + 2 * (now_s - self._raised_s), self._timeout_s / 4)
@@ -129,7 +133,10 @@ class Pauses:
         return LOOK_S
 
     def _evaluate(self) -> None:
-        """Evaluate while the workers are stopped, since a worker that is a thread shares the random generators."""
+        """Evaluate, and end the pause. After half the timeout, cancel the evaluation and give up pausing for this run.
+
+        The workers stay stopped until the end, since a worker that is a thread shares the random generators.
+        """
         is_late = threading.Event()
 
         def cancel() -> None:

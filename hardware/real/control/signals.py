@@ -23,7 +23,7 @@ def terminable() -> Iterator[None]:
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before or signal.SIG_DFL)
+        signal.signal(signal.SIGTERM, before or signal.SIG_DFL)  # None stands for a handler that Python did not install
 
 
 @contextmanager
@@ -67,7 +67,7 @@ def suspending(processes: Sequence[BaseProcess]) -> Iterator[None]:
 
     def send_signal(number: int) -> None:
         for process in processes:
-            if process.pid and not wait([process.sentinel], 0):
+            if process.pid and not wait([process.sentinel], 0):  # the process has started, and has not ended
                 with suppress(ProcessLookupError):
                     os.kill(process.pid, number)
 

@@ -9,11 +9,7 @@ from harness.errors import require
 
 
 def check_stragglers(stragglers: Mapping[int, float], num_ranks: int) -> None:
-    """Refuse ranks that do not exist, and factors that would make a worker faster.
-
-    Raises:
-        UserError: naming the setting.
-    """
+    """Refuse, with a `UserError`, ranks that do not exist and factors that would make a worker faster."""
     for rank, factor in stragglers.items():
         require(0 <= rank < num_ranks, "hardware.stragglers", f"must name ranks below {num_ranks}", rank)
         require(factor >= 1, "hardware.stragglers", "must have factors >= 1 on real hardware", factor)
@@ -23,7 +19,7 @@ class Straggler:
     """Makes the creating thread `factor` times as slow, by sleeping in proportion to its CPU time.
 
     Args:
-        spend: lets seconds pass as computing.
+        spend: sleeps for some seconds, which the run counts as computing.
     """
 
     def __init__(self, factor: float, clock: HostClock, spend: Callable[[float], None]) -> None:
@@ -31,7 +27,7 @@ class Straggler:
         self._clock = clock
         self._spend = spend
         self._thread = threading.get_ident()
-        self._paid_s = self._read_computed_s()
+        self._paid_s = self._read_computed_s()  # the reading of CPU time up to which the thread has done its sleeping
 
     def lag(self) -> None:
         """Sleep in proportion to the CPU time since the last call. Background activities are not slowed."""

@@ -16,7 +16,7 @@ from harness.environment import install_torch
 
 @dataclass(frozen=True)
 class CudaDevice:
-    """A CUDA device."""
+    """A CUDA device. `capability` is its compute capability, such as "8.6"."""
 
     name: str
     memory_bytes: int
@@ -50,6 +50,7 @@ def why_no_device() -> str:
 
 def why_no_kernels(used: Sequence[CudaDevice]) -> str:
     """Return a message that names the devices for which torch has no kernels, with a fix; "" if there are none."""
+    # Torch lists machine code as "sm_80", which runs up to capability 8.9, and PTX as "compute_80".
     compiled = re.findall(r"(sm|compute)_(\d+)", " ".join(torch.cuda.get_arch_list())) if torch.version.cuda else []
     gpus = tuple(install_torch.Gpu(device.name, int(device.capability.replace(".", ""))) for device in used)
     for gpu in gpus if compiled else ():

@@ -1,4 +1,4 @@
-"""Chooses idle cores for a single worker, and under a CPU quota, with which containers share all cores of a host."""
+"""Chooses idle cores for a single worker, and for a container with a CPU quota, which shares all its host's cores."""
 
 import math
 import secrets
@@ -30,14 +30,14 @@ def put_idle_cores_first(topology: Topology) -> Topology:
 
 
 def find_idle_seat(topology: Topology, num_threads: int, policy: str, keeps_node: bool) -> Seat:
-    """Return the first seat for a single worker whose cores are idle, or the first of all if there is none.
+    """Return the first seat (a worker's hardware threads) whose cores are idle, or the first seat if none is idle.
 
     Args:
         keeps_node: whether the worker has to stay on the NUMA nodes of the first socket.
     """
     seats = topology.seats(max(1, topology.num_places(policy) // num_threads), num_threads, policy)
     busy = find_busy_cpus(GLANCE_S)
-    for core in topology.cores:
+    for core in topology.cores:  # a core is busy if any of its hardware threads is
         if not busy.isdisjoint(core.cpus):
             busy.update(core.cpus)
     for seat in sorted(seats, key=lambda seat: seat.socket):

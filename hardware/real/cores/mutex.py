@@ -1,4 +1,4 @@
-"""A lock for a few instructions of processes and their threads. The kernel releases it if its holder is killed.
+"""A lock that processes and their threads hold very briefly. The kernel releases it if its holder is killed.
 
 On Linux it is a robust mutex (pthread_mutexattr_setrobust(3)), which needs no system call unless a thread must sleep.
 Other systems get a record lock, which takes two system calls each time and is held for parts of both.
@@ -24,7 +24,7 @@ _libc_with_gil = ctypes.PyDLL(None)  # a holder that gave up the GIL could wait 
 
 
 def open_mutex(segment: Segment, offset: int) -> AbstractContextManager[None]:
-    """Return the lock at an offset of a segment, a multiple of 8. The first caller creates it, and makes room."""
+    """Return the lock at `offset`, a multiple of 8. The first caller creates it, and extends the segment if needed."""
     record_lock = _RecordLock(segment.fd)
     if not is_linux():
         return record_lock
@@ -34,7 +34,7 @@ def open_mutex(segment: Segment, offset: int) -> AbstractContextManager[None]:
             os.ftruncate(segment.fd, end)
         memory = segment.map(end)
         mutex = _RobustMutex(memory, offset)
-        if not memory[end - 1]:
+        if not memory[end - 1]:  # this last byte becomes 1 once a process has initialized the mutex
             memory[end - 1] = mutex.initialize()
         return mutex if memory[end - 1] else record_lock
 
@@ -47,7 +47,7 @@ class _RobustMutex:
 
     def initialize(self) -> bool:
         """Create the mutex, and return whether the system has this kind. Some emulators lack it."""
-        attributes = ctypes.byref(ctypes.c_int64())
+        attributes = ctypes.byref(ctypes.c_int64())  # room for a pthread_mutexattr_t
         return not (  # each call returns 0 if it succeeds
             _libc.pthread_mutexattr_init(attributes)
             or _libc.pthread_mutexattr_setpshared(attributes, _PROCESS_SHARED)

@@ -4,6 +4,8 @@
     interleave    pages in turn over the nodes
     bind:<node>   every page on one node
 
+A policy is "proved" by asking the kernel where the pages are. If a call fails, the result is "unproved: <reason>".
+
 libnuma is not needed: `mbind` and `move_pages` are called by number (linux/mempolicy.h, mbind(2), move_pages(2)).
 """
 
@@ -58,7 +60,6 @@ def apply_policy(tensor: torch.Tensor, policy: str, nodes: Sequence[int]) -> str
     """Set the NUMA policy of a tensor's pages. The tensor must be page-aligned and not yet touched.
 
     Args:
-        tensor: the tensor.
         policy: first_touch, interleave or bind; bind:<node>,<node> lets the kernel choose between several nodes.
         nodes: the nodes over which to interleave.
 

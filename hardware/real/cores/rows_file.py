@@ -15,7 +15,7 @@ import torch
 
 from hardware.memory_file import memory_file
 
-SLOT_BYTES = 2**40
+SLOT_BYTES = 2**40  # the distance between two slots; only the pages that are written take memory
 _HEADER = struct.Struct("qq")  # the offset and the length of the pickle
 
 
@@ -52,6 +52,7 @@ class _Packer(pickle.Pickler):
         self.offset = offset
 
     def persistent_id(self, value: Any) -> Any:
+        """Write a dense tensor to the file, and return its description for the pickle; None for other values."""
         is_dense = isinstance(value, torch.Tensor) and value.layout == torch.strided and not value.is_nested
         if not is_dense or not value.numel():
             return None

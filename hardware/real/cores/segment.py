@@ -20,12 +20,12 @@ class Segment:
     """
 
     def __init__(self, size_bytes: int = 0) -> None:
-        self.fd = -1
+        self.fd = -1  # `__del__` needs this attribute even if the next line fails
         self.fd = memory_file("twinclock")
         os.ftruncate(self.fd, size_bytes)
 
     def __reduce__(self) -> tuple:
-        return _receive, (DupFd(self.fd),)
+        return _receive, (DupFd(self.fd),)  # the process that unpickles this gets a descriptor of the same memory
 
     def grow(self, length_bytes: int) -> int:
         """Append zeros, and return the offset at which they begin, a multiple of the page size."""

@@ -23,7 +23,7 @@ class SharedValues:
         """Set the value of a key."""
         self._read_headers()
         offset, length = self._extents.get(key, (0, None))
-        if length != len(value):
+        if length != len(value):  # append a whole new record, with its header and key
             offset = self._end
             value = _HEADER.pack(len(key.encode()), len(value)) + key.encode() + value
         written = 0
@@ -36,6 +36,7 @@ class SharedValues:
         return self._read(*self._extents[key]) if key in self._extents else None
 
     def _read_headers(self) -> None:
+        """Bring `_extents` up to date with the records that any process has appended meanwhile."""
         while header := self._read(self._end, _HEADER.size):
             key_bytes, value_bytes = _HEADER.unpack(header)
             key = self._read(self._end + _HEADER.size, key_bytes).decode()

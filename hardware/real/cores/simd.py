@@ -55,11 +55,7 @@ def supported(cpuinfo: Path = Path("/proc/cpuinfo")) -> list[str]:
 
 
 def check_level(level: str | None, cpuinfo: Path = Path("/proc/cpuinfo")) -> None:
-    """Refuse a SIMD level that this processor lacks; None means no limit.
-
-    Raises:
-        UserError: with the field's name.
-    """
+    """Refuse, with a `UserError`, a SIMD level that this processor lacks. None means no limit."""
     if level is None:
         return
     require_linux(f"hardware.simd={level}", "use hardware.simd=null")

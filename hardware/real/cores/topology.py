@@ -16,7 +16,7 @@ from harness.environment.core_speeds import SYSFS, find_slow_cpus
 from harness.environment.system import allowed_cpus, parse_cpu_list
 from harness.errors import UserError
 
-FEWEST_PLACES = 2  # a single fast core is too few for a parallel run, and for a calibration
+FEWEST_PLACES = 2  # see `num_places`; a single fast core is too few for a parallel run, and for a calibration
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class Seat:
 
 
 class Layout(NamedTuple):
-    """The sizes of a simulated twin. If the sockets do not divide the cores, `cores_per_socket` is rounded up."""
+    """The sizes for a simulation of this machine. `cores_per_socket` is rounded up if the cores divide unevenly."""
 
     sockets: int
     cores_per_socket: int
@@ -104,7 +104,7 @@ class Topology:
         return Layout(sockets, math.ceil(cores / sockets), cores)
 
     def choose_cores(self, num_places: int = FEWEST_PLACES, policy: str = "spread") -> "Topology":
-        """Return the fast cores, and as many slow ones as it takes to have `num_places`. None of them is spare."""
+        """Return a topology without spare cores: the fast ones, and as many slow ones as `num_places` needs."""
         cores = tuple(core for core in self.cores if core.cpus[0] not in self.spare_cpus)
         for core in self.cores:
             if core.cpus[0] in self.spare_cpus and Topology(cores).num_places(policy) < num_places:
@@ -120,12 +120,12 @@ class Topology:
         """
         if num_sockets <= self.num_sockets:
             packages = [core.socket if core.package is None else core.package for core in self.cores]
-            sockets = list(map(sorted(set(packages)).index, packages))
-            if len(set(packages)) < num_sockets:
+            sockets = list(map(sorted(set(packages)).index, packages))  # each core's package, renumbered from 0
+            if len(set(packages)) < num_sockets:  # too few processors: divide the nodes among the sockets
                 sockets = [core.socket * num_sockets // self.num_sockets for core in self.cores]
             used = [replace(core, socket=at) for core, at in zip(self.cores, sockets, strict=True) if at < num_sockets]
             return replace(self, cores=tuple(sorted(used, key=lambda core: (core.socket, core.cpus))))
-        count = max(len(self.cores), num_sockets)
+        count = max(len(self.cores), num_sockets)  # too few nodes: divide the cores evenly among virtual sockets
         cores = tuple(replace(self.cores[i % len(self.cores)], socket=i * num_sockets // count) for i in range(count))
         return Topology(cores, virtual=True)
 
@@ -163,14 +163,16 @@ class Topology:
         """
         if self.spare_cpus:
             return self.choose_cores(num_workers * cpus_per_worker, policy).seats(num_workers, cpus_per_worker, policy)
+
+        # List each socket's seats, and take the first of all. A lower layer always comes first (see `_deal_threads`).
         ranked = []
         for socket in sorted({core.socket for core in self.cores}):
             cores = [core.cpus for core in self.cores if core.socket == socket]
-            taken: Counter[tuple[int, int]] = Counter()
-            for depth, cpus in islice(_deal_threads(cores, cpus_per_worker, policy == "siblings"), num_workers):
-                order = (taken[depth], socket) if policy == "spread" else (socket, taken[depth])
-                taken[depth] += 1
-                ranked.append((depth, order, Seat(cpus, socket)))
+            taken: Counter[tuple[int, int]] = Counter()  # the number of this socket's seats so far, by layer
+            for layer, cpus in islice(_deal_threads(cores, cpus_per_worker, policy == "siblings"), num_workers):
+                order = (taken[layer], socket) if policy == "spread" else (socket, taken[layer])  # within the layer
+                taken[layer] += 1
+                ranked.append((layer, order, Seat(cpus, socket)))
         return [seat for _, _, seat in sorted(ranked, key=lambda entry: entry[:2])[:num_workers]]
 
     def nodes_beneath(self, socket: int) -> tuple[int, ...]:
@@ -233,9 +235,10 @@ def _deal_threads(
         siblings: whether the threads of one core follow each other, beginning with the core that has the most.
 
     Yields:
-        a sort key, and the worker's hardware threads. The key describes the worker's last thread: how often all threads
-        have been assigned already, and the thread's index in its core (0 with `siblings`).
+        the worker's "layer", which is a sort key, and its hardware threads. The layer is that of its last thread: how
+        often all threads have been assigned already, and the thread's index in its core (0 with `siblings`).
     """
+    # A thread is a pair: its index in its core, and the core's index. A plain sort puts all first threads first.
     threads = [(depth, place) for place, cpus in enumerate(cores) for depth in range(len(cpus))]
     threads.sort(key=(lambda thread: -len(cores[thread[1]])) if siblings else None)
     for first in count(0, cpus_per_worker):

@@ -40,7 +40,7 @@ class Details:
     """The events that a worker recorded only for the run's timeline: the first events of each kind.
 
     Args:
-        kept: the largest number of events of a kind.
+        kept: the limit on the number of events of each kind.
         steps: host times at which the worker received its batches, in seconds.
         kernels: host times of begin and end of its native kernels, shape (calls, 2); None if these are not timed.
         collectives, messages: the first operations of each log, see `meter.Log`.
@@ -75,7 +75,7 @@ class Ledger:
         cores: how its cores were used, or None if that is unknown.
         host_bytes: the part of `sent_bytes` that went from a GPU through the host.
         is_for_data: which of its waits were for data, shape (waits,); None if none was.
-        thinned: what is left of its records, or None if they are complete.
+        thinned: which of its records `thinning.py` has kept, or None if they are complete.
         routes: the routes of its messages, or None if they are unknown.
     """
 
@@ -121,7 +121,7 @@ def break_down(
     Args:
         ledgers: the ledgers, by rank.
         start_s: the host time at which the run's clock started.
-        shares: see `shares_of`.
+        shares: for each rank, the fraction of the run that its pauses delay; see `shares_of`.
         stops: the host times (begin, end) between which the whole run stood still.
     """
     # Put the events of all ranks on the run's clock. The stops count as pauses that delay the whole run.
@@ -168,7 +168,7 @@ class Recorded:
 
     A table has a row for each operation, and the columns STARTED, BLOCKED, RELEASED and COMPLETED. A time is nan if it
     was not recorded. BLOCKED is infinite, and so after RELEASED, if computing went on meanwhile (`meter.ASIDE`).
-    `arrivals` has, by group, the times at which the last rank called each collective.
+    The argument `arrivals` of the methods has, by group, the time at which the last rank called each collective.
 
     Args:
         windows: the intervals in which the events of all ranks are complete; None if they are at all times.
@@ -235,7 +235,7 @@ class Recorded:
     def blocked(self, table: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the times at which each operation started and stopped blocking the worker.
 
-        If an operation was neither waited for in Python nor left running, C++ waited for it (DDP's broadcasts): from
+        An operation has no BLOCKED time if C++ waited for it, as for DDP's broadcasts. That wait is taken to begin at
         the worker's last recorded event before the end of the operation.
         """
         # Without a recorded release, the block ends when the operation has completed, or else at its start.
@@ -250,11 +250,12 @@ class Recorded:
     @cached_property
     def in_operations(self) -> np.ndarray:
         """The disjoint intervals in which collectives or messages blocked the worker, shape (intervals, 2)."""
-        aside = self.messages[self.messages[:, BLOCKED] > self.messages[:, RELEASED]]
+        aside = self.messages[self.messages[:, BLOCKED] > self.messages[:, RELEASED]]  # these block only in stalls
         return _unite([self._in_collectives, np.column_stack(self.blocked(self.messages)), self._find_stalls(aside)])
 
     @cached_property
     def _in_collectives(self) -> np.ndarray:
+        """The disjoint intervals in which the worker waited for a collective, or stalled while one was pending."""
         tables = self.collectives.values()
         waited_for = [np.column_stack(self.blocked(table)) for table in tables]
         stalled = [self._find_stalls(table) for table in tables]
@@ -263,7 +264,8 @@ class Recorded:
     def _find_transfers(self, partners_s: np.ndarray) -> np.ndarray:
         """Return `in_operations` without the waits for a message whose other side had not been called."""
         begin_s, end_s = self.blocked(self.messages)
-        # A send into a buffer ends before its receive begins, and waits for nobody. In a gap the order is unknown.
+        # A send into a buffer ends before its receive begins, and waits for nobody. Lengths are 0 in a gap between two
+        # windows, where the order of the two is unknown.
         is_buffered = self._measure_lengths_s(np.column_stack([end_s, partners_s])) > 0
         ready_s = np.where(is_buffered, -np.inf, partners_s)
         in_flight = self.messages.copy()
@@ -280,7 +282,7 @@ class Recorded:
         if self._windows is not None and len(self._windows):
             # Convert to a clock that stands still between the windows, and goes from 0 to `finish_s` within them.
             covered_s = np.append(0.0, np.cumsum(np.diff(self._windows)))
-            at_edges_s = np.repeat(covered_s, 2)[1:-1] * (self.finish_s / covered_s[-1])
+            at_edges_s = np.repeat(covered_s, 2)[1:-1] * (self.finish_s / covered_s[-1])  # at each begin and each end
             intervals = np.interp(intervals, self._windows.ravel(), at_edges_s)
         return intervals[:, 1] - intervals[:, 0]
 
@@ -290,7 +292,7 @@ class Recorded:
         return _intersect(_unite([self.stalls]), _unite([pending]))
 
     def _find_ends(self, table: np.ndarray) -> np.ndarray:
-        """Return when each operation completed. One without a future that was left running ends with the next stall."""
+        """Return when each operation completed. If one ran on without a recorded end, use the end of the next stall."""
         stalls_end_s = np.append(np.sort(self.stalls[:, 1]), np.nan)  # nan is for operations after the last stall
         next_stall_end_s = stalls_end_s[np.searchsorted(stalls_end_s[:-1], table[:, STARTED])]
         has_no_end = np.isnan(table[:, COMPLETED]) & ~np.isnan(table[:, BLOCKED])
@@ -327,7 +329,7 @@ def _intersect(first: np.ndarray, second: np.ndarray) -> np.ndarray:
 def _find_last_arrivals(recordings: Sequence[Recorded], group: str) -> dict[int, np.ndarray]:
     """Return, by rank, when the last rank called each collective in that rank's table of a group.
 
-    A rank that has dropped a collective called it in the same gap as the next one that it has kept.
+    If thinning has dropped a rank's row, the rank's next row stands for it: both calls were in one gap between windows.
     """
     members = [rank for rank, recorded in enumerate(recordings) if group in recorded.collectives]
     numbers = {rank: recordings[rank].list_numbers(group) for rank in members}

@@ -63,6 +63,7 @@ class CoreWatch:
         return CoreUsage(host, self._cpus, *(now - then for now, then in zip(times, self._start[1], strict=True)))
 
     def _read(self) -> tuple[str, tuple[float, ...]] | None:
+        """Return the host's id, and the present readings of the times in `CoreUsage`, from `wall_s` to `runner_s`."""
         try:
             host = (PROC / "sys/kernel/random/boot_id").read_text()
             delay_s = 1e-9 * int((PROC / "thread-self/schedstat").read_text().split()[1])
@@ -73,6 +74,7 @@ class CoreWatch:
             return None
 
     def _read_cpu_times(self) -> tuple[float, float]:
+        """Return the CPU seconds of the worker with its loaders, and those of the runner that has started it."""
         if self._is_thread:
             main = threading.main_thread().ident
             assert main is not None
@@ -96,7 +98,7 @@ def disturbance(usages: Sequence[CoreUsage | None]) -> dict[str, float]:
 
 def _compute_lost_frac(usage: CoreUsage, usages: Sequence[CoreUsage]) -> float:
     own_s = sum(other.own_s for other in usages if other.host == usage.host and other.cpus & usage.cpus)
-    foreign_s = usage.busy_s - own_s - usage.runner_s - TICK_S * len(usage.cpus)
+    foreign_s = usage.busy_s - own_s - usage.runner_s - TICK_S * len(usage.cpus)  # each CPU's count may be a tick off
     return max(0.0, min(usage.delay_s, foreign_s, usage.wall_s)) / usage.wall_s
 
 

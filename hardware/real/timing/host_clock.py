@@ -12,7 +12,7 @@ from hardware.real.timing.cpu_time import read_cpu_time
 from hardware.real.timing.thinning import Conversion, Thinner
 from harness.core.contract.clock import Clock
 
-FIRST_PAUSES = 8192  # this many pauses stay as they are, for the timeline
+FIRST_PAUSES = 8192  # the number of pauses at the start that are never joined, since the timeline shows them
 
 
 class HostClock(Clock):
@@ -20,10 +20,10 @@ class HostClock(Clock):
 
     Args:
         start_s: `time.perf_counter()` when all workers began.
-        stopped_s: returns the seconds for which the whole run has been stopped so far.
+        stopped_s: returns the seconds for which the runner has stopped the whole run so far; by default always 0.
 
     Attributes:
-        pauses: host times (begin, end) of every pause. Of very many, those between two windows are joined.
+        pauses: host times (begin, end) of every pause. A long run joins those in the gaps of `thinning.py`.
         to_common_clock: converts host times to the clock that all ranks share.
         paused_cpu_s: CPU seconds that this thread spent in pauses and in its set-up.
         is_held: whether the worker is in its set-up, during which no fault is due.
@@ -36,7 +36,7 @@ class HostClock(Clock):
         self._stopped_s = stopped_s
         self.pauses: list[tuple[float, float]] = []
         self.paused_cpu_s = 0.0
-        self._paused_s = 0.0
+        self._paused_s = 0.0  # the total of the pauses that have ended, less the time that `stopped_s` counts
         self.is_held = False
         self._setup_s = 0.0
         self._start_cpu_s = read_cpu_time()
@@ -48,7 +48,7 @@ class HostClock(Clock):
 
     @override
     def now(self) -> float:
-        host_s = self._pausing.get(get_ident()) or time.perf_counter()
+        host_s = self._pausing.get(get_ident()) or time.perf_counter()  # for a thread in a pause, time stands still
         return host_s - self.start_s - self._setup_s - self._paused_s - self._stopped_s()
 
     @property
@@ -57,7 +57,7 @@ class HostClock(Clock):
         return self._setup_s
 
     def leave_out_setup(self, seconds: float) -> None:
-        """Take the first `seconds` of host time off this clock. The pauses among them are off already."""
+        """Take the first `seconds` of host time off this clock, without subtracting the pauses in that time twice."""
         until_s = self.start_s + seconds
         paused_s = sum(min(end_s, until_s) - begin_s for begin_s, end_s in self.pauses if begin_s < until_s)
         paused_s += sum(max(0.0, until_s - begin_s) for begin_s in list(self._pausing.values()))
@@ -126,9 +126,9 @@ class HostClock(Clock):
     def pause_afterwards(self, begin_s: float, end_s: float) -> None:
         begin_s += self.start_s
         end_s = min(self.start_s + end_s, time.perf_counter())  # the clock of another host may be slightly ahead
-        gaps = []
+        gaps = []  # the parts of this span that no pause covers yet
         with self._writing:
-            for first_s, last_s in [*sorted(self.pauses), (end_s, end_s)]:
+            for first_s, last_s in [*sorted(self.pauses), (end_s, end_s)]:  # the empty pause closes the last gap
                 if begin_s < min(first_s, end_s):
                     gaps.append((begin_s, min(first_s, end_s)))
                 begin_s = max(begin_s, last_s)
@@ -139,12 +139,12 @@ class HostClock(Clock):
         """Replace each series of pauses that `thinning.py` would drop by one pause of their total length."""
         pauses_s = np.array(self.pauses)
         stays = self.thinner.choose_rows(self.to_common_clock(pauses_s), FIRST_PAUSES)
-        stays |= np.isin(pauses_s[:, 0], self._stops_s)
-        firsts = np.flatnonzero(stays | np.append(True, stays[:-1]))
+        stays |= np.isin(pauses_s[:, 0], self._stops_s)  # `find_end_of_pause` must still find the run's stops
+        firsts = np.flatnonzero(stays | np.append(True, stays[:-1]))  # each pause that stays, and the first of a series
         begins_s = pauses_s[firsts, 0]
         ends_s = begins_s + np.add.reduceat(pauses_s[:, 1] - pauses_s[:, 0], firsts)
         self.pauses = list(zip(begins_s.tolist(), ends_s.tolist(), strict=True))
-        self.thinner.due_rows += len(firsts) - int(stays.sum())
+        self.thinner.due_rows += len(firsts) - int(stays.sum())  # the thinner has not counted the joined pauses
 
 
 class RunClock:
@@ -170,9 +170,9 @@ class RunClock:
         signs = np.tile([1.0, -1.0], len(spans_s))  # a pause adds its rank's share at its begin, and removes it again
         change = np.repeat(shares, [2 * len(rank_pauses) for rank_pauses in pauses]) * signs
         order = np.argsort(times, kind="stable")
-        self._changes_s = times[order]
-        stopped_frac = np.clip(np.cumsum(change[order]), 0.0, 1.0)
-        self._stopped_s = np.cumsum(stopped_frac[:-1] * np.diff(self._changes_s))
+        self._changes_s = times[order]  # the host times at which any pause begins or ends
+        stopped_frac = np.clip(np.cumsum(change[order]), 0.0, 1.0)  # from each of these times to the next
+        self._stopped_s = np.cumsum(stopped_frac[:-1] * np.diff(self._changes_s))  # the time lost until each later one
 
     def at(self, host_s: np.ndarray) -> np.ndarray:
         """Convert host times to this clock, in seconds."""

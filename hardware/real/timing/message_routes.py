@@ -1,7 +1,7 @@
 """Matches the two sides of each message, so that a worker knows how long it has waited for the other side.
 
-The n-th message that is sent on a route is the n-th that is received on it. Both ranks therefore number their messages
-by route. A receive that names no sender gets its number once the sender is known.
+A route is a group, a tag, a source and a target. The n-th message that is sent on a route is the n-th that is received
+on it, so both ranks number their messages by route. A receive from any rank gets its number once the sender is known.
 """
 
 from array import array
@@ -66,26 +66,29 @@ class RouteLog:
 def find_partner_calls(routes: Sequence[MessageRoutes | None], calls_s: Sequence[np.ndarray]) -> list[np.ndarray]:
     """Return, by rank, when the other side of each message was called; -inf if that is unknown.
 
-    A side that thinning has dropped was called in the same gap as the next one that its rank has kept on that route.
+    If thinning has dropped the other side's row, the next row of its route stands for it: both began in the same gap.
 
     Args:
         routes: the routes of each rank; None if they were not recorded.
         calls_s: for each rank, when it called each of its messages, shape (messages,).
     """
-    messages: dict[Side, tuple[int, np.ndarray, np.ndarray]] = {}  # the rank, and its rows in the order of numbers
+    # For each side, collect its rank, its rows in that rank's log, and their message numbers in increasing order.
+    messages: dict[Side, tuple[int, np.ndarray, np.ndarray]] = {}
     for rank, recorded in enumerate(routes):
         if recorded is None:
             continue
-        order = np.lexsort((recorded.rows[:, 1], recorded.rows[:, 0]))
-        ends = np.searchsorted(recorded.rows[order, 0], np.arange(len(recorded.sides) + 1))
+        order = np.lexsort((recorded.rows[:, 1], recorded.rows[:, 0]))  # sorts by side, and then by number
+        ends = np.searchsorted(recorded.rows[order, 0], np.arange(len(recorded.sides) + 1))  # the bounds of each side
         for index, side in enumerate(recorded.sides):
             rows = order[ends[index] : ends[index + 1]]
             messages[side] = rank, rows, recorded.rows[rows, 1]
+
+    # Look each message up by its number, on the opposite side of the same route.
     partners_s = [np.full(len(times_s), -np.inf) for times_s in calls_s]
     for side, (rank, rows, numbers) in messages.items():
         opposite = not side[0], *side[1:]
         if opposite in messages:
             partner, partner_rows, partner_numbers = messages[opposite]
-            times_s = np.append(calls_s[partner][partner_rows], -np.inf)
+            times_s = np.append(calls_s[partner][partner_rows], -np.inf)  # -inf is for numbers beyond the last one
             partners_s[rank][rows] = times_s[np.searchsorted(partner_numbers, numbers)]
     return partners_s

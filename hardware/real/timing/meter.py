@@ -1,4 +1,8 @@
-"""Records a worker's communication: when each operation began, blocked the worker, and ended."""
+"""Records a worker's communication: when each operation began, blocked the worker, and ended.
+
+`start` adds a row with the time STARTED. `finish` records a wait for the operation, from BLOCKED to RELEASED.
+`complete` sets COMPLETED, possibly in another thread. A "stall" is a wait that names no operation (`metered_work.py`).
+"""
 
 import math
 from array import array
@@ -19,7 +23,7 @@ STARTED, BLOCKED, RELEASED, COMPLETED = range(COLUMNS := 4)  # columns of a log:
 NEVER = float("nan")  # no wait for the operation was recorded
 ASIDE = float("inf")  # computing went on: only a background activity or a side stream waited, if anything did
 STALLS = "stalls of computing"  # the name of the log of waits that name no operation
-MOST_PENDING = 4096  # a log waits for the end of its latest operations only, since some never report one
+MOST_PENDING = 4096  # thinning spares only this many of the latest unfinished operations, since some report no end
 
 Call = tuple[Any, ...]  # an operation's name and its bytes; for a message also group, tag, source, target
 ANYONE = -1  # the source of a message before its sender is determined
@@ -28,10 +32,10 @@ ANYONE = -1  # the source of a message before its sender is determined
 class Log:
     """The operations of one rank in one group: four readings per operation, in the order of calls.
 
-    An operation's place is the offset that it would have in `times` if no rows were dropped (`thinning.py`).
+    An operation's "place" identifies it: the offset that its row would have in `times` if `thinning.py` dropped none.
 
     Attributes:
-        calls: the first operations, for a timeline.
+        calls: the names and sizes of the first operations, for a timeline.
         routes: the route of each row, if the operations are messages.
     """
 
@@ -66,8 +70,8 @@ class Log:
     def thin_rows(self, times_s: np.ndarray, num_first: int) -> None:
         """Drop the rows that are not needed, given `table` on the common clock; see `Thinner.choose_rows`."""
         ends_s = np.fmax(times_s[:, STARTED], np.fmax(times_s[:, RELEASED], times_s[:, COMPLETED]))
-        ends_s[np.flatnonzero(np.isnan(times_s[:, COMPLETED]))[-MOST_PENDING:]] = np.inf
-        sides = self.routes.describe().rows[:, 0]
+        ends_s[np.flatnonzero(np.isnan(times_s[:, COMPLETED]))[-MOST_PENDING:]] = np.inf  # so that pending rows stay
+        sides = self.routes.describe().rows[:, 0]  # is empty in a log of collectives
         spans_s = np.column_stack([times_s[:, STARTED], ends_s])
         stays = self.thinner.choose_rows(spans_s, num_first, sides if len(sides) else None)
         if len(sides):
@@ -94,7 +98,7 @@ class Meter:
         messages: the log of point-to-point operations.
         sent_bytes: the payload that was sent.
         host_bytes: the part of `sent_bytes` that a worker on a GPU has sent through the host.
-        shown_bytes: its one element is the payload that other ranks read, which leaves out what a restart sent again.
+        shown_bytes: one int64 that other ranks may read: the payload, less what was sent again after a restart.
         calls_left: how many more operations are recorded by name. It is set once, while all logs are empty.
         untimed: the block of `worker.off_the_clock()` that the worker is in, or None.
         before_start: is called before each operation, if it is set.
@@ -111,7 +115,7 @@ class Meter:
         self.sent_bytes = self.host_bytes = self.calls_left = 0
         self.shown_bytes = memoryview(array("q", [0]))
         self._distinct: dict[Call, Call] = {}  # one copy of each distinct call, so that repeated calls take no memory
-        self._from_anyone: dict[int, tuple[Any, int, int]] = {}  # group, tag and target of such receives, by place
+        self._from_anyone: dict[int, tuple[Any, int, int]] = {}  # by place: group, tag, target of a receive from anyone
         self.before_start: Callable[[], None] | None = None
         self.untimed: UntimedBlock | None = None
         self._thread = get_ident()
@@ -127,7 +131,7 @@ class Meter:
         self.sent_bytes = self.host_bytes = self.shown_bytes[0] = 0
 
     def start(self, log: Log, sent_bytes: int, call: Call = ()) -> int:
-        """Record a call, and return its place in the log."""
+        """Record that an operation begins, with this rank's payload `sent_bytes`, and return its place in the log."""
         if self.before_start is not None:
             self.before_start()
         now = self.stopwatch.now()
@@ -166,7 +170,7 @@ class Meter:
                 self.messages.routes.set_side(offset // COLUMNS, (False, group, tag, source, target))
         number = place // COLUMNS
         calls = self.messages.calls
-        if number < len(calls):
+        if number < len(calls):  # the timeline has this call too, so name the sender there
             *operation, _, target = calls[number]
             call = (*operation, source, target)
             calls[number] = self._distinct.setdefault(call, call)
@@ -197,12 +201,13 @@ class Meter:
         """Record that computing goes on during an asynchronous collective, until it waits for it or stalls.
 
         DDP waits in C++: for its broadcasts at once, and for its buckets in a final callback of the backward pass. That
-        callback is queued after the last bucket has started, so it runs between the two that are queued here.
+        callback is queued after the last bucket has started. So it runs after `begin_stall`, and before the callback
+        that `begin_stall` queues to end the stall.
         """
         if name == "broadcast":
             return
         self._set_reading(log, place, BLOCKED, ASIDE)
-        backward_pass = torch._C._current_graph_task_id()
+        backward_pass = torch._C._current_graph_task_id()  # -1 outside of a backward pass
         if backward_pass in (-1, self._watched_pass):
             return
         self._watched_pass = backward_pass
@@ -229,7 +234,7 @@ class Meter:
         self._end_stall(begin)
 
     def record_stall_since(self, log: Log, place: int) -> None:
-        """Record that the calling thread has worked for a pending operation since its start."""
+        """Record a stall from an operation's start until now, since the calling thread has spent that time on it."""
         with self._writing:
             offset = log.find_offset(place)
             begin = None if offset is None else log.times[offset]
@@ -237,7 +242,7 @@ class Meter:
             self._end_stall(begin)
 
     def describe_thinning(self, *others: Thinner) -> Thinned | None:
-        """Return what is left of these logs and of the rank's other ones, or None if all are complete."""
+        """Return what thinning has kept of these logs and of the logs of `others`, or None if all are complete."""
         numbers = {name: log.list_places() // COLUMNS for name, log in self.collectives.items()}
         return describe_thinning([*others, *(log.thinner for log in self._list_logs())], numbers)
 
@@ -251,7 +256,7 @@ class Meter:
     def _add_row(self, log: Log, row: tuple[float, float, float, float]) -> int:
         """Append a row and return its place. The caller holds the lock."""
         if len(log.times) >= COLUMNS * log.thinner.due_rows:
-            num_named = self.calls_left + sum(len(other.calls) for other in self._list_logs())
+            num_named = self.calls_left + sum(len(other.calls) for other in self._list_logs())  # the timeline's rows
             log.thin_rows(self.to_common_clock(self.stopwatch.peek_seconds(log.table())), num_named)
         place = log.num_dropped + len(log.times)
         log.times.extend(row)
@@ -260,7 +265,7 @@ class Meter:
     def _add_route(self, place: int, call: Call) -> None:
         """Record the route of the latest message. The caller holds the lock."""
         side = None
-        if len(call) > 2:
+        if len(call) > 2:  # only then does the call name a route
             name, _, group, tag, source, target = call
             if source != ANYONE:
                 side = name == "send", group, tag % TAGS, source, target

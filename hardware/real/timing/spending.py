@@ -7,17 +7,12 @@ last moments are spent spinning.
 import time
 from collections.abc import Callable
 
-SPIN_S = 2e-4
-LOOK_S = 0.25
+SPIN_S = 2e-4  # the last part of a wait, in which the worker spins
+LOOK_S = 0.25  # the longest sleep between two calls of `look`
 
 
 def spend(seconds: float, look: Callable[[], None]) -> None:
-    """Let this many seconds of host time pass.
-
-    Args:
-        seconds: the length of the wait.
-        look: called regularly; may raise to end the wait.
-    """
+    """Let this many seconds of host time pass. `look` is called regularly, and may raise to end the wait."""
     end_s = time.perf_counter() + seconds
     while (left_s := end_s - time.perf_counter()) > 0:
         look()

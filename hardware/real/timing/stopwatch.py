@@ -19,7 +19,7 @@ import torch
 from typing_extensions import override
 
 MAX_PENDING = 4096  # the most CUDA events that are kept, of about 100 bytes each
-NEW_READINGS = 65_536  # after this many readings, the times of those that no log has any more are forgotten
+NEW_READINGS = 65_536  # after this many new readings, the stopwatch forgets the times of readings that no log needs
 ALIGN_S = 5.0  # seconds between two comparisons of a device's clock with the host's
 POLLS = 100  # how often a comparison polls its event; a poll takes some microseconds
 WIDEST_S = 2.5e-4  # a comparison that takes longer is not used
@@ -43,7 +43,7 @@ class Stopwatch(ABC):
         return self.seconds(notes)
 
     def keep_readings(self, list_readings: Callable[[], Iterable[array]]) -> None:  # noqa: B027 - most store nothing
-        """Take a function that returns readings which are still needed. Other old readings may lose their precision."""
+        """Register a function that lists the readings still in use. Other old readings may lose their precision."""
 
 
 class HostStopwatch(Stopwatch):
@@ -55,11 +55,7 @@ class HostStopwatch(Stopwatch):
 
 
 class SettledStopwatch(Stopwatch):
-    """The host's clock, read when the device is idle, for a worker whose collectives go through the host.
-
-    Args:
-        settle: waits for the device.
-    """
+    """The host's clock, read once `settle` has waited for the device. It serves collectives through the host."""
 
     def __init__(self, settle: Callable[[], None]) -> None:
         self._settle = settle
@@ -105,16 +101,16 @@ class StreamStopwatch(Stopwatch):
         self._record_aside = record_aside or record
         self._notes = array("d")  # the readings whose times are known and kept, ascending
         self._seconds = array("d")  # their times on the device's clock
-        self._num_known = 0
-        self._most_notes = NEW_READINGS
+        self._num_known = 0  # a reading is the number of its event; the readings below this one have their times
+        self._most_notes = NEW_READINGS  # the length of `_notes` at which unused readings are forgotten next
         self._holders: list[Callable[[], Iterable[array]]] = []  # each returns readings that are still needed
         self._pending: deque[Event] = deque()  # the events of later readings, whose times are not known yet
         self._noting = Lock()
-        self._base, self._base_s = self._record_on_idle_device()
+        self._base, self._base_s = self._record_on_idle_device()  # times are measured from this event of known time
         # at each comparison: the device's time, and the offset of the host's clock
         self._compared_s = [self._base_s]
         self._offsets_s = [0.0]
-        self._due_s = self._base_s + ALIGN_S
+        self._due_s = self._base_s + ALIGN_S  # the host time of the next comparison
 
     def now(self) -> float:
         """Record an event on the current stream, and return the event's number."""
@@ -148,6 +144,7 @@ class StreamStopwatch(Stopwatch):
         self._holders.append(list_readings)
 
     def _convert(self, readings: np.ndarray) -> np.ndarray:
+        """Convert readings to the device's clock, and from there to the host's. Pending ones become infinite."""
         times = np.where(readings >= self._num_known, np.inf, readings)
         is_event = np.isfinite(times)
         if is_event.any():
@@ -163,7 +160,7 @@ class StreamStopwatch(Stopwatch):
         self._notes = array("d", np.array(self._notes)[stays].tobytes())
         self._seconds = array("d", np.array(self._seconds)[stays].tobytes())
         self._most_notes = len(self._notes) + NEW_READINGS
-        after = np.searchsorted(self._compared_s, self._seconds)
+        after = np.searchsorted(self._compared_s, self._seconds)  # the index of the comparison after each reading
         needed = np.concatenate([after - 1, after, np.arange(after[-1], len(self._compared_s))])
         needed = np.unique(needed.clip(0, len(self._compared_s) - 1))
         self._compared_s = [self._compared_s[index] for index in needed]
@@ -182,6 +179,7 @@ class StreamStopwatch(Stopwatch):
         return event, before_s + width_s / 2
 
     def _compare_aside(self) -> None:
+        """Compare the clocks by an event on the stream without work, unless that event is late."""
         before_s = time.perf_counter()
         event = self._record_aside()
         has_happened = event is not None and any(event.query() for _ in range(POLLS))

@@ -5,9 +5,9 @@
 
 Windows begin at the multiples of a period, on the clock that all ranks share. A log doubles its period whenever it has
 too many rows. So all logs of all ranks are complete within the windows of the longest period, without any agreement.
-Shares of time are then those within some thousand windows, which leaves a standard error below 0.01.
+The fractions of time in each activity then come from some thousand windows, which leaves a standard error below 0.01.
 
-The last operation that starts in a gap stays too. It tells other ranks in which gap the dropped ones before it started.
+The last operation that starts in a gap stays too, so that other ranks know in which gap the dropped ones started.
 Among messages, the last one of each route stays. Rank 0 collects a few megabytes from each rank at the end.
 """
 
@@ -19,8 +19,8 @@ import numpy as np
 
 WINDOW_S = 2.718e-4  # no round number, so that windows do not keep step with the timers of the system
 FIRST_ROWS = 32_768  # a log with fewer rows is complete
-KEPT_ROWS = 16_384  # the most rows that stay for their windows, and the number of new ones until the next thinning
-FEWEST_WINDOWS = 1024  # this many stay even if each has very many rows
+KEPT_ROWS = 16_384  # the period doubles while more rows would stay; also the number of new rows until the next thinning
+FEWEST_WINDOWS = 1024  # this many windows stay even if each has very many rows
 MOST_WINDOWS = 65_536  # the most windows that are evaluated
 
 Conversion = Callable[[np.ndarray], np.ndarray]  # from a rank's host times to the clock that all ranks share
@@ -49,7 +49,7 @@ class Thinner:
             routes: a number for the route of each row, if the rows are messages.
         """
         known_s = spans_s[np.isfinite(spans_s)]
-        longest_s = np.ptp(known_s) / FEWEST_WINDOWS if len(known_s) else 0.0
+        longest_s = np.ptp(known_s) / FEWEST_WINDOWS if len(known_s) else 0.0  # the longest period that is allowed
         stays = self._find_needed(spans_s, routes)
         while stays.sum() > KEPT_ROWS and 2 * self.period_s <= longest_s:
             self.period_s *= 2
@@ -61,13 +61,15 @@ class Thinner:
 
     def _find_needed(self, spans_s: np.ndarray, routes: np.ndarray | None) -> np.ndarray:
         """Return which rows touch a window, are the last to begin in their gap, or have not ended."""
-        next_window = np.floor((spans_s[:, 0] - WINDOW_S) / self.period_s) + 1
+        next_window = np.floor((spans_s[:, 0] - WINDOW_S) / self.period_s) + 1  # the first that ends after a row begins
+
+        # Compare each row with the following one. Messages are sorted by route, so that each route keeps a last row.
         order = np.arange(len(spans_s)) if routes is None else np.argsort(routes, kind="stable")
         rows = order[:-1]
         following = order[1:]
         is_last = np.ones(len(spans_s), bool)
-        is_last[rows] = next_window[rows] != next_window[following]
-        is_last[rows] |= spans_s[following, 0] >= next_window[rows] * self.period_s
+        is_last[rows] = next_window[rows] != next_window[following]  # the following row begins after that window
+        is_last[rows] |= spans_s[following, 0] >= next_window[rows] * self.period_s  # or it begins inside that window
         if routes is not None:
             is_last[rows] |= routes[rows] != routes[following]
         return is_last | (spans_s.max(axis=1) >= next_window * self.period_s)

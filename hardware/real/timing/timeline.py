@@ -38,9 +38,7 @@ def write(path: Path, ledgers: Sequence[Ledger], clock: RunClock, names: Sequenc
     """Write the timeline of all ranks to a file; see `hardware.timeline.write`.
 
     Args:
-        path: the file.
         ledgers: the ledgers by rank, with details; their host times are of one clock.
-        clock: the run's clock.
         names: the names of the ranks.
     """
     ranks = [Recorded(ledger, clock) for ledger in ledgers]
@@ -49,6 +47,7 @@ def write(path: Path, ledgers: Sequence[Ledger], clock: RunClock, names: Sequenc
 
 
 def _build_timeline(name: str, recorded: Recorded, exchanges: Sequence[Exchanged]) -> WorkerTimeline:
+    """Return one worker's steps, computing, exchanges and waits, on the run's clock."""
     details = recorded.ledger.details
     clock = recorded.clock
     assert details is not None
@@ -80,11 +79,12 @@ def _find_unblocked(recorded: Recorded, pauses: np.ndarray) -> np.ndarray:
 
 
 def _find_known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.ndarray) -> float:
-    """Return the time up to which the worker's records for the timeline are complete."""
+    """Return the time up to which the worker's timeline is complete: the start of the first event that it lacks."""
     details = recorded.ledger.details
     assert details is not None
     lost_starts_s = [recorded.waits[len(details.waits) :, 0], recorded.messages[len(details.messages) :, STARTED]]
     lost_starts_s += [table[len(details.collectives[name]) :, STARTED] for name, table in recorded.collectives.items()]
+    # Steps and kernels beyond the limit have no times at all. So a full list counts as complete up to its last entry.
     capped_s = [steps_s] if details.kernels is None else [steps_s, computing[:, 0]]
     lost_starts_s += [times_s[-1:] for times_s in capped_s if len(times_s) == details.kept]
     if recorded.ledger.thinned is not None:
@@ -95,8 +95,8 @@ def _find_known_until_s(recorded: Recorded, steps_s: np.ndarray, computing: np.n
 def _match_exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
     """Return each rank's collectives and messages, for the timeline."""
     parts = [list(_list_parts(rank, recorded)) for rank, recorded in enumerate(ranks)]
-    numbers: dict[Hashable, int] = {}
-    last_s: dict[Hashable, float] = {}
+    numbers: dict[Hashable, int] = {}  # a serial number for each exchange, by its key
+    last_s: dict[Hashable, float] = {}  # when its last participant called it
     for rank_parts in parts:
         for key, _, came_s, _ in rank_parts:
             numbers.setdefault(key, len(numbers))
@@ -109,11 +109,11 @@ def _match_exchanges(ranks: Sequence[Recorded]) -> list[list[Exchanged]]:
 
 
 def _describe_exchange(call: Call, number: int, came_s: float, last_s: float, end_s: float) -> Exchanged:
-    """Return a rank's part in a collective or message, given the time of the last participant's call.
+    """Return a rank's part in an exchange, which it called at `came_s` and the last participant called at `last_s`.
 
-    A rank may be done before that call: the root of a broadcast has waited, the sender of a message has not.
+    A rank may be done before `last_s`. The root of a broadcast then counts as having waited, but a sender does not.
     """
-    name, size_bytes, *route = call
+    name, size_bytes, *route = call  # only a message has a route
     begin_s = came_s if route and end_s <= last_s else min(last_s, end_s)
     return Exchanged(NAMES.get(name, str(name)), number, size_bytes, came_s, begin_s, end_s)
 
@@ -129,7 +129,7 @@ def _list_parts(rank: int, recorded: Recorded) -> Iterator[tuple[Hashable, Call,
     passed: Counter[Hashable] = Counter()  # the number of messages on each route so far
     for call, times_s in zip(details.messages, recorded.messages[: len(details.messages)].tolist(), strict=True):
         _, _, group, tag, source, target = call
-        route = group, tag, source, target, rank if source == ANYONE else None
+        route = group, tag, source, target, rank if source == ANYONE else None  # an unknown sender matches no send
         yield (*route, passed[route]), call, times_s[STARTED], _find_end_s(times_s)
         passed[route] += 1
 

@@ -1,4 +1,4 @@
-"""Keeps a real rank's block of `worker.off_the_clock()` from taking more or less than itself off the run's clock.
+"""Takes exactly the time of a block of `worker.off_the_clock()` off the run's clock, on real ranks.
 
     rank 0    step | waits ..... | diagnostics | waits | step
     rank 1    step ............. | diagnostics ....... | step
@@ -39,4 +39,4 @@ class UntimedBlock:
     def leave_groups(self) -> None:
         """Wait until the ranks of all groups that this block has used have ended their blocks."""
         for find_maximum in self._groups.values():
-            find_maximum(0.0)
+            find_maximum(0.0)  # this collective serves only as a barrier

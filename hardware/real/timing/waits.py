@@ -32,7 +32,7 @@ class Waits:
     def __init__(self, names_kept: int = 0) -> None:
         self.names: list[str] = []
         self._names_kept = names_kept
-        self._times = array("d")
+        self._times = array("d")  # begin and end of each wait: host times, or for data the stopwatch's readings
         self._is_for_data = array("b")
         self.data_cpu_s = 0.0
         self._thread = get_ident()
@@ -43,11 +43,7 @@ class Waits:
 
     @contextmanager
     def recorded(self, name: str) -> Iterator[None]:
-        """Record the time until the context ends as a wait.
-
-        Args:
-            name: the name of the wait in a timeline.
-        """
+        """Record the time until the context ends as a wait, which has this name in a timeline."""
         begin_s = time.perf_counter()
         yield
         if get_ident() == self._thread:
@@ -59,7 +55,7 @@ class Waits:
             self._add(LOCK, end_s - waited_s, end_s)
 
     def add_idleness(self, begin_s: float, end_s: float) -> None:
-        """Record that a worker had no chunk left, and waited in compiled code for the others to finish theirs."""
+        """Record that a worker had no chunk of samples left, and waited in compiled code for the other workers."""
         if begin_s < end_s:
             self._add(MEETING, begin_s, end_s)
 

@@ -1,8 +1,8 @@
 """The memory in which the ranks of one group show each other their data, round by round.
 
-In a round every rank fills its slot, counts the round, waits until all have counted it, and reads any slots. Rounds
-alternate between two sets of slots. A rank fills a slot again two rounds later, when all ranks have counted the round
-in between and so have finished reading. One wait a round is therefore enough.
+In a round every rank fills its slot, counts the round by raising its counter, waits until all have counted it, and
+reads any slots. Rounds alternate between two sets of slots, the "sides". A rank fills a slot again two rounds later,
+when all ranks have counted the round in between and so have finished reading. One wait a round is therefore enough.
 """
 
 import mmap
@@ -16,8 +16,8 @@ from hardware.real.cores.segment import round_up
 from hardware.real.transport.doorbells import Doorbells, fence
 
 SLOT_BYTES = 512 << 10
-LABEL_BYTES = 64
-Wait = Callable[[], Sequence[int]]  # returns the ranks of the run that are still awaited
+LABEL_BYTES = 64  # a label names the collective that a rank has called, so that ranks notice if they disagree
+Wait = Callable[[], Sequence[int]]  # a collective yields one to wait; it returns the run's ranks that are still awaited
 
 
 def count_board_bytes(num_ranks: int) -> int:
@@ -50,7 +50,9 @@ class Board:
         self._others = [member for member in members if member != bells.rank]
         self._memory = memory
         self._bells = bells
-        self._pid = os.getpid()
+        self._pid = os.getpid()  # a forked child, such as a loader, must not leave the board in its parent's name
+
+        # Cut the memory into the slots, the labels, each rank's count of rounds, and each rank's flag that it has left.
         view = memoryview(memory)
         slots = [view[index * SLOT_BYTES : (index + 1) * SLOT_BYTES] for index in range(2 * size)]
         self.slots = (slots[0::2], slots[1::2])
@@ -94,7 +96,7 @@ class Board:
 
     def do_labels_agree(self) -> bool:
         """Return whether all ranks have called the same collective in the round that is complete."""
-        return self._labels[1 - self.next_side].tobytes() == self._label * self.size
+        return self._labels[1 - self.next_side].tobytes() == self._label * self.size  # `arrive` has switched the side
 
     def wait_for_round(self) -> Iterator[Wait]:
         """Wait until this rank's last round is complete.

@@ -21,7 +21,7 @@ _ARITHMETIC = {"SUM": "add", "PRODUCT": "multiply", "MIN": "minimum", "MAX": "ma
 _FOR_FLOATS = _ARITHMETIC | {"AVG": "add"}
 _FOR_INTEGERS = _ARITHMETIC | {"BAND": "bitwise_and", "BOR": "bitwise_or", "BXOR": "bitwise_xor"}
 MANY_TERMS = 5  # from this number on, one call that reduces all terms is faster than a call for each
-_Memory = ctypes.c_char * (1 << 46)  # one type serves all sizes, since ctypes is slow to make one
+_Memory = ctypes.c_char * (1 << 46)  # an array type larger than any tensor serves all, since a new type is slow to make
 
 
 def view_address(address: int, size_bytes: int, owner: object = None) -> memoryview:
@@ -35,15 +35,15 @@ class Buffers:
     """Gives one collective the elements of its tensors in row-major order, whatever their strides are."""
 
     def __init__(self) -> None:
-        self._copies: list[tuple[np.ndarray, np.ndarray]] = []
+        self._copies: list[tuple[np.ndarray, np.ndarray]] = []  # a strided output's memory, and its contiguous copy
 
     def open(self, tensor: torch.Tensor, is_written: bool = False) -> memoryview:
-        """Return the bytes of a tensor, or of a contiguous copy."""
+        """Return the bytes of a tensor, or of a contiguous copy, which `write_back` copies back if `is_written`."""
         if tensor.is_contiguous():
             return view_address(tensor.data_ptr(), tensor.nbytes, tensor)
         strides = [stride * tensor.itemsize for stride in tensor.stride()]
-        last = sum((size - 1) * stride for size, stride in zip(tensor.shape, strides, strict=True))
-        memory = view_address(tensor.data_ptr(), last + tensor.itemsize, tensor)
+        last_offset = sum((size - 1) * stride for size, stride in zip(tensor.shape, strides, strict=True))
+        memory = view_address(tensor.data_ptr(), last_offset + tensor.itemsize, tensor)
         strided: np.ndarray = np.ndarray(tensor.shape, f"u{tensor.itemsize}", memory, strides=strides)
         copy = strided.copy()
         if is_written:
@@ -76,7 +76,7 @@ class Reduction:
         dtype = DTYPES[self.dtype]
         if len(terms) == 1 or not result:
             result[:] = terms[0]
-        elif dtype is None:
+        elif dtype is None:  # torch does the arithmetic of this dtype, unseen by dispatch modes
             with torch._C._DisableTorchDispatch(), torch._C.DisableTorchFunction():
                 self.fold(*[torch.frombuffer(view, dtype=self.dtype) for view in (result, *terms)])
         else:
@@ -103,7 +103,7 @@ class Reduction:
 
     @np.errstate(all="ignore")
     def fold(self, result: Any, total: Any, *others: Any) -> None:
-        """Do what `reduce` does, for two or more terms that are arrays of the library of `combine`."""
+        """Combine `total` with `others` in order, into `result`. All are arrays of numpy, or all tensors of torch."""
         for term in others:
             total = self.combine(total, term, out=result)
         if self.is_mean:

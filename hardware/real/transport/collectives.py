@@ -13,7 +13,7 @@ from hardware.real.transport.board import SLOT_BYTES, Board, Wait, make_label
 from hardware.real.transport.buffers import MANY_TERMS, Reduction
 from hardware.real.transport.messages import Channel, Message, Messages
 
-Steps = Iterator[Wait]
+Steps = Iterator[Wait]  # a running collective
 ROUND_BYTES = 128 << 10  # reading this many bytes takes about as long as a further round
 _ALIGNMENT = 64  # a cache line, which is a multiple of every element's size
 
@@ -38,7 +38,7 @@ def all_reduce(board: Board, data: memoryview, reduction: Reduction) -> Steps:
     if board.size == 1:
         return
     label = label_all_reduce(reduction, len(data))
-    for begin in range(0, len(data) or 1, SLOT_BYTES):
+    for begin in range(0, len(data) or 1, SLOT_BYTES):  # empty data takes one round too
         chunk = data[begin : begin + SLOT_BYTES]
         length = len(chunk)
         board.get_next_slot()[:length] = chunk

@@ -12,19 +12,19 @@ from collections.abc import Sequence
 
 # Each rank has these 32-bit words.
 NEWS = 0  # 1 if something has happened since the rank last looked
-ASLEEP = 1  # not 0 while threads sleep until there is news
-NEED = 2  # when the rank's progress thread is to be woken
+ASLEEP = 1  # the ticket of the threads that sleep until there is news (see `announce_sleep`); 0 if none does
+NEED = 2  # when to wake the rank's progress thread, which advances operations while no other thread waits for them
 CALLED = 3  # 1 if the progress thread has been woken
-PID = 4
+PID = 4  # the id of the rank's process
 WORDS = 32  # two cache lines, since processors fetch them in pairs
 BYTES_PER_RANK = 4 * WORDS
 
-NEVER, ON_DEMAND, AT_ONCE = range(3)  # the values of NEED
+NEVER, ON_DEMAND, AT_ONCE = range(3)  # the values of NEED: wake it never, only in `insist`, or at every ring
 
 _FUTEX = ctypes.c_long(202)  # the system call's number on x86-64
-_WAIT = 0
-_WAKE = 1
-_ALL = 2**31 - 1
+_WAIT = 0  # FUTEX_WAIT
+_WAKE = 1  # FUTEX_WAKE
+_ALL = 2**31 - 1  # the largest int32: as a number of threads to wake, it means all
 _Timespec = ctypes.c_long * 2
 _libc = ctypes.CDLL(None)
 
@@ -40,11 +40,7 @@ def yield_core() -> None:
 
 
 class Doorbells:
-    """One rank's access to the doorbells of all ranks.
-
-    Attributes:
-        own: this rank's words.
-    """
+    """One rank's access to the doorbells of all ranks. A doorbell is the words above, and `own` is this rank's."""
 
     def __init__(self, memory: mmap.mmap, rank: int, num_ranks: int) -> None:
         words = memoryview(memory).cast("i")

@@ -52,7 +52,7 @@ class SharedGroup:
         self._members, offsets = table.T.tolist()
         self._number = offsets[0]  # identifies the group, since no other group of the run has this offset
         self._board = Board(progress.segment.map(size_bytes, offsets[0]), progress.bells, self._members)
-        self._find_short_sum = lru_cache(64)(partial(_prepare_short_sum, self._board))
+        self._find_short_sum = lru_cache(64)(partial(_prepare_short_sum, self._board))  # steps reuse the same tensors
         self._in_gloo: set[object] = set()  # a token for each of the group's collectives that gloo is running
 
     def start_message(self, sends: bool, tensors: list[Tensor], peer: int | None, tag: int) -> Handle | None:
@@ -93,7 +93,7 @@ class SharedGroup:
         def release(_: object) -> None:
             with self._progress.lock:
                 self._in_gloo.remove(token)
-                self._progress.bells.ring(self._progress.bells.rank)
+                self._progress.bells.ring(self._progress.bells.rank)  # lets a waiting barrier of this rank go on
 
         future.add_done_callback(release)
 
@@ -128,7 +128,7 @@ class SharedGroup:
         """Plan a wait for the collectives that gloo is running now (see `hold_barriers`), and then an empty round."""
         earlier = self._in_gloo.copy()
 
-        def list_awaited() -> Sequence[int]:  # until these have ended, the rank waits for itself
+        def list_awaited() -> Sequence[int]:  # a wait must name some rank, so it names this one until gloo is done
             return [self._members[self._rank]] if earlier & self._in_gloo else ()
 
         return chain([list_awaited], self._board.exchange(make_label("barrier"))), []
@@ -176,6 +176,7 @@ class SharedGroup:
         return self._plan_reduced_part(buffers, opts, output, self._split(buffers.open(input)))
 
     def _plan_reduced_part(self, buffers: Buffers, opts: Any, output: Tensor, parts: list[memoryview]) -> Plan:
+        """Plan a reduce-scatter of `parts`, one for each rank, that leaves this rank's result in `output`."""
         reduction = find_reduction(opts.reduceOp.op, output.dtype)
         if reduction is None:
             return None

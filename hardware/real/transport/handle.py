@@ -92,8 +92,10 @@ class Handle:
     def get_future(self) -> torch.futures.Future:
         """Return a future of a collective's outputs.
 
-        DDP waits for its futures in C++, at the end of the backward pass, where this thread cannot advance them. So the
-        thread spins for a moment just before that, which usually saves waking two threads.
+        The future depends on `_trigger`, which a waiting thread or a progress thread sets when the collective ends.
+
+        DDP waits for its futures in C++, at the end of the backward pass, where this thread cannot advance them. So
+        `_wait_briefly` is queued to spin for a moment just before that, which usually saves waking two threads.
 
         Raises:
             RuntimeError: for a message, as with gloo.
@@ -110,12 +112,12 @@ class Handle:
         self._trigger = self._future
         self._future = self._trigger.then(lambda _: self.result())  # C++ would take `set_exception` for a result
         self.call_when_done(self._hand_future_over)
-        if torch._C._current_graph_task_id() != -1 and self._progress.may_spin():
+        if torch._C._current_graph_task_id() != -1 and self._progress.may_spin():  # -1 is outside of a backward pass
             torch.autograd.Variable._execution_engine.queue_callback(self._wait_briefly)
         return self._future
 
     def _wait_briefly(self) -> None:
-        """Advance the collective for as long as it makes headway, which moves its deadline."""
+        """Advance the collective until a wait of `SPIN_S` brings no headway. Each step of it moves its deadline."""
         operation = self._operation
         deadline_s = None
         while not operation.is_done and deadline_s != operation.deadline_s:
@@ -125,7 +127,7 @@ class Handle:
             self._complete_future()
 
     def _hand_future_over(self) -> None:
-        """Leave the future's callbacks, which may block, to a thread that waits for it or to a progress thread."""
+        """Let a progress thread complete the future, whose callbacks may block, unless a waiting thread will do it."""
         if not self._operation.num_waiters:
             self._progress.hand_over(self._complete_future)
 

@@ -8,13 +8,13 @@ from collections import deque
 from hardware.real.cores.segment import round_up
 from hardware.real.transport.doorbells import Doorbells, fence
 
-Note = tuple[int, ...]  # six integers
+Note = tuple[int, ...]  # six integers, whose meaning `messages.py` defines
 _ENTRY = struct.Struct("8q")  # the time, the sender and the note: one cache line
 CAPACITY = 30  # the entries of a ring; two further lines count the entries that were written and read
 _RING_BYTES = (CAPACITY + 2) * _ENTRY.size
 _WRITTEN = CAPACITY * 8  # the indices of these counts among a ring's 64-bit words
 _READ = _WRITTEN + 8
-_SIGN = _READ + 1  # a word that the reader shows to the writer
+_SIGN = _READ + 1  # the index of the "sign": one number that the ring's reader shows to its writer; see `show_sign`
 
 
 def count_mail_bytes(num_ranks: int) -> int:
@@ -35,6 +35,7 @@ class Mail:
         self._bells = bells
         self._rank = bells.rank
         self._num_ranks = num_ranks
+        # the offset of each reader's first flag
         self._flags = [num_ranks**2 * _RING_BYTES + rank * round_up(num_ranks, 64) for rank in range(num_ranks)]
         self.backlog: dict[int, deque[Note]] = {}
 
@@ -58,7 +59,7 @@ class Mail:
         end = first + self._num_ranks
         flag = self._memory.find(b"\1", first, end)
         while flag >= 0:
-            self._memory[flag] = 0
+            self._memory[flag] = 0  # the flag is cleared before the ring is read, so that a later note sets it again
             fence()
             self._read(flag - first, entries)
             flag = self._memory.find(b"\1", flag + 1, end)
@@ -67,7 +68,7 @@ class Mail:
         return entries
 
     def show_sign(self, source: int, sign: int) -> None:
-        """Show a number to a rank, in place of the last one and without waking it."""
+        """Leave a number for `read_sign` of the rank `source`, in place of the last one and without waking it."""
         self._words[(source * self._num_ranks + self._rank) * _RING_BYTES // 8 + _SIGN] = sign
 
     def read_sign(self, target: int) -> int:
@@ -76,8 +77,8 @@ class Mail:
 
     def _write(self, target: int, note: Note) -> bool:
         """Put a note into the ring to a rank, and return whether there was room."""
-        ring = (self._rank * self._num_ranks + target) * _RING_BYTES
-        counts = ring // 8
+        ring = (self._rank * self._num_ranks + target) * _RING_BYTES  # the ring's offset in bytes
+        counts = ring // 8  # the same offset in words
         written = self._words[counts + _WRITTEN]
         if written - self._words[counts + _READ] == CAPACITY:
             return False
@@ -88,6 +89,7 @@ class Mail:
         return True
 
     def _read(self, source: int, entries: list[tuple[int, ...]]) -> None:
+        """Append the new entries of the ring from a rank to `entries`, and free their room."""
         ring = (source * self._num_ranks + self._rank) * _RING_BYTES
         counts = ring // 8
         read = self._words[counts + _READ]

@@ -6,8 +6,9 @@ copies the chunk out once it has a matching receive, and gives the slot back.
 As with gloo, a send ends only after its receive was posted. So no sender runs ahead, and asynchronous algorithms keep
 their staleness. Messages of one sender and tag keep their order, and a buffer may be longer than its message.
 
-A sender learns of the receive when its first slot comes back. A receiver that is early saves it that wait with a sign:
-the hash of the channel and of the last message that it has seen from this sender. The next message outdates it.
+A sender learns of the receive when its first slot comes back. A receiver that posts first saves it that wait by showing
+a "sign": the hash of the channel and of the last message that it has seen from this sender. A sender that computes the
+same hash knows that its next message has a receive. That message outdates the sign.
 """
 
 import mmap
@@ -83,15 +84,15 @@ class Messages:
         self._numbers = count(1)
         self._last_sent: dict[int, int] = {}  # the number of the last message, by receiver
         self._last_seen: dict[int, int] = {}  # the same, by sender
-        self._sends: dict[int, Message] = {}  # by number
-        self._flowing_out: dict[int, Message] = {}  # the sends that are matched
+        self._sends: dict[int, Message] = {}  # the unfinished sends, by the serial number of their message
+        self._flowing_out: dict[int, Message] = {}  # those of them whose receive is known to be posted
         self._arrivals: dict[tuple[int, int], _Arrival] = {}  # by sender and number
-        self._num_flowing_in = 0  # the arrivals that are matched
+        self._num_flowing_in = 0  # the number of arrivals that are matched with a receive
         self._unmatched_arrivals: dict[Channel, list[_Arrival]] = {}
         self._unmatched_receives: dict[Channel, list[Message]] = {}
 
     def find_need(self) -> int:
-        """Return when the messages need the progress thread: at once for transfers with several turns of both sides."""
+        """Return when to wake the progress thread (`doorbells.NEED`): at once while the two sides must take turns."""
         if self._flowing_out or self._num_flowing_in or self._mail.backlog:
             return AT_ONCE
         return ON_DEMAND if self._sends or self._unmatched_receives else NEVER
@@ -100,10 +101,10 @@ class Messages:
         """Begin a send."""
         target = message.peer
         assert target is not None
-        sign = hash((message.channel, self._last_sent.get(target, 0)))
+        sign = hash((message.channel, self._last_sent.get(target, 0)))  # the receiver shows this if it has posted
         number = self._last_sent[target] = next(self._numbers)
         self._write_chunks(number, message, RESERVED_SLOTS)
-        if not message.num_chunks:
+        if not message.num_chunks:  # the message is empty, or no slot is free for it
             self._announce_chunk(number, message, NO_SLOT)
         if message.copied_bytes == len(message.data) and self._mail.read_sign(target) == sign:
             message.finish()
@@ -137,6 +138,7 @@ class Messages:
                 message.finish()
 
     def _write_chunks(self, number: int, message: Message, spared_slots: int) -> None:
+        """Copy further chunks of a send into the outbox and announce them, leaving `spared_slots` slots free."""
         data = message.data
         while message.copied_bytes < len(data) and message.num_chunks < WINDOW and len(self._free) > spared_slots:
             slot = self._free.pop()
@@ -151,6 +153,7 @@ class Messages:
         self._mail.send(message.peer, (_CHUNK, number, slot, len(message.data), *message.channel))
 
     def _free_slot(self, number: int, slot: int) -> None:
+        """Take back a slot that the receiver has read, which also shows that its receive is posted."""
         if slot != NO_SLOT:
             self._free.append(slot)
         message = self._sends.get(number)

@@ -4,7 +4,7 @@ A thread that starts an operation or waits for one advances all of them, so the 
 While no thread waits, as when the worker computes, pauses or is blocked in gloo, other ranks wake a progress thread:
 
     at once      if a collective or a long message is under way
-    on demand    if messages are only posted: when the other side has waited for `PATIENCE_S`
+    on demand    if messages are only posted: when the other side has waited for `PATIENCE_S` (`Doorbells.insist`)
 
 The errors have gloo's words, by which `crew.as_failure` and users' programs know them.
 """
@@ -51,6 +51,7 @@ def create_segment(num_ranks: int) -> Segment:
 
 
 def _list_sizes(num_ranks: int) -> list[int]:
+    """Return the bytes of the three regions of the segment: the doorbells, the mail and the outboxes."""
     sizes = (num_ranks * BYTES_PER_RANK, count_mail_bytes(num_ranks), num_ranks * OUTBOX_BYTES)
     return [round_up(size, mmap.PAGESIZE) for size in sizes]
 
@@ -67,7 +68,7 @@ class Collective(Operation):
         self.group = group
         self.timeout_s = timeout_s
         self._steps = steps
-        self._wait: Wait = tuple
+        self._wait: Wait = tuple  # returns the ranks that the present step awaits; at first `tuple()`, so none
 
     @override
     def list_awaited(self) -> Sequence[int]:
@@ -105,14 +106,14 @@ class Progress:
         self.bells = Doorbells(bells, rank, num_ranks)
         self.messages = Messages(outboxes, Mail(mail, self.bells, num_ranks), rank)
         self.lock = threading.Lock()
-        self._words = self.bells.own
+        self._words = self.bells.own  # this rank's NEWS, ASLEEP and NEED; see `doorbells.py`
         self._has_own_core = has_own_core
         self._worker = threading.get_ident()
         self._queues: dict[int, deque[Collective]] = {}  # a group runs its collectives one after the other
         self._failures: dict[int, Exception] = {}  # after a failure, a group's ranks are no longer in the same round
-        self._num_waiters = 0
-        self._jobs: deque[Callable[[], None]] = deque()
-        self._num_free_threads = 0
+        self._num_waiters = 0  # the threads that are in `_wait_locked`
+        self._jobs: deque[Callable[[], None]] = deque()  # the functions that `hand_over` has left to progress threads
+        self._num_free_threads = 0  # the progress threads that are not running a job
         self._start_thread()
 
     def start_message(self, message: Message, sends: bool) -> None:
@@ -238,7 +239,7 @@ class Progress:
                 if words[NEED] != need:
                     words[NEED] = need
                     fence()
-                if not words[NEWS]:
+                if not words[NEWS]:  # look again: a rank that rang meanwhile may have read the old NEED
                     return
             words[NEED] = NEVER
             words[NEWS] = 0
@@ -250,6 +251,7 @@ class Progress:
                 self.bells.wake_sleepers(self.bells.rank)
 
     def _advance_group(self, group: int) -> None:
+        """Run a group's queued collectives in order, until one must wait. After a failure, all later ones fail too."""
         queue = self._queues[group]
         while queue:
             first = queue[0]
@@ -274,7 +276,7 @@ class Progress:
                 operation.finish(RuntimeError(f"Connection closed by peer: rank {min(dead)} has ended"))
             elif time.perf_counter() >= operation.deadline_s:
                 operation.finish(describe_timeout(operation.timeout_s))
-            self._words[NEWS] = 1
+            self._words[NEWS] = 1  # makes `_advance` take a failed collective off its queue
             self._advance()
 
     def _start_thread(self) -> None:
@@ -282,6 +284,7 @@ class Progress:
         threading.Thread(target=self._serve, name="twinclock_progress", daemon=True).start()
 
     def _serve(self) -> None:
+        """Run a progress thread: whenever it is called, advance all operations and run the jobs."""
         with suppress(OSError):  # another rank waits for this thread, so it asks to interrupt the worker
             scheduling.hurry(threading.get_native_id(), True)
         check_s = time.perf_counter() + IDLE_CHECK_S

@@ -22,12 +22,11 @@ def conclude(
     """Add the times and the measurements of all ranks to `execution`.
 
     Args:
-        execution: the execution to complete.
         finished: the ranks' last messages, by rank; their host times are of one clock.
         start_s: when the run's clock started, on that clock.
-        shares: see `breakdown.shares_of`.
+        shares: for each rank, the fraction of the run that its pauses delay; see `breakdown.shares_of`.
         names: the names of the ranks.
-        stops: see `break_down`.
+        stops: the host times (begin, end) between which the whole run stood still.
     """
     ledgers = [message.ledger for message in finished]
     breakdown = break_down(ledgers, start_s, shares, [setup_span(start_s, finished[0].measures), *stops])

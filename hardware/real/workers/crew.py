@@ -18,9 +18,9 @@ class Crew:
 
     Args:
         cpus: the hardware threads on which each worker may run.
-        nodes: the node of each worker, in 0 .. num_nodes - 1.
-        beneath: the NUMA nodes of each node, as the kernel numbers them.
-        virtual: whether nodes are virtual sockets.
+        nodes: the node of each worker, in 0 .. num_nodes - 1. Here a node is a socket, and not a host.
+        beneath: for each such node, the NUMA nodes of its cores, as the kernel numbers them.
+        virtual: whether nodes are virtual sockets, made by splitting fewer NUMA nodes.
         numa_nodes: all NUMA nodes in use, over which memory is interleaved.
         memory_policy: the policy for shared tensors, see `placement`.
         intra_op_threads: torch's threads per worker.
@@ -33,7 +33,7 @@ class Crew:
             namespace.
         has_timeline: whether workers record events for a timeline.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow.
-        tf32, cudnn_benchmark: see `Gpus`.
+        tf32, cudnn_benchmark: the settings `hardware.tf32` and `hardware.cudnn_benchmark`; see `Gpus`.
         on_cpus: the ranks that compute on their CPUs, whatever `devices` says.
     """
 

@@ -27,7 +27,7 @@ _ROUTINE_PREFIXES = (
     "KMP_INIT_AT_FORK",
     "WANDB_",
 )
-_early_variables: list[dict[str, str]] = []  # at most one entry, until workers need the server
+_early_variables: list[dict[str, str]] = []  # holds the early server's environment until workers need it; else empty
 
 
 def note_early_server() -> None:

@@ -26,20 +26,11 @@ from harness.environment.system import is_linux
 from harness.errors import UserError, WorkerFailed
 from twinclock_imports.users_modules import is_ours
 
-FOLDER_VARIABLE = "TWINCLOCK_FORK_SERVER_FOLDER"
+FOLDER_VARIABLE = "TWINCLOCK_FORK_SERVER_FOLDER"  # tells the server the folder of its socket, which it removes at exit
 SAFE_VARIABLE = "PYTHONSAFEPATH"
 INDUCTOR_VARIABLE = "TORCHINDUCTOR_CACHE_DIR"  # torch's optimizers import its compiler, which creates a folder
-LIBRARIES = (
-    "twinclock",
-    "torch",
-    "numpy",
-    "scipy",
-    "sklearn",
-    "pandas",
-    "numba",
-    "hydra",
-    "omegaconf",
-)  # these libraries do not initialize CUDA
+# These libraries do not initialize CUDA, so they are "safe" for the server to import, as Twinclock's own modules are.
+LIBRARIES = ("twinclock", "torch", "numpy", "scipy", "sklearn", "pandas", "numba", "hydra", "omegaconf")
 SERVER: Any = forkserver.ForkServer()
 
 
@@ -59,8 +50,8 @@ def start_fork_server(modules: Sequence[str]) -> Any:
     """Start the fork server, unless it is running already.
 
     Args:
-        modules: the modules to import before its first fork, so that no worker has to. Of a user's module, and of the
-            main script, the server imports only their imports from Twinclock and `LIBRARIES`.
+        modules: the modules to import before its first fork, so that no worker has to. In place of a user's module or
+            the main script, the server imports only what that module has imported from Twinclock and `LIBRARIES`.
 
     Returns:
         its `multiprocessing` context.
@@ -111,7 +102,7 @@ def _use_our_server() -> Iterator[None]:
 
 
 def _ensure_running() -> None:
-    """Let a new server inherit a blocked Ctrl-C, which would otherwise end its first imports with a traceback."""
+    """Start the server with Ctrl-C blocked, since that signal would end its first imports with a traceback."""
     resource_tracker.ensure_running()  # its start unblocks the signal
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
@@ -149,6 +140,7 @@ def _is_safe(module: str) -> bool:
 
 @contextmanager
 def _set_variables(extra: dict[str, str]) -> Iterator[None]:
+    """Set environment variables for a block, so that a process that starts in it inherits them."""
     before = {name: os.environ.get(name) for name in extra}
     os.environ.update(extra)
     try:

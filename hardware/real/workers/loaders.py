@@ -4,7 +4,8 @@ They are forked, as those of torch's `DataLoader` are, before the worker reads a
 answers its requests in order, and leaves the rows in a slot of its `RowsFile`. They are killed when their worker
 ends, however that happens.
 
-The loaders of a divided stream answer with the next samples of their own parts, which the worker collates.
+If an iterable dataset (a "stream") is divided, each loader answers with the next samples of its own `Part` of it, which
+the worker collates.
 
 Other loaders read by index, so `get_worker_info()` is None in them. A loader has one thread of torch and no GPU.
 """
@@ -86,25 +87,25 @@ class _Process:
         self._timeout_s = place.crew.timeout_s
         self._file = RowsFile()
         self._stream = program.problem.training_stream
-        requests, self._requests = Pipe(duplex=False)
-        self._answers, answers = Pipe(duplex=False)
-        self._free = list[int]()
+        requests, self._requests = Pipe(duplex=False)  # the local names are the loader's ends of the two pipes
+        self._answers, answers = Pipe(duplex=False)  # an answer is empty; the rows are in the request's slot
+        self._free = list[int]()  # the slots of `_file` that can be used again
         self._new_slots = count()
-        self._numbers = count(1)
-        self._answered = -1  # the first answer only reports that the loader is ready
-        self._status: int | None = None
+        self._numbers = count(1)  # numbers the requests
+        self._answered = -1  # the number of answered requests; the first answer only reports that the loader is ready
+        self._status: int | None = None  # the result of `waitpid`, once the process has ended
         parent = os.getpid()
         cpus = _choose_cpus(place)
-        sys.stdout.flush()
+        sys.stdout.flush()  # otherwise the child would inherit the buffered text, and print it again
         sys.stderr.flush()
         try:
             self.pid = os.fork()
         except OSError as error:
             raise WorkerFailed(f"{name} cannot be started ({error.strerror}): lower loader.num_workers") from None
-        if self.pid == 0:
+        if self.pid == 0:  # this is the loader, which serves in one of two ways until it is killed
             try:
                 _become_loader(parent, cpus)
-                with send_calls_to(RefusingReceiver()):
+                with send_calls_to(RefusingReceiver()):  # values that a dataset logs here cannot reach the run
                     if program.division is not None:
                         _serve_chunks(name, program, (program.share(place)[0], number), self._file, requests, answers)
                     _serve_requests(name, problem, program, self._file, requests, answers)
@@ -123,7 +124,7 @@ class _Process:
     def take(self, number: int, slot: int, pinned: bool) -> Any:
         """Wait for the answer to a request, and return the rows or the error."""
         self.wait(number)
-        answer, pass_samples = self._file.read(slot, pinned)
+        answer, pass_samples = self._file.read(slot, pinned)  # `pass_samples` is the length of a stream's first pass
         if self._stream is not None and pass_samples:
             self._stream.pass_samples = pass_samples
         self.release(slot)
@@ -134,7 +135,7 @@ class _Process:
         self._free.append(slot)
 
     def wait(self, number: int, is_limited: bool = True) -> None:
-        """Wait until this many requests have been answered.
+        """Wait until `number` requests have been answered, each within the timeout if `is_limited`.
 
         Like a worker's start, a loader's start has no time limit.
         """
@@ -224,13 +225,13 @@ class _Loaders:
 
 
 class _LoadedPart:
-    """A worker's side of the `Part` that a loader process reads."""
+    """A worker's side of the `Part` of a stream that a loader reads. It requests `ahead` chunks in advance."""
 
     def __init__(self, process: _Process, ahead: int) -> None:
         self._process = process
         self._ahead = ahead
-        self._pending: deque[tuple[int, int]] = deque()
-        self._resuming: tuple[int, int] | None = None
+        self._pending: deque[tuple[int, int]] = deque()  # the number and the slot of each open request for a chunk
+        self._resuming: tuple[int, int] | None = None  # the same for a request to resume, until `read` has awaited it
 
     def resume(self, state: Mapping[str, Any]) -> None:
         self._resuming = self._process.ask(Part.resume, pickle.dumps([state]))
@@ -240,7 +241,7 @@ class _LoadedPart:
             self._pending.append(self._process.ask(Part.read, pickle.dumps([size, with_state])))
         if self._resuming is not None:  # a dataset without a state is read again, which may take long
             self._process.wait(self._resuming[0], is_limited=False)
-            _Request(self._process, *self._resuming, None).rows()
+            _Request(self._process, *self._resuming, None).rows()  # frees the slot, and raises an error of the resume
             self._resuming = None
         return _Request(self._process, *self._pending.popleft(), None).rows()
 
@@ -285,7 +286,7 @@ def _serve_chunks(
     Their arguments come as plain pickles, since a connection would move tensors to shared memory.
 
     Args:
-        reader: the numbers of the share and of the loader.
+        reader: the index of the worker's share of the stream, and the index of this loader among the worker's loaders.
     """
     stream = program.problem.training_stream
     assert stream is not None and program.division is not None
@@ -293,7 +294,7 @@ def _serve_chunks(
     with suppress(Exception):  # the first request hits the same error, and reports it
         part = Part(stream.source, program.division, *reader)
     while True:
-        answers.send_bytes(b"")
+        answers.send_bytes(b"")  # reports that the last request is answered, or at first that the loader is ready
         slot, method, arguments = requests.recv()
         try:
             part = part or Part(stream.source, program.division, *reader)
@@ -306,7 +307,7 @@ def _serve_chunks(
 def _serve_requests(
     name: str, problem: Problem, program: Program, file: RowsFile, requests: Connection, answers: Connection
 ) -> NoReturn:
-    """Answer requests until this process is killed."""
+    """Read the rows at the indices of each request into its slot, until this process is killed."""
     stream = problem.training_stream
     with suppress(Exception):  # the first request hits the same error, and reports it
         if stream is not None:
@@ -315,7 +316,7 @@ def _serve_requests(
         problem.read(torch.zeros(1, dtype=torch.int32), RandomStream(0))
         program.prepare_stream()
     while True:
-        answers.send_bytes(b"")
+        answers.send_bytes(b"")  # reports that the last request is answered, or at first that the loader is ready
         slot, indices, random = requests.recv()
         try:
             rows = problem.read(torch.from_numpy(indices), random)

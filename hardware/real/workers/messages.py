@@ -39,7 +39,7 @@ from harness.core.measuring.measures import Measures
 from harness.core.serialization.spool import TensorFile
 from harness.errors import UserError, WorkerFailed
 
-VERBS = {
+VERBS = {  # what a worker does at each kind of barrier, in the words of error messages
     "kernel": "runs a native kernel with all workers",
     "ready": "is ready",
     "start": "begins",
@@ -56,7 +56,7 @@ class Arrived:
     """The message that a worker has reached a barrier.
 
     Args:
-        place: "ready", "start", "shared", "filled", "meet", "kernel", "checkpoint" or "end".
+        place: the kind of barrier: "ready", "start", "shared", "filled", "meet", "kernel", "checkpoint" or "end".
         detail: a description that must be equal on every worker.
         length_bytes: the memory that the worker requests.
         num_ranks: the barrier is for the first `num_ranks` ranks; None for all ranks.
@@ -159,11 +159,7 @@ class Line(Protocol):
 
 
 class PipeLine:
-    """The worker's end of the pipe to its parent.
-
-    Args:
-        connection: the connection to the parent.
-    """
+    """The worker's end of the pipe to its parent."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -175,11 +171,7 @@ class PipeLine:
             self._connection.send(message)
 
     def ask(self, arrived: Arrived, timeout_s: float | None = None) -> Any:
-        """Wait until all workers have arrived, and return the parent's answer. Only one thread may call this method.
-
-        Raises:
-            TimeoutError: if the wait exceeds `timeout_s`.
-        """
+        """Wait until all workers have arrived, and return the parent's answer; see `Line.ask`."""
         self.say(arrived)
         if not self._connection.poll(timeout_s):
             raise TimeoutError

@@ -16,19 +16,15 @@ from harness.state.seeded_imports import random_modules, repeat_imports
 
 
 class Parcel:
-    """One object, packed for any number of worker processes.
-
-    Args:
-        content: anything that can be pickled.
-    """
+    """One object, packed for any number of worker processes. `content` is anything that can be pickled."""
 
     def __init__(self, content: object) -> None:
         self._data = Segment()
-        self._spans: list[tuple[int, int]] = []
+        self._spans: list[tuple[int, int]] = []  # the offset and the length of each buffer in `_data`
         stream = io.BytesIO()
         _Packer(stream, protocol=5, buffer_callback=self._put).dump(content)
         self._pickle = stream.getvalue()
-        self._random_modules = list(random_modules)
+        self._random_modules = list(random_modules)  # the modules that drew random numbers when they were imported
 
     def open(self) -> Any:
         """Unpack the object, in any process."""
@@ -43,6 +39,7 @@ class Parcel:
         self._data.close()
 
     def _put(self, buffer: pickle.PickleBuffer) -> bool:
+        """Move a buffer into the segment. Return whether it stays in the pickle instead, as pickle expects."""
         raw = buffer.raw()
         if raw.nbytes == 0:
             return True  # an empty buffer cannot be mapped: it stays in the pickle

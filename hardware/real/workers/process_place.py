@@ -28,7 +28,7 @@ from harness.core.contract.observation import MeasuredNote, Observation, SentNot
 from harness.core.serialization.codec import Decoder, encode
 from harness.core.serialization.spool import Packer, TensorFile
 
-_VALUES = "the values of worker.memory.put"  # the name of their lock
+_VALUES = "the values of worker.memory.put"  # the name of the lock that guards these values
 SENT_STRIDE = 16  # the ranks' counts of bytes lie this many int64 apart, so that no two share a pair of cache lines
 
 
@@ -37,14 +37,13 @@ class Launch:
     """All the data that a worker process starts with.
 
     Args:
-        rank: its rank.
-        name: its name, for errors.
+        name: the worker's name, for errors.
         crew: the workers of the run.
         environment: the parent's environment variables, which the fork server may lack.
         program: the packed `Program`.
         connection: the pipe to the parent.
         rendezvous: the file through which the ranks find each other.
-        counters, locks, shared, values: memory that all workers have in common.
+        counters, locks, shared, values: common memory, for counters, locks, shared tensors and `worker.memory.put`.
         flag: tells the workers to stop for an evaluation.
         saves: whether the run saves checkpoints, also on SIGTERM.
         folder: the folder for snapshots; None for the system's temporary one.
@@ -91,8 +90,8 @@ class ProcessPlace(RankPlace):
         self._packing = Lock()
         self._values = SharedValues(launch.values)
         counts = bytearray(8 * SENT_STRIDE * self.num_workers) if launch.sent is None else launch.sent.map()
-        self._sent_bytes = memoryview(counts).cast("q")[::SENT_STRIDE]
-        self.shown_bytes = self._sent_bytes[self.rank : self.rank + 1]
+        self._sent_bytes = memoryview(counts).cast("q")[::SENT_STRIDE]  # the bytes that each rank has sent
+        self.shown_bytes = self._sent_bytes[self.rank : self.rank + 1]  # this rank's entry, to which its meter adds
 
     @override
     def read_sent_bytes(self, ranks: Sequence[int]) -> int:
@@ -128,7 +127,7 @@ class ProcessPlace(RankPlace):
         if self.rank == 0:
             policy = apply_policy(common, policy, self.crew.numa_nodes)
             common.copy_(tensor.detach())
-        self.ask(Arrived("filled", repr(name)))
+        self.ask(Arrived("filled", repr(name)))  # no rank uses the tensor before rank 0 has filled it
         self.placement[name] = self.crew.placed(node, policy)
         self._shared[name] = common
         return common

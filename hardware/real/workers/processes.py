@@ -47,11 +47,11 @@ from harness.environment.processes import is_stopped
 from harness.errors import RanOutOfMemory, WaitedInVain, WorkerFailed
 
 PROGRESS_S = 0.25  # seconds between two calls of `progress`
-LEAD_S = 0.001  # seconds from the answer to "start" until the clock starts
+LEAD_S = 0.001  # seconds from the parent's answer to the barrier "start" until the clock starts
 SETTLE_S = 0.5  # seconds to wait after a first failure, which may be only the consequence of another failure
 # a process counts as stopped after this many checks in a row, `PROGRESS_S` apart; Ctrl-Z also stops the checks
 STOPPED_LOOKS = 20
-RANKS_PER_LOOK = 4  # the ranks that one such check reads in turn, since it takes the time from a worker's core
+RANKS_PER_LOOK = 4  # one such check reads only this many ranks, in turn, since it takes time from a worker's core
 GRACE_S = 2.0  # seconds that a process gets to end by itself, and again after SIGTERM
 
 
@@ -134,7 +134,7 @@ class _Parent:
     def listen(self) -> None:
         """Serve the workers until all have ended or one has failed."""
         next_progress_s = next_pause_s = time.perf_counter() + PROGRESS_S
-        progress = self._monitor
+        progress = self._monitor  # a call of the monitor reports the processed samples
         ranks_in_turn = cycle(range(self._crew.num_workers))
         with suspending(self._processes):
             while not self._failures and len(self._ended) < self._crew.num_workers:
@@ -157,7 +157,7 @@ class _Parent:
 
     def fail(self, error: BaseException) -> None:
         """Record why the run ends; this reason takes precedence over the workers' failures."""
-        self._failures.append(Failed(error, float("-inf")))
+        self._failures.append(Failed(error, float("-inf")))  # `_choose_failure` takes the earliest one
 
     def execution(self) -> Execution:
         """Return the result of the run."""
@@ -165,7 +165,7 @@ class _Parent:
         observations = sorted(self._observations, key=lambda observation: observation.samples)
         execution = Execution(observations=observations, failure=self._choose_failure())
         if self._failures:
-            execution.add_measures(so_far(list(self._measured.values())))
+            execution.add_measures(so_far(list(self._measured.values())))  # what the ranks had sent before the failure
             return execution
         finished = [self._finished[rank] for rank in range(self._crew.num_workers)]
         conclude(execution, finished, self._start_s, self._shares, self._names, self._pauses.spans)
@@ -243,7 +243,7 @@ class _Parent:
         rank = self._open[pipe]
         while pipe in self._open and pipe.poll() and self._receive_message(pipe):
             pass
-        if self._open.pop(pipe, None) is not None and rank not in self._ended:
+        if self._open.pop(pipe, None) is not None and rank not in self._ended:  # it died early, and reported nothing
             self._processes[rank].join()
             # A death explains the broken connections of all other workers, which may have been reported first.
             is_killed = self._processes[rank].exitcode == -signal.SIGKILL

@@ -1,4 +1,8 @@
-"""The `Place` of a rank that is its own process, on this machine or under a launcher on several hosts."""
+"""The `Place` of a rank that is its own process, on this machine or under a launcher on several hosts.
+
+A `Place` is what a `Worker` needs from its hardware; the base class documents the methods. `worker_process.connect` and
+`train` later set `meter`, `stopwatch`, the groups, `clock` and `straggler`.
+"""
 
 import time
 from array import array
@@ -40,8 +44,7 @@ class RankPlace(HostPlace):
     """The `Place` of one rank. Subclasses define how a tensor is shared and where a snapshot goes.
 
     Args:
-        rank: the rank.
-        name: its name, for errors.
+        name: the rank's name, for errors.
         crew: the workers of the run.
         line: the connection to the process that runs the ranks.
         counters: the counters of all ranks.
@@ -69,18 +72,18 @@ class RankPlace(HostPlace):
         self._locks = locks
         self._background = Background(crew.timeout_s, self._report_failure)
         self._has_background = False
-        self._turn = turn_of(rank)
-        self._own_locks = LocalLocks(crew.timeout_s, self._background.check)
+        self._turn = turn_of(rank)  # the name of the lock of `worker.asynchronous.turn`, which no other rank takes
+        self._own_locks = LocalLocks(crew.timeout_s, self._background.check)  # serves only that lock
         self.waits = Waits(crew.events_kept)
         self.steps = array("d")  # readings of the stopwatch at the first batches
         self.stopwatch: Stopwatch = HostStopwatch()
         self.spent_s = 0.0  # seconds of imitated computing, less the CPU time that imitating them took
         self._uncounted, self._counted_s = 0, 0.0  # the samples not yet reported, and the time of the last report
         self._events_kept = crew.events_kept
-        self.everybody: dist.ProcessGroup | None = None  # None without data servers
-        self.aside: AsideGroup | None = None  # None unless the workers evaluate their model
+        self.everybody: dist.ProcessGroup | None = None  # the group of all ranks; None without data servers
+        self.aside: AsideGroup | None = None  # a second group, for workers that evaluate their model; otherwise None
         self.loader_pids: list[int] = []
-        self.shown_bytes = memoryview(array("q", [0]))  # becomes `Meter.shown_bytes`
+        self.shown_bytes = memoryview(array("q", [0]))  # the sent bytes that others may read; see `Meter.shown_bytes`
 
     @property
     @override
@@ -208,7 +211,7 @@ class RankPlace(HostPlace):
         self.aside.all_reduce(tensor, operation, may_use_nccl=not self._has_background)
 
     def spend(self, seconds: float, idle: bool) -> None:
-        """Synchronize the device, then sleep for `seconds`."""
+        """Synchronize the device, then sleep for `seconds`. These count as a wait if `idle`, and else as computing."""
         self.settle()
         begin_s = time.perf_counter()
         begin_cpu_s = time.thread_time()
@@ -230,6 +233,7 @@ class RankPlace(HostPlace):
         self._join_pause()
 
     def _join_pause(self) -> None:
+        """Sleep with the clock stopped for as long as the runner pauses the workers to evaluate (`pauses.py`)."""
         if self.flag.is_raised:
             self.settle()
             with self.clock.stopped():
@@ -237,6 +241,7 @@ class RankPlace(HostPlace):
 
     @override
     def dealt(self, num_samples: int) -> None:
+        """Use the moment at which the worker gets a batch: slow a straggler, join a pause, and record the step."""
         if self.straggler is not None:
             self.straggler.lag()
         self._join_pause()

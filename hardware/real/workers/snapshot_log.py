@@ -15,7 +15,7 @@ from hardware.real.cores.segment import Segment
 from hardware.real.workers.messages import Observed
 from harness.core.contract.observation import Note
 
-_LENGTH = struct.Struct("q")
+_LENGTH = struct.Struct("q")  # each record is a pickle, preceded by its length
 
 
 class SnapshotLog:
@@ -46,11 +46,11 @@ class SnapshotLog:
         end = os.fstat(descriptor).st_size
         while (begin := self._offset + _LENGTH.size) <= end:
             (length,) = _LENGTH.unpack(os.pread(descriptor, _LENGTH.size, self._offset))
-            if begin + length > end:
+            if begin + length > end:  # the worker has not finished writing this record
                 break
             self._offset = begin + length
             yield pickle.loads(os.pread(descriptor, length, begin))
-        if length_bytes := self._offset // mmap.PAGESIZE * mmap.PAGESIZE - first_page:
+        if length_bytes := self._offset // mmap.PAGESIZE * mmap.PAGESIZE - first_page:  # the pages that are fully read
             # only Linux can free these pages
             with suppress(OSError, AttributeError), self._segment.map(length_bytes, first_page) as pages:
                 pages.madvise(mmap.MADV_REMOVE)

@@ -66,7 +66,7 @@ def main(launch: Launch) -> None:
     die_with_parent()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches every process of the terminal; the parent handles it
     if launch.saves:
-        ignore_sigterm()
+        ignore_sigterm()  # the run first saves a checkpoint
     else:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
     for number in (signal.SIGUSR1, signal.SIGUSR2):  # the parent handles these signals
@@ -112,8 +112,8 @@ def enter_worker_context(program: Program, place: RankPlace) -> Iterator[None]:
 def warm_up_model(program: Program, trains_on_cpu: bool = False) -> None:
     """Compile kernels and, in a process that trains on a CPU, do one pass on a throw-away model to warm torch up.
 
-    On a CPU the pass has the run's batch size: oneDNN compiles convolutions for each shape, and the first activations
-    cause page faults. A model that is split may have no room for that. On a GPU, `move_program` does it.
+    That pass has the run's batch size: oneDNN compiles convolutions for each shape, and the first activations cause
+    page faults. A split model gets one sample, since it may have no room for more. `move_program` warms up a GPU.
     """
     if trains_on_cpu:
         samples = 1 if program.algorithm.splits_model else _find_micro_batch_size(program)
@@ -166,13 +166,13 @@ def _run_worker(launch: Launch, line: Line) -> None:
         import_optimizers()
 
     # Load the program and warm it up. Then join the other ranks, and train.
-    with send_calls_to(EARLY):  # this imports the user's modules
+    with send_calls_to(EARLY):  # unpickling imports the user's modules, which may already call W&B
         program = launch.program.open()
     if program.algorithm.splits_model and program.problem.is_large:
         keep_freed_memory(64 << 20)  # the most that glibc keeps by itself
     place = ProcessPlace(launch, line)
     with enter_worker_context(program, place):
-        warm_up_model(program, launch.crew.devices is None)
+        warm_up_model(program, trains_on_cpu=launch.crew.devices is None)
         data_warning = warn_about_other_samples(program.problem)
         program = move_program(program, place.device)
         place.ask(Arrived("ready"))  # wait for all workers first, so that gloo's rendezvous cannot time out
@@ -245,7 +245,7 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     worker = Worker(place, program)
     if data_warning:
         worker.conclude(f"{DATA_WARNING}{place.rank}", data_warning)
-    RandomStream.of_rank(program.seed, place.rank).resume()
+    RandomStream.of_rank(program.seed, place.rank).resume()  # gives the global generators this rank's own state
     if place.loaders is not None:
         place.loaders.wait_until_ready()
     place.settle()
@@ -256,7 +256,7 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
     time.sleep(max(0.0, start_s - time.perf_counter()))
     clock = place.clock = HostClock(start_s, place.flag.stopped_s)
     meter.to_common_clock = clock.to_common_clock = place.waits.to_common_clock
-    meter.stopwatch.keep_readings(partial(list, [place.steps]))
+    meter.stopwatch.keep_readings(partial(list, [place.steps]))  # the readings of the steps are converted at the end
     if (factor := place.crew.stragglers.get(place.rank, 1)) > 1:
         place.straggler = Straggler(factor, clock, partial(RankPlace.spend, weakref.proxy(place), idle=False))
         meter.before_start = place.straggler.lag
@@ -295,7 +295,7 @@ def train(program: Program, place: RankPlace, meter: Meter, data_warning: str = 
 
 
 def _time_averaging(program: Program, place: RankPlace, meter: Meter) -> float | None:
-    """Return the seconds of averaging the replicas, unmetered; None if this rank is no part of such an average."""
+    """Time the averaging of replicas, and forget its records. Return the seconds; None if this rank takes no part."""
     if not evaluates_average(program, place.num_workers) or place.rank >= program.workers(place.num_workers):
         return None
     seconds = measure_averaging_s(program, place)
