@@ -54,7 +54,8 @@ class LocalCounters:
     def swap(self, counter: str, expected: int, desired: int) -> int:
         """Set a counter if it has the expected value; return its value afterwards."""
         with self._lock:
-            self._add(counter, desired - expected if self.value(counter) == expected else 0)
+            if self.value(counter) == expected:
+                self._add(counter, desired - expected)
             return self.value(counter)
 
     def value(self, counter: str) -> int:
@@ -97,7 +98,8 @@ class SharedCounters:
         if value != expected:  # in lockstep, this is so for all ranks but the first
             return value
         with self._lock:
-            self._add(COUNTERS.index(counter), desired - expected if self.value(counter) == expected else 0)
+            if self.value(counter) == expected:  # another rank may have changed it before this one got the lock
+                self._add(COUNTERS.index(counter), desired - expected)
             return self.value(counter)
 
     def value(self, counter: str) -> int:

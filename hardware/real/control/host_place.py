@@ -33,9 +33,10 @@ class HostPlace(Place):
     def start_clock(self, num_ranks: int, patience_s: float) -> float | None:
         came_s = time.perf_counter()
         is_last = self.rank < num_ranks and self.add("ready", 1) == num_ranks - 1
-        while not (is_last or self.add("setup_ns", 0) or time.perf_counter() > came_s + patience_s):
+        while not (is_last or self.add("setup_ns", 0) or time.perf_counter() > came_s + patience_s):  # adding 0 reads
             time.sleep(max(POLL_S, POLL_FRAC * (time.perf_counter() - came_s)))
-        setup_s = self._agree_on_setup(max(1, round(1e9 * (time.perf_counter() - self.clock.start_s))))
+        elapsed_ns = round(1e9 * (time.perf_counter() - self.clock.start_s))
+        setup_s = self._agree_on_setup(max(1, elapsed_ns))  # 0 would mean that no rank has proposed yet
         if setup_s is not None:
             self._forget_work()
         return setup_s

@@ -53,7 +53,9 @@ def why_no_kernels(used: Sequence[CudaDevice]) -> str:
     # Torch lists machine code as "sm_80", which runs up to capability 8.9, and PTX as "compute_80".
     compiled = re.findall(r"(sm|compute)_(\d+)", " ".join(torch.cuda.get_arch_list())) if torch.version.cuda else []
     gpus = tuple(install_torch.Gpu(device.name, int(device.capability.replace(".", ""))) for device in used)
-    for gpu in gpus if compiled else ():
+    if not compiled:
+        return ""
+    for gpu in gpus:
         lowest = {"sm": gpu.capability // 10 * 10, "compute": 0}  # the driver compiles PTX for any later GPU
         if not any(lowest[kind] <= int(number) <= gpu.capability for kind, number in compiled):
             driver = install_torch.find_driver()

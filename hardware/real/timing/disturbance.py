@@ -59,8 +59,9 @@ class CoreWatch:
         """Return the usage of the cores since the start; None if the system does not count it."""
         if self._start is None or (end := self._read()) is None:
             return None
-        host, times = end
-        return CoreUsage(host, self._cpus, *(now - then for now, then in zip(times, self._start[1], strict=True)))
+        _, start_times = self._start
+        host, end_times = end
+        return CoreUsage(host, self._cpus, *(now - then for now, then in zip(end_times, start_times, strict=True)))
 
     def _read(self) -> tuple[str, tuple[float, ...]] | None:
         """Return the host's id, and the present readings of the times in `CoreUsage`, from `wall_s` to `runner_s`."""

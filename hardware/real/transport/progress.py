@@ -101,7 +101,8 @@ class Progress:
 
     def __init__(self, segment: Segment, rank: int, num_ranks: int, has_own_core: Callable[[], bool]) -> None:
         sizes = _list_sizes(num_ranks)
-        bells, mail, outboxes = map(segment.map, sizes, accumulate(sizes, initial=0))
+        offsets = accumulate(sizes, initial=0)
+        bells, mail, outboxes = map(segment.map, sizes, offsets)
         self.segment = segment
         self.bells = Doorbells(bells, rank, num_ranks)
         self.messages = Messages(outboxes, Mail(mail, self.bells, num_ranks), rank)

@@ -240,8 +240,9 @@ class _LoadedPart:
         while len(self._pending) <= self._ahead:
             self._pending.append(self._process.ask(Part.read, pickle.dumps([size, with_state])))
         if self._resuming is not None:  # a dataset without a state is read again, which may take long
-            self._process.wait(self._resuming[0], is_limited=False)
-            _Request(self._process, *self._resuming, None).rows()  # frees the slot, and raises an error of the resume
+            number, slot = self._resuming
+            self._process.wait(number, is_limited=False)
+            _Request(self._process, number, slot, None).rows()  # frees the slot, and raises the error if it has failed
             self._resuming = None
         return _Request(self._process, *self._pending.popleft(), None).rows()
 
