@@ -25,7 +25,6 @@ def conclude(
         finished: the ranks' last messages, by rank; their host times are of one clock.
         start_s: when the run's clock started, on that clock.
         shares: for each rank, the fraction of the run that its pauses delay; see `breakdown.shares_of`.
-        names: the names of the ranks.
         stops: the host times (begin, end) between which the whole run stood still.
     """
     ledgers = [message.ledger for message in finished]
