@@ -42,12 +42,9 @@ def numbers(path: Path) -> dict[str, Any]:
 
 
 def publish(figure: go.Figure, title: str, words: str, path: Path, method: Sequence[str] = ()) -> list[Path]:
-    """Write a figure as a page that works offline and, if Kaleido and a browser are there, as SVG.
-
-    Returns the files.
+    """Write a figure as a page that works offline and, if Kaleido and a browser are there, as SVG. Return the files.
 
     Args:
-        figure: the figure.
         title, words: the text above the figure, in plain text.
         path: the path of the files, without a suffix.
         method: paragraphs of plain text below the figure.

@@ -35,10 +35,10 @@ from harness.settings.composing import composed
 from harness.terminal.progress import Progress
 
 Row = dict[str, Any]
-Figures = dict[str, Any]
+Figures = dict[str, Any]  # the numbers that an experiment's README quotes, by name
 SEEDS = (0, 1, 2)
 FIXED = ("hardware=sim_ethernet", "hardware/compute=fixed", "problem=digits_mlp", "tracking=none", "baseline=none")
-FEW_ROWS = ("budget.observations=2",)  # probes locate the target, so a run needs few rows
+FEW_ROWS = ("budget.observations=2",)  # extra evaluations (probes) find where the target is reached, so two suffice
 TO_TARGET = (*FEW_ROWS, "budget.until_target=true")  # for a case that only measures the time or epochs to the target
 KEYS = (
     "run/status",
@@ -197,7 +197,7 @@ def run(cases: Sequence[Case]) -> list[Row]:
 
 
 def choose_best(rows: Sequence[Row], label: str, key: str) -> list[Row]:
-    """Return the rows of that value of a label, such as a learning rate, which has the lowest mean of a key.
+    """Return the rows with the best value of a label, such as a learning rate. It has the lowest mean of `key`.
 
     A value counts only if all its rows have the key, so one seed that misses the target rules it out.
 

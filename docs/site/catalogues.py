@@ -1,8 +1,8 @@
 """Writes the tables of options and commands into the pages of the reference: python docs/site/catalogues.py.
 
 Each catalogue stands between the lines `<!-- begin NAME ... -->` and `<!-- end NAME -->` of its page. It is committed,
-so that the page can be read in the repository. An option's row has the first comment of its YAML file. It links to that
-file, which the site replaces with the option's page.
+so that the page can be read in the repository. An option's row has the first comment of its YAML file, and a link to
+that file. On the site, the link leads to the option's page instead.
 """
 
 import re
@@ -16,6 +16,7 @@ from harness.commands.dispatch import COMMANDS
 from harness.settings.folders import GROUPS
 
 PAGES = [ROOT / f"{page}.md" for page in (*OVERVIEWS.values(), OPTIONS)]
+# The groups are the line that begins a catalogue, its name, and the line that ends it.
 CATALOGUE = re.compile(r"^(<!-- begin (\w+)[^\n]*-->\n).*?^(<!-- end \2 -->)$", re.M | re.S)
 FAMILIES = {  # an algorithm that is not named here has the family of the one that it extends
     "Sequential": "sgd",
@@ -67,7 +68,7 @@ def _tabulate_sections(group: str, sections: dict[str, list[str]]) -> str:
 
 
 def _tabulate_groups(page: str) -> str:
-    """Return a section for each of the smaller groups that a page lists."""
+    """Return a section for each group that has no page of its own, and whose options this page lists."""
     text = ""
     for group in GROUPS:
         if find_overview(group).startswith(f"{page}#"):

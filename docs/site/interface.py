@@ -11,7 +11,7 @@ from sphinx.ext.napoleon.docstring import GoogleDocstring
 
 import twinclock
 
-PUBLIC_API = Path(__file__).parents[2] / "tests/compatibility/public_api.txt"
+PUBLIC_API = Path(__file__).parents[2] / "tests/compatibility/public_api.txt"  # a line begins with each public name
 
 
 def interface() -> str:
@@ -43,14 +43,14 @@ def _describe_nested(path: str, cls: type) -> str:
     member = getattr(cls, name, None)
     if inspect.isfunction(member):
         parameters = []
-        for parameter in list(inspect.signature(member).parameters.values())[1:]:
+        for parameter in list(inspect.signature(member).parameters.values())[1:]:  # without `self`
             parameters.append(parameter.replace(annotation=parameter.empty))
         head = f".. py:method:: {path}{inspect.Signature(parameters)}"
         text = str(GoogleDocstring(inspect.getdoc(member) or "", what="method"))
     elif isinstance(member, property):
         head = f".. py:attribute:: {path}"
         text = inspect.getdoc(member) or ""
-    else:
+    else:  # a plain attribute, whose text is its entry in the docstring of the class
         head = f".. py:attribute:: {path}"
         entry = re.search(rf"^    {name}: (.*(?:\n {{8}}.*)*)", inspect.getdoc(cls) or "", re.M)
         text = " ".join(entry[1].split()) if entry else ""

@@ -16,6 +16,7 @@ from harness.settings.folders import CONF, GROUPS
 
 ROOT = Path(__file__).parents[2]
 INDEX = ROOT / "docs/index.md"
+# The site's index.html, which forwards to the README. It is written after a build that had no error.
 HOME = '<!doctype html><meta charset="utf-8"><meta http-equiv="refresh" content="0; url=README.html">\n'
 
 
@@ -52,7 +53,7 @@ def _complete_page(app: Sphinx, name: str, source: list[str]) -> None:
 def _share_sidebar(
     sidebars: dict[int, str], app: Sphinx, name: str, template: str, context: dict[str, Any], tree: object
 ) -> None:
-    """Make one sidebar for all pages of options that lie equally deep, which saves a quarter of the build's time."""
+    """Reuse one sidebar for all option pages at the same folder depth, which saves a quarter of the build's time."""
     if not name.startswith("conf/"):
         return
     make_sidebar = context["toctree"]
@@ -75,8 +76,8 @@ def _convert_sections(app: Sphinx, what: str, name: str, value: object, options:
 def _convert_link(link: re.Match[str], name: str) -> str:
     """Return a link of the page `name` as the site needs it.
 
-    The folder of a group leads to the overview of its options, and another folder to its README. A folder without one
-    is plain text. A YAML file that is no option is offered for download.
+    A link to a group's folder in conf/ leads to the overview of its options. A link to another folder leads to its
+    README, or becomes plain text if there is none. A YAML file that is no option is offered for download.
     """
     words, target = link.groups()
     folder = (ROOT / name).parent
@@ -94,13 +95,13 @@ def _convert_link(link: re.Match[str], name: str) -> str:
 
 
 def _add_experiments(section: str) -> str:
-    """Return a section of experiments/README.md, with the experiments that it links as its entries in the sidebar."""
+    """Return a section of experiments/README.md, and add the experiments that it links to the sidebar."""
     pages = list(dict.fromkeys(re.findall(r"\]\((\w+/README)\.md\)", section)))
     return f"{section}{_write_toctree(pages)}\n" if pages else section
 
 
 def _write_sidebar() -> str:
-    """Return the sidebar: for each section of the index, the pages with which the rows of its table begin."""
+    """Return the sidebar. Each section of docs/index.md gives it the pages in the first column of its table."""
     text = _write_toctree(["All pages <docs/index>"])
     for title, section in re.findall(r"^## (.+)\n((?:(?!## ).*\n)*)", INDEX.read_text(), re.M):
         rows = re.findall(r"^\| \[(.+?)\]\((.+?)\.md\)", section, re.M)

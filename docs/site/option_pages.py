@@ -79,7 +79,7 @@ def find_base(group: str, name: str) -> str | None:
 
 
 def _describe_relatives(group: str, name: str, page: str) -> str:
-    """Return sentences that link the options which this one extends, which extend it, and which run the same class."""
+    """Return sentences with links to an option's base, the options that extend it, and others with the same class."""
     base = find_base(group, name)
     target = find_target(group, name)
     extending = []
@@ -108,7 +108,7 @@ def _explain_code(group: str, name: str, page: str) -> list[str]:
     paragraphs = read_paragraphs(target)
     if not paragraphs:
         return []
-    targets = {other: find_overview(other) for other in GROUPS if "/" in other}
+    targets = {other: find_overview(other) for other in GROUPS if "/" in other}  # the pages of words in backticks
     for other in list_files(group).keys() - {name}:
         targets[other] = targets[f"{group}={other}"] = f"conf/{group}/{other}"
     base = find_base(group, name)
@@ -119,13 +119,13 @@ def _explain_code(group: str, name: str, page: str) -> list[str]:
 
 
 def _list_shown_settings(group: str, name: str) -> Rows:
-    """Return an option's settings and its choices of parts. Of a part's settings, return those that it changes."""
+    """Return an option's settings and the parts that it chooses. Leave out the parts' settings that are unchanged."""
     rows = dict(list_settings(group, name, group.replace("/", ".")))
     for key, (option, _) in list(rows.items()):
         kind, _, place = key.partition("@")  # the key of a choice is its group, or GROUP@PLACE
         if kind in GROUPS and option in list_files(kind):
             for setting, (value, _) in list_settings(kind, option, place or kind.replace("/", ".")).items():
-                if setting in rows and rows[setting][0] == value:
+                if setting in rows and rows[setting][0] == value:  # a row is the value and the description
                     del rows[setting]
     return rows
 
@@ -155,7 +155,7 @@ def tabulate_settings(rows: Rows, page: str) -> str:
     """Return a table of settings with an anchor for each. The choice of a part links to the pages of its options."""
     cells = []
     for key, (value, comment) in rows.items():
-        kind = key.partition("@")[0]
+        kind = key.partition("@")[0]  # a group, if the row chooses a part
         default = "" if value is None else code(value)
         meaning = prose(comment, page)
         if kind in GROUPS and value is not None:

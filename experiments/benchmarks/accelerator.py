@@ -42,9 +42,9 @@ from harness.settings.build import build
 from harness.settings.composing import composed
 from harness.settings.folders import CONF
 
-SERIES = 7
-SERIES_S = 0.02
-MAX_CALLS = 200
+SERIES = 7  # the number of series of calls, whose median counts
+SERIES_S = 0.02  # the intended duration of a series
+MAX_CALLS = 200  # of a series
 MIN_ISSUED = 10  # calls that a host issues in a row, since the first ones find its caches cold
 MAX_QUEUED = 500  # operators queued while the device sleeps: its queue holds 1,024 kernels
 CYCLES_PER_S = 2e9  # about the fastest clock of all devices, so that each sleeps at least as long as requested
@@ -60,7 +60,7 @@ def described(name: str) -> Roofline:
 def charges(case: Case, roofline: Roofline) -> list[tuple[float, float]]:
     """Return the seconds to launch and to run each operator of one call, as the simulator charges them."""
     charged: list[tuple[float, float]] = []
-    kinds = [*_OPTIMIZER._foreach_supported_types, FakeTensor]
+    kinds = [*_OPTIMIZER._foreach_supported_types, FakeTensor]  # optimizers then use `foreach`, as on a device
     with (
         FakeTensorMode(),
         optimizers.for_each(lambda: True),
@@ -78,17 +78,18 @@ def predicted(charged: list[tuple[float, float]], calls: int = 50) -> dict[str, 
     host_s = end_s = 0.0
     for launch_s, run_s in charged * calls:
         host_s += launch_s
-        end_s = max(end_s, host_s) + run_s if run_s else end_s
+        end_s = max(end_s, host_s) + run_s if run_s else end_s  # a kernel waits for its launch and the one before
     launched_s, ran_s = (sum(seconds) for seconds in zip(*charged, strict=True))
     return {"device_s": ran_s, "host_s": launched_s, "elapsed_s": max(end_s, host_s) / calls}
 
 
 def measured(call: Call, operators: int) -> dict[str, float]:
     """Return the figures of a call on the current CUDA device, as medians."""
-    for _ in range(3):
+    for _ in range(3):  # warm up
         call()
     once_s, _ = _time_series(call, 1)
     calls = max(1, min(MAX_CALLS, int(SERIES_S / once_s)))
+    # For `device_s` and `host_s`, the device sleeps until the host has queued all calls of a series.
     queued_calls = max(1, min(max(calls, MIN_ISSUED), MAX_QUEUED // operators))
     queued_series = [_time_series(call, queued_calls, asleep_s=2 * queued_calls * once_s + 1e-3) for _ in range(SERIES)]
     device_s, host_s = (statistics.median(figures) for figures in zip(*queued_series, strict=True))
@@ -97,9 +98,9 @@ def measured(call: Call, operators: int) -> dict[str, float]:
 
 
 def _time_series(call: Call, calls: int, asleep_s: float = 0.0) -> tuple[float, float]:
-    """Return the seconds of a call on the device, and those to issue it.
+    """Return the seconds that a call takes on the device, and the seconds that the host takes to issue it.
 
-    The device sleeps before the first call, so that it receives the calls before it begins.
+    The device first sleeps for `asleep_s`, at most 0.1 s, so that it receives the calls before it begins.
     """
     begin, end = (torch.cuda.Event(enable_timing=True) for _ in range(2))
     torch.cuda.synchronize()

@@ -28,8 +28,7 @@ class Case:
 
     Args:
         group: the group of cases whose errors are summarised together.
-        name: the name of the case.
-        build: makes the call on a device; the host reads no value in it.
+        build: allocates the tensors on a device, and returns the call. The call reads no value back to the host.
         tf32: whether float32 products may use tensor cores.
     """
 
@@ -188,9 +187,9 @@ def _build_attention(batch: int, length: int, causal: bool, device: torch.device
 
 
 def _build_chain(length: int, backward: bool | None, device: torch.device) -> Call:
-    """Return a call that multiplies a number repeatedly, then goes back through autograd if `backward`.
+    """Return a call that multiplies a number `length` times.
 
-    None is without autograd.
+    If `backward` is True, a backward pass follows. If it is False, autograd only records. If None, autograd is unused.
     """
     inputs = torch.ones((), device=device, requires_grad=backward is not None)
 

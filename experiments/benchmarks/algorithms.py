@@ -37,7 +37,7 @@ ROOT = Path(__file__).parents[2]
 STEPS = 2000
 PAIRS = 7
 REPEATS = 3
-TWO_PROCESSES = {  # the settings of the loops by hand, and how many of the two processes are workers
+TWO_PROCESSES = {  # the settings that match the hand-written loop, and how many of the two processes are workers
     "all_reduce": ((), 2),
     "local_sgd": ((f"algorithm.period={references.PERIOD}",), 2),
     "parameter_server": (("algorithm.consistency=asynchronous",), 1),
@@ -45,7 +45,7 @@ TWO_PROCESSES = {  # the settings of the loops by hand, and how many of the two 
     "parameter_server(bounded_staleness)": (("algorithm.consistency=bounded_staleness",), 1),
     "gossip": (("algorithm/mixing=ring", "algorithm.overlap=true"), 2),
 }
-SIMULATED = {
+SIMULATED = {  # the further settings of each algorithm; a name may have a variant in parentheses
     "all_reduce": (),
     "parameter_server": (),
     "parameter_server(synchronous)": ("algorithm.consistency=synchronous",),
@@ -102,6 +102,7 @@ def harness_s(name: str, settings: tuple[str, ...], workers: int, hardware: str,
     overrides = [f"algorithm={name}", *settings, "problem=digits_mlp", f"hardware={hardware}", "tracking=none"]
     overrides += [f"hardware.num_workers={workers}", f"algorithm.batch_size={references.BATCH}"]
     config = composed([*overrides, "budget.observations=1"], as_hydra=True)
+    # The first setup only tells the number of samples, which converts the steps into epochs.
     epochs = steps * references.BATCH * workers / check_setup(build_setup(config))[0].problem.num_samples
     config.budget.epochs = epochs
     setup, _ = check_setup(build_setup(config))
@@ -140,7 +141,7 @@ def simulated() -> Figures:
     workers = 8
     steps = 60
     cluster = ("hardware/compute=fixed",)
-    process = references.Process(0, 1, 1000)
+    process = references.Process(0, 1, 1000)  # a single hand-written worker that takes 1,000 steps
 
     def bare_s() -> float:
         begin_s = time.perf_counter()
@@ -149,7 +150,7 @@ def simulated() -> Figures:
         return time.perf_counter() - begin_s
 
     rounds: list[dict[str, float]] = []
-    for _ in range(REPEATS + 1):
+    for _ in range(REPEATS + 1):  # the first round warms up
         rounds.append({"bare": bare_s()})
         for name, settings in SIMULATED.items():
             algorithm = name.partition("(")[0]

@@ -41,6 +41,7 @@ from harness.errors import UserError
 from harness.terminal.progress import Progress
 
 _SWEEP = ("gpu", "gpus", "layers", "width", "seq", "global_batch")  # equal within a sweep, if a table does not name it
+# The columns of a layout. The first three are the numbers of data, tensor and pipeline parallel workers.
 _LAYOUT = ("dp", "tp", "pp", "micro_batch", "recompute", "sequence_parallel", "kernel", "zero")
 _OF_ROWS = {"mesh.tensor", "mesh.pipeline", "batch_size", "micro_batches", "checkpointing", "sequence_parallel"}
 _OF_ROWS |= {"distributed_optimizer", "pipeline_schedule", "pipeline_schedule.stages"}  # settings that a plan chooses
@@ -56,7 +57,7 @@ def sweeps(rows: list[Row]) -> dict[str, list[Row]]:
 
 
 def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
-    """Return the layout that is ranked first, and its loss against the best of those that can be predicted."""
+    """Return the layout that is ranked first, and its loss: how much slower it ran than the best predictable one."""
     predicted = []
     for row in rows:
         try:
@@ -69,14 +70,14 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
         return {"layouts": len(predicted), "loss": None}
     standings = [Standing(prediction.step_s, prediction.free_frac) for prediction, _ in fitting]
     fastest, _ = min(fitting, key=lambda pair: pair[0].step_s)
-    _, first = fitting[next(preferred(standings, fastest.error_frac))]
+    _, first = fitting[next(preferred(standings, fastest.error_frac))]  # layouts within that error count as ties
     best = min((row for _, row in predicted), key=_read_step_s)
     loss = round(_read_step_s(first) / _read_step_s(best) - 1, 4)
     return {"layouts": len(predicted), "loss": loss, "first": _describe_layout(first), "best": _describe_layout(best)}
 
 
 def planned_first(rows: list[Row], settings: list[str], top: int) -> dict[str, Any]:
-    """Return the planner's first choice for a sweep, its status there, and its loss against the best row."""
+    """Return the planner's first choice, its status in the sweep, and how much slower it ran than the best row."""
     best = min((row for row in rows if "step_s" in row), key=_read_step_s)
     # The question has the settings of the best row, without those that the planner is to choose.
     shared = [setting for setting in settings_of(best) if key_of(setting)[len("algorithm.") :] not in _OF_ROWS]
@@ -86,7 +87,7 @@ def planned_first(rows: list[Row], settings: list[str], top: int) -> dict[str, A
     layout = fitting[0].layout
     first = {"dp": layout.data, "tp": layout.tensor, "pp": layout.pipeline, "micro_batch": layout.micro_batch}
     first |= {"zero": int(layout.sharding != "none")} if "zero" in best else {}
-    matching = rows
+    matching = rows  # look the choice up among the measured rows
     for column, size in first.items():
         matching = [row for row in matching if row.get(column, "1") == str(size)]
     row = matching[0] if matching else {}

@@ -51,7 +51,7 @@ QUIET = ("baseline=none", "tracking=files", "budget.observations=1", "target.los
 
 
 def run_on_hosts(hosts: Sequence[str], folder: Path, *arguments: str) -> None:
-    """Run a command of `twinclock` as one rank in each network namespace, on a core of its own."""
+    """Run a command of `twinclock` as one rank in each of two network namespaces, on a core of its own."""
     world = {"WORLD_SIZE": "2", "LOCAL_WORLD_SIZE": "1", "LOCAL_RANK": "0"}
     world |= {"MASTER_ADDR": address(0), "MASTER_PORT": "29500"}
     processes = []

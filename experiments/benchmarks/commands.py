@@ -7,14 +7,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from harness.records.stored_calibration import VARIABLE
+from harness.records.stored_calibration import VARIABLE  # no command inherits the variables of the calibration
 from harness.terminal.commands import ROOT
 
 
 def run_command(
     arguments: Sequence[str], folder: Path, variables: Mapping[str, str] | None = None, root: Path = ROOT
 ) -> str:
-    """Run the `run.py` of `root` in a folder, by default with a cache of its own there, and return what it prints."""
+    """Run the `run.py` of `root` in a folder, and return what it prints. Without `variables` its cache is there too."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(VARIABLE)}
     environment |= {"XDG_CACHE_HOME": str(folder / "cache")} if variables is None else variables
     command = [sys.executable, str(root / "run.py"), *arguments]

@@ -22,7 +22,7 @@ REPEATS = 7
 SEEDS = 10
 ROWS = 500
 ALGORITHMS = ("all_reduce", "ddp", "local_sgd", "gossip", "hogwild")
-CLOCKS = {"real": ("real", "wall", "cpu"), "sim": ("simulated", "virtual", "sim_cpu")}
+CLOCKS = {"real": ("real", "wall", "cpu"), "sim": ("simulated", "virtual", "sim_cpu")}  # kind, clock and hardware
 
 
 def template(folder: Path) -> dict[str, Any]:
@@ -42,14 +42,14 @@ def template(folder: Path) -> dict[str, Any]:
 
 
 def copy(run: dict[str, Any], folder: Path) -> None:
-    """Write copies of the run that appear to be others."""
+    """Write 100 copies of the run that appear to differ in their algorithm, clock and seed."""
     for index, (algorithm, clock, seed) in enumerate(product(ALGORITHMS, CLOCKS, range(SEEDS))):
         kind, clock_kind, hardware = CLOCKS[clock]
         identity = {"id": f"a{index:09d}", "name": f"{clock}-{algorithm}-cpu-w4-s{seed}", "kind": kind}
         twins = {"pair_id": f"{algorithm} {seed}", "tags": [algorithm, hardware, "digits_mlp"]}
         manifest = run["manifest"] | identity | twins | {"clock": clock_kind, "seed": seed}
         summary = run["summary"] | {f"run/{key}": value for key, value in identity.items()} | {"time/clock": clock_kind}
-        time_s = (1 + index // SEEDS) * (1 + seed / 50)
+        time_s = (1 + index // SEEDS) * (1 + seed / 50)  # made up, so that methods and seeds differ
         summary |= {"target/value": 1.0, "target/reached": True, "target/time_s": time_s, "time/run_s": 2 * time_s}
         directory = folder / f"{index}-{algorithm}"
         directory.mkdir(parents=True)

@@ -19,7 +19,7 @@ from experiments.benchmarks.commands import run_command
 
 BATCH = 16
 RUN = ["problem=digits_mlp", f"algorithm.batch_size={BATCH}", "baseline=none", "tracking=files"]
-REAL = {
+REAL = {  # the algorithm, the number of workers and the transport
     "sgd": ("sgd", 1, "auto"),
     "all_reduce": ("all_reduce", 2, "auto"),
     "gossip": ("gossip", 2, "auto"),
@@ -31,7 +31,7 @@ REAL = {
 
 def measure_real(folder: Path, repeats: int) -> dict[str, float]:
     """Return the throughput of each real case over the sequential one's."""
-    (folder / "case").mkdir()
+    (folder / "case").mkdir()  # a config group with a file for each case, so that one sweep can go over them
     for number, (algorithm, workers, transport) in enumerate(REAL.values()):
         hardware = {"num_workers": workers, "transport": transport}
         settings = {"defaults": [{"override /algorithm": algorithm}], "hardware": hardware}
@@ -40,7 +40,7 @@ def measure_real(folder: Path, repeats: int) -> dict[str, float]:
     cases = ",".join(f"c{number}" for number in range(len(REAL)))
     sweep = [f"seed={seeds}", f"+case={cases}", *RUN, "hardware=cpu", "algorithm.learning_rate=0.15"]
     run_command(["-m", "--config-dir", str(folder), *sweep], folder)
-    epochs_s: dict[tuple, dict[int, float]] = defaultdict(dict)
+    epochs_s: dict[tuple, dict[int, float]] = defaultdict(dict)  # by case and seed
     for file in folder.glob("runs/**/summary.json"):
         manifest = json.loads(file.with_name("manifest.json").read_text())
         case = manifest["tags"][0], manifest["num_workers"], manifest["config"]["hardware"]["transport"]

@@ -66,7 +66,7 @@ def main() -> None:
     """Print one JSON line."""
     torch.set_num_threads(1)
     rows: dict[str, list[float]] = {"bare_s": [], "fixed_s": [], "roofline_s": []}
-    bare_s()
+    bare_s()  # warm-up
     for _ in range(REPEATS):
         rows["bare_s"].append(bare_s())
         rows["fixed_s"].append(simulated_s(COMPUTE))

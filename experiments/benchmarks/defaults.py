@@ -111,7 +111,7 @@ def measure_first_runs(algorithms: list[str], machines: list[str]) -> dict[str, 
     baseline_times_s: dict[str, float] = {}
     for algorithm, hardware in itertools.product(algorithms, machines):
         typed = [f"algorithm={algorithm}", f"hardware={hardware}"]
-        better = choose_better_problem(set_up_run(*typed))
+        better = choose_better_problem(set_up_run(*typed))  # its settings and the reason, or None
         row = {"default": measure_speedup(typed, baseline_times_s)}
         if better:
             row[better[0]] = measure_speedup([*typed, better[0]], baseline_times_s)

@@ -3,8 +3,8 @@
     python -m experiments.benchmarks.engine
 
 The ratio is host seconds per blocking call at 1,024 ranks over those at 256, in the same run. These ranks are threads.
-Those of the launcher are processes: `launched_call_us` is the host time of an all-reduce of one number, over
-calls and 16 ranks, and `launched_start_ms` is what each further rank adds to a command, from 64 to 128 ranks.
+The launcher's ranks are processes. `launched_call_us` is the host time of an all-reduce of one number, divided by its
+16 ranks. `launched_start_ms` is what each further rank adds to a command, from 64 to 128 ranks.
 `launched_start_few_ms` is the same from 4 to 60 ranks, for which the launcher uses no huge pages.
 
 On an EPYC, each rank of a script takes 21 ms to start, and 0.18 ms for an all-reduce.
@@ -47,7 +47,7 @@ print((host_s() - begin_s) / calls / dist.get_world_size())
 
 
 def launched_s(num_ranks: int, num_calls: int) -> tuple[float, float]:
-    """Return the host seconds of the launcher after its imports, and those of a blocking call, over its ranks."""
+    """Return the host seconds of a launch after its imports, and the host seconds of a blocking call per rank."""
     with tempfile.TemporaryDirectory() as folder:
         script = Path(folder, "script.py")
         script.write_text(SCRIPT)
@@ -87,7 +87,7 @@ def main() -> None:
         rows["ranks_1024_calls_50_s"].append(many_s[1024])
         for ranks in (256, 1024):  # the two runs differ by 48 calls of each rank
             rows[f"call_{ranks}_us"].append((many_s[ranks] - few_s[ranks]) / (48 * ranks) * 1e6)
-        for name, few, many in (("launched_start_few_ms", 4, 60), ("launched_start_ms", 64, 128)):
+        for name, few, many in (("launched_start_few_ms", 4, 60), ("launched_start_ms", 64, 128)):  # numbers of ranks
             rows.setdefault(name, []).append((launched_s(many, 1)[0] - launched_s(few, 1)[0]) / (many - few) * 1e3)
         rows.setdefault("launched_call_us", []).append(launched_s(16, 300)[1] * 1e6)
     figures = {name: round(statistics.median(values), 3) for name, values in rows.items()}

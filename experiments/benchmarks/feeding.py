@@ -25,7 +25,7 @@ from harness.settings.composing import composed
 BATCH = 32
 SIDE = 64
 DECODED_BYTES = 150_000
-PARTS = 5
+PARTS = 5  # the first of this many parts of a run is a warm-up
 HERE = "experiments.benchmarks.feeding"
 
 
@@ -66,7 +66,7 @@ def plain(num_workers: int, steps: int, on_gpu: bool) -> float:
         (loss := nn.functional.cross_entropy(model(images), labels)).backward()
         optimizer.step()
         if step in (steps // PARTS, steps):
-            loss.item()
+            loss.item()  # wait for the GPU
             times_s.append(time.perf_counter())
     return BATCH * (steps - steps // PARTS) / (times_s[1] - times_s[0])
 

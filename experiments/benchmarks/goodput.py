@@ -2,8 +2,9 @@
 
     python -m experiments.benchmarks.goodput [SEEDS]
 
-Each run trains on two hosts, with a checkpoint after every step. The formula gives the expected time of a step and its
-save; the last step is not saved.
+Goodput is the fraction of the time that is useful work. T is the time of a step, C of a save, R of a restart, and M the
+mean time between failures. Each run trains on two hosts, with a checkpoint after every step. The formula gives the
+expected time of a step and its save; the last step is not saved.
 
 The simulation and the formula agree to three digits.
 """

@@ -68,9 +68,11 @@ def attention_s(row: Row) -> tuple[float, float]:
     compute = machine(row["gpu"]).compute
     length = int(row["seq_len"])
     sizes = int(row["qk_head_dim"]), int(row["v_head_dim"]), row["pass"] == "sdp_bwd"
+    # Queries and keys both have `length` positions, and a query sees half of the keys on average.
     attention = Attention(int(row["batch"]) * int(row["head_num"]), length, length, length / 2, *sizes)
     reached = compute.flops_per_s["bfloat16"]
     predicted_s = compute.kernels.attention_s(attention, reached, compute.gpu.num_multiprocessors)
+    # The table counts the masked half as flops too, so its rate stands for twice as many.
     return predicted_s + compute.kernel_latency_s, 2 * attention.flops / float(row["tflops"]) / 1e12
 
 
@@ -80,11 +82,12 @@ def all_reduce_s(row: Row) -> tuple[float, float]:
 
 
 def all_to_all_s(row: Row) -> tuple[float, float]:
-    """Return the predicted and the measured seconds of an all-to-all, whose bytes are those that a GPU has before."""
+    """Return the predicted and the measured seconds of an all-to-all. The row's bytes are those of one GPU's input."""
     return _collective_s(row, lambda sent: dist.all_to_all_single(torch.empty_like(sent), sent))
 
 
 def _collective_s(row: Row, call: Callable[[torch.Tensor], object]) -> tuple[float, float]:
+    """Return the longest time that a simulated rank communicates in `call`, and the row's measured seconds."""
     hardware = machine(row["gpu"], int(row["gpus"]))
     simulation = hardware.simulation(seed=0)
     simulation.machine.fake = True
@@ -102,11 +105,11 @@ _PRICES["grouped_matmul"] = matmul_s
 
 
 def compared(path: Path, gpu: str | None) -> dict[str, dict[str, float]]:
-    """Return the errors of a table, by GPU."""
+    """Return the errors of a table by GPU and kind of row. `gpu` stands in for a missing column `gpu`."""
     errors: dict[str, list[float]] = {}
     for row in read_table(path):
         row.setdefault("gpu", gpu or "")
-        default = "attention" if "pass" in row else "matmul"
+        default = "attention" if "pass" in row else "matmul"  # without a column `operator`, the other columns tell
         operator = row.get("operator", "all_reduce" if "us" in row else default)
         kind = [row["gpu"], operator] if "operator" in row else [row["gpu"]]  # the words of the key of its errors
         if row.get("dtype") == "fp8":

@@ -48,7 +48,7 @@ def compare_with_gensim(repeats: int, overrides: list[str]) -> dict[str, Any]:
     figures: dict[int, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     for _ in range(repeats):
         baseline = train_setup(make_baseline(on_all_cores))
-        gensim_s = 0.0
+        gensim_s = 0.0  # gensim's time on one thread, which is measured once in each repeat
         for count in list_worker_counts(on_all_cores.num_workers):
             run = train_setup(set_up_run(*WORD2VEC, *overrides, f"hardware.num_workers={count}"))
             gensim_s = gensim_s or time_gensim(sentences, 1)
@@ -67,7 +67,7 @@ def compare_crowd(repeats: int, overrides: list[str]) -> dict[str, Any]:
     """Return the throughput of many threads over that of two, with the ratio of each repeat."""
     pair = set_up_run(*HOGWILD, *overrides, "hardware.num_workers=2")
     crowd = set_up_run(*HOGWILD, *overrides, f"hardware.num_workers={CROWD}")
-    train_setup(pair)
+    train_setup(pair)  # warm-up
     ratios = []
     for _ in range(repeats):
         ratios.append(train_setup(crowd)[RATE] / train_setup(pair)[RATE])

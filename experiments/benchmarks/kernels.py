@@ -66,7 +66,7 @@ Pass = Callable[[], object]
 def in_c(
     rows: SparseRows, labels: torch.Tensor, folder: Path, prefetch_model: bool = False
 ) -> Callable[..., None] | None:
-    """Return a pass in C over samples in a given order; None if there is no gcc."""
+    """Compile the loop in C, and return a function that visits the samples in a given order; None without gcc."""
     if shutil.which("gcc") is None:
         return None
     (folder / "kernel.c").write_text(SOURCE)
@@ -111,7 +111,7 @@ def passes(rows: SparseRows, labels: torch.Tensor, folder: Path) -> dict[str, Pa
 
 def main() -> None:
     """Print one JSON line."""
-    os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+    os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})  # run on one core
     torch.set_num_threads(1)  # others would have to share the core, and spin on it while they wait for work
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
     rows = rows.to(torch.float32)
@@ -119,7 +119,7 @@ def main() -> None:
     seconds: dict[str, list[float]] = {}
     with tempfile.TemporaryDirectory() as folder:
         timed = passes(rows, labels, Path(folder))
-        for _ in range(ROUNDS + 1):
+        for _ in range(ROUNDS + 1):  # the first round warms up
             for name, run in timed.items():
                 begin_s = time.perf_counter()
                 run()

@@ -62,12 +62,13 @@ def plain(workers: int, sizes: dict[str, int], folder: Path) -> tuple[int, float
 
 
 def harness(workers: int, sizes: dict[str, int], folder: Path, overrides: list[str]) -> tuple[int, float]:
-    """Return a run's peak and its seconds to the end of the first step. Its wall times count from its manifest."""
+    """Return the peak memory of a run of Twinclock, and the seconds to the end of its first step."""
     words = [f"problem.{name}={size}" for name, size in (sizes | {"key_value_heads": sizes["heads"]}).items()]
     words += [f"hardware.num_workers={workers}", f"problem.samples={workers}", f"budget.epochs={STEPS}"]
     words += [f"budget.observations={STEPS}", "checkpoint.every_epochs=2", f"runs_dir={folder}"]
     command = [sys.executable, str(RUN_PY), *RUN.split(), *words, f"hydra.run.dir={folder / 'run'}", *overrides]
     peak, manifest_s = watched(command, folder / "run" / "manifest.json")
+    # A run's wall times count from when it wrote its manifest. Row 1 is the evaluation after the first step.
     return peak, manifest_s + Record(folder / "run").rows()[1]["time/wall_s"]
 
 

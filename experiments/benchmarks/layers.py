@@ -57,9 +57,9 @@ def list_probes() -> dict[str, Callable[[], object]]:
 
 
 def build_device(name: str, times_s: Mapping[str, float]) -> Roofline:
-    """Return a device of conf/hardware/compute with the rates that the probes have reached."""
+    """Return a device of conf/hardware/compute with the rates that the calls of `list_probes` have reached."""
     flops_per_s = 2 * MATRIX**3 / times_s["flops"]
-    bytes_per_s = 2 * 4 * STREAMED / times_s["bytes"]
+    bytes_per_s = 2 * 4 * STREAMED / times_s["bytes"]  # each element of 4 bytes is read and written
     device = build(composed(["hardware=sim_cpu", f"hardware/compute={name}"]).hardware.compute, "hardware.compute")
     return replace(device, flops_per_s={"float32": flops_per_s}, memory_bytes_per_s=bytes_per_s, warm_up_s=0.0)
 

@@ -2,9 +2,9 @@
 
     python -m experiments.benchmarks.live [PAIRS [CASE ...]]
 
-The runs alternate, and the result is the median of the pairs' ratios. Long ones train for some five seconds; short ones
-take a snapshot at nearly every step. `live_rows` is the median number of rows that a run of 40 points had written
-before it ended.
+A probe is an extra evaluation that finds where a run reaches its target. The runs alternate, and the result is the
+median of the pairs' ratios. Long runs train for some five seconds; short ones take a snapshot at nearly every step.
+`live_rows` is the median number of rows that a run of 40 points had written before it ended.
 
 On a Xeon (2.0 GHz), the ratio of short runs is 1.08. On an EPYC, that of `cnn` and `transformer` was 1.3.
 """
@@ -40,7 +40,7 @@ CASES = {
 
 
 class _Counted(Curves):
-    rows = 0
+    rows = 0  # the number of rows that the run has reported so far
 
     def add(self, row: Row) -> None:
         self.rows += 1
@@ -68,7 +68,7 @@ def main(pairs: int, names: Sequence[str]) -> None:
         live_rows = []
         for pair in range(pairs):
             order = (2, 40) if pair % 2 else (40, 2)
-            runs = {points: measured(overrides, points) for points in order}
+            runs = {points: measured(overrides, points) for points in order}  # (seconds of an epoch, rows)
             ratios.append(runs[40][0] / runs[2][0])
             live_rows.append(runs[40][1])
         figures[name] = {

@@ -104,7 +104,7 @@ def compare(path: Path) -> dict[str, float]:
 
 def main() -> None:
     """Print one JSON line."""
-    if sys.argv[1:]:
+    if sys.argv[1:]:  # this is a process of `in_new_process`
         print(json.dumps(load(sys.argv[1], Path(sys.argv[2]))))
         return
     result: dict[str, object] = {"benchmark": "loading"}
@@ -114,7 +114,7 @@ def main() -> None:
             path.write_text(rows() * megabytes)
             result[f"{megabytes}_mb"] = compare(path)
         text = Path(folder) / "text"
-        text.write_text("To be, or not to be: that is the question.\n" * 2_325_582)
+        text.write_text("To be, or not to be: that is the question.\n" * 2_325_582)  # 100 MB
         result["text_peak_mb"] = round(in_new_process("text", text, Path(folder))["peak_mb"])
     print(json.dumps(result))
 

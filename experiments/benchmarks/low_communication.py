@@ -29,9 +29,9 @@ from experiments.sweeping import Case, short
 
 GIGABIT = 1.25e8  # bytes/s
 UTILISATIONS = (0.5, 0.8, 0.9, 0.95, 0.99)
-TOLERANCE = 0.1  # of the time that is not computing, within which a prediction has met a utilisation
+TOLERANCE = 0.1  # a prediction meets a utilisation if it waits at most this fraction longer than that allows
 SITES = ("hardware=sim_sites", "hardware/compute=h100", "problem=transformer_8b", "problem.vocabulary=32000")
-TABLE = (
+TABLE = (  # the setup of Streaming DiLoCo's table 4
     *SITES,
     *(f"problem.{setting}" for setting in ("layers=48", "hidden=11008", "key_value_heads=32", "context=5696")),  # 0.8 s
     "hardware.network.devices_per_host=1",
@@ -41,7 +41,7 @@ TABLE = (
     "algorithm/optimizer=sgd",
 )
 STREAMING = ("algorithm=streaming_diloco", "algorithm.period=100", "algorithm.fragments=16")  # of 3 blocks each
-METHODS = {  # the settings, and the published Gb/s
+METHODS = {  # the settings, and the published Gb/s for each of `UTILISATIONS`
     "data parallel": (("algorithm=fsdp", "algorithm.shard_size=1"), (104.8, 222.3, 222.3, 268.3, 471.5)),
     "DiLoCo": (("algorithm=diloco", "algorithm.period=100"), (1.7, 7.5, 16.0, 33.9, 104.8)),
     "streaming": ((*STREAMING, "algorithm.delay=0"), (1.7, 5.2, 9.1, 13.3, 19.3)),
@@ -55,7 +55,7 @@ OPEN_DILOCO = (
     *("algorithm=diloco", "algorithm/inner=fsdp", "algorithm.period=2"),
     f"hardware.network.site_bandwidth_bytes_per_s={0.127 * GIGABIT}",
 )
-MEASURED_S = 300.0
+MEASURED_S = 300.0  # OpenDiLoCo's exchange
 
 
 def predicted(key: str, *settings: str) -> float:
@@ -70,7 +70,7 @@ def waiting(settings: tuple[str, ...], gigabits: float) -> float:
 
 
 def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float]:
-    """Yield the bandwidth for each utilisation, by secants that begin at a bandwidth below them all.
+    """Yield the bandwidth that each utilisation needs, by the secant method. `start` must be below all of them.
 
     Waiting is convex and piecewise linear in 1 / bandwidth, so secants approach each answer from below.
 
@@ -79,9 +79,9 @@ def needed(waiting_at: Callable[[float], float], start: float) -> Iterator[float
     """
     points = [(1 / bandwidth, waiting_at(bandwidth)) for bandwidth in (start, 1.5 * start)]
     for utilisation in UTILISATIONS:
-        allowed = 1 / utilisation - 1
+        allowed = 1 / utilisation - 1  # the seconds of waiting for each second of computing
         while True:
-            (far, far_waiting), (near, near_waiting) = points[-2:]
+            (far, far_waiting), (near, near_waiting) = points[-2:]  # `far` and `near` are values of 1 / bandwidth
             inverse = near + (allowed - near_waiting) * (far - near) / (far_waiting - near_waiting)
             if near_waiting <= (1 + TOLERANCE) * allowed:
                 break

@@ -56,7 +56,7 @@ def copy_job(job: Path, setting: str, num_jobs: int) -> Path:
             manifest["config"]["hardware"]["network"]["bandwidth_bytes_per_s"] = value
         overrides = [f"algorithm={algorithm}", f"{setting}={value}"]
         summary = json.loads((job / "summary.json").read_text().replace(JOB[0], " ".join(overrides)))
-        assert summary["speedup/tune_command"] in summary["run/warning"]
+        assert summary["speedup/tune_command"] in summary["run/warning"]  # each copy has the job's warning
         summary["run/id"] = manifest["id"]
         (folder / "manifest.json").write_text(json.dumps(manifest))
         (folder / "summary.json").write_text(json.dumps(summary))

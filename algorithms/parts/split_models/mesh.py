@@ -61,6 +61,7 @@ class MeshSizes:
         field = f"{names.prefix}.shard_size"
         rule = f"must divide {names.prefix}.mesh.data={self.data}, or be 0 for the whole axis"
         require(self.data % group_size == 0, field, rule, shard_size)
+        # `alike` axes have symmetric workers. Collectives span a `continues` axis together with the one before it.
         axes = [Axis(self.pipeline, own_batches=False, name="pipeline")]
         if group_size < self.data:
             require(self.expert == 1, field, f"must be 0 with {names.prefix}.mesh.expert={self.expert}", shard_size)
@@ -114,7 +115,7 @@ class Mesh(Component):
         factors = self._factors
         product = prod(size for size in factors.values() if size is not None)
         inferred, remainder = divmod(num_workers, product)
-        open_ended = None in factors.values()
+        open_ended = None in factors.values()  # the null axis gets the size `inferred`
         if remainder or not (open_ended or num_workers == product):
             rule = f"must multiply to {'a divisor of ' if open_ended else ''}{names.num_workers}={num_workers}"
             fewest = max(1, inferred) * product if open_ended else product
@@ -130,7 +131,7 @@ class Mesh(Component):
     def format_overrides(self, sizes: MeshSizes, names: SettingNames = ALGORITHM_NAMES) -> str:
         """Return the command-line overrides that change this mesh to these sizes."""
         changed = {name: size for name, size in asdict(sizes).items() if size != getattr(self, name)}
-        if self.data is None:
+        if self.data is None:  # the data axis is inferred, so it needs no override
             del changed["data"]
         overrides = [f"{names.prefix}.mesh.{name}={size}" for name, size in sorted(changed.items())]
         return " ".join([f"{names.num_workers}={sizes.num_workers}", *overrides])

@@ -32,17 +32,17 @@ class MetaModel:
     """
 
     def __init__(self, problem: Problem, worker: Worker) -> None:
-        worker.watch.switch_on()
+        worker.watch.switch_on()  # the checks of a user's model; see `ModelWatch`
         self._device = worker.device
         self.slots = list[LocalParameter]()
-        self._built: OnMeta | None = None
+        self._built: OnMeta | None = None  # computes the initial values of a large model; None for a small one
         if not problem.is_large:
             self.model = problem.build_model(worker.device, worker.seed)
             return
         with worker.clock.paused():
             self._built = on_meta(problem, worker.seed, worker.device)
             self.model = self._built.model
-            watch(self.model, worker.seed, worker.device)
+            watch(self.model, worker.seed, worker.device)  # register it as a model of this rank, for snapshots
         for path, module in self.model.named_modules():
             for attribute, parameter in module.named_parameters(recurse=False, remove_duplicate=False):
                 if parameter.is_meta:
@@ -50,7 +50,7 @@ class MetaModel:
                     self.slots.append(LocalParameter(name, parameter.shape, 0, module, attribute))
 
     def fill_(self, held: nn.Module) -> None:
-        """Initialise the parameters of the modules that this rank holds. Call this after they have been sharded."""
+        """Initialise the parameters of `held`, the modules that this rank runs. Call this after they are sharded."""
         modules = set(held.modules())
         unfilled = [slot for slot in self.slots if slot.module in modules and slot.tensor.is_meta]
         slots = list({slot.tensor: slot for slot in unfilled}.values())  # one slot for each tied parameter
@@ -61,7 +61,7 @@ class MetaModel:
             held._apply(lambda tensor: torch.empty_like(tensor, device=self._device) if tensor.is_meta else tensor)
         for slot in slots:
             tensor = slot.tensor.data
-            if isinstance(tensor, DTensor):
+            if isinstance(tensor, DTensor):  # FSDP's shards are not recorded in the slot
                 slot = replace(slot, shards=[*slot.shards, *shards_of_dtensor(tensor)])
                 tensor = tensor.to_local()
             self.fill_shards_([slot], [tensor])
@@ -84,5 +84,5 @@ class MetaModel:
         originals = {slot.tensor: slot.tensor.detach() for slot in self.slots}
         self.set_zeros_(list(originals))
         yield
-        if originals:
+        if originals:  # put the tensors on "meta" back
             replace_parameters_(self.model, lambda _, parameter: originals.get(parameter))

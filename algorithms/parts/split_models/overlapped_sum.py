@@ -23,25 +23,29 @@ BUCKET_BYTES = 25 * 2**20  # of weights: the default of DDP, and of nanotron's d
 class OverlappedSum:
     """All-reduces a flat gradient in buckets of whole parameters. Call `bind` before the first pass.
 
+    Each step calls `run` once, and then `reset`. During the last pass of `run`, a hook notes each finished gradient and
+    starts the buckets that are complete. The earlier passes run inside `hold_buckets`, where the hook does nothing.
+
     Args:
-        setting: the name of the setting that asks for it.
+        setting: the name of the setting that asks for the overlap, for error messages.
     """
 
     def __init__(self, parameters: Sequence[LocalParameter], replicas: dist.ProcessGroup, setting: str) -> None:
         self._parameters = parameters
         self._replicas = replicas
         self._setting = setting
-        self._buckets: list[tuple[set[str], torch.Tensor]] = []
-        self._complete = set[str]()
-        self._started: list[Any] = []
+        self._buckets: list[tuple[set[str], torch.Tensor]] = []  # the names of its parameters, and its gradient's view
+        self._complete = set[str]()  # the parameters whose gradients are final in this step
+        self._started: list[Any] = []  # the all-reduces of this step, in the order of `_buckets`
         self._is_last_pass = False
-        self.marked: list[str] = []
+        self.marked: list[str] = []  # the parameters that this rank has not used in this step
 
     def bind(self, gradient: torch.Tensor, mark_unused: Callable[[], list[str]]) -> None:
         """Cut the flat gradient into buckets, and watch the parameters.
 
         Args:
-            mark_unused: marks the gradients that no pass has written. Its result is kept as `marked`.
+            mark_unused: fills the gradients that no pass has written with -0.0 (`step/unused.py`), and returns the
+                names of their parameters.
         """
         self._mark_unused = mark_unused
         names = set[str]()

@@ -12,8 +12,8 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 class SplitAlgorithm(GradientAlgorithm, ABC):
     """An algorithm whose workers each hold a part of one model, and take every optimizer step together.
 
-    The first subclass that defines `train` also declares `tracks_state` and `uses_standard_step`, unless it sets them
-    itself.
+    A subclass that inherits no `train` gets True for two flags of `Algorithm`, `tracks_state` and `uses_standard_step`,
+    unless it sets them itself.
     """
 
     synchronous: ClassVar[bool] = True

@@ -5,7 +5,7 @@
 3. An elementwise optimizer updates the shards. Any other gets the unsharded parameters and their gathered gradients.
    One that may combine parameters also gets those of the other stages (`across_stages.py`).
 
-The gradient of an unused parameter is -0.0 (`step/unused.py`), which all three stages preserve.
+The gradient of an unused parameter is "marked": it is -0.0 (`step/unused.py`), which all three steps preserve.
 """
 
 from collections import defaultdict
@@ -53,7 +53,7 @@ class SplitOptimizer:
     Args:
         weights: the local tensor of each parameter.
         flat: the flat weights, flat gradient and layout, if the local tensors are views of them. This enables the fast
-            path.
+            path, on which a `FlatOptimizer` updates the flat weights in place of torch's optimizer.
         shards: the data parallel ranks that shard the parameters; by default those along the axis "shard".
 
     Attributes:
@@ -76,7 +76,7 @@ class SplitOptimizer:
         with worker.clock.paused():
             pipeline = mesh.group_or_none("pipeline")
             in_stage = [mesh.group_or_none("tensor"), shards or mesh.group_or_none("shard")]
-        self._groups = [group for group in (*in_stage, pipeline) if group is not None]
+        self._groups = [group for group in (*in_stage, pipeline) if group is not None]  # they sum the squared norm
         stage_size = prod(group.size() for group in in_stage if group is not None)
         self._parameters = parameters
         self._weights = weights
@@ -84,10 +84,13 @@ class SplitOptimizer:
             (parameter.offset, index) for index, parameter in enumerate(parameters) if parameter.tied_ranks
         )
         self._replicas = [_count_copies(parameter, stage_size) for parameter in parameters]
+        # whether the optimizer updates unsharded copies of the parameters, from which the rank then takes its shards
         self._gathers = not optimizer.is_elementwise and any(parameter.shards for parameter in parameters)
         self._flat_gradient = flat[1] if flat else None
         self._flat_optimizer = None
         self.updated: dict[str, nn.Parameter] = {}
+
+        # Choose the optimizer. `stages` is None unless the optimizer also needs the parameters of the other stages.
         stages = pipeline if pipeline is not None and takes_whole_model(optimizer, worker) else None
         if flat and not self._gathers and stages is None:
             self._flat_optimizer = FlatOptimizer(optimizer, flat[0], flat[1], settings.learning_rate, flat[2])
@@ -97,12 +100,12 @@ class SplitOptimizer:
         if stages is None:
             shapes = {parameter.name: parameter.shape for parameter in parameters}
             self._bound = optimizer.bind(self.updated, settings.learning_rate, shapes)
-        else:
+        else:  # of the stages that hold a tied parameter, only the first sends it
             sent = [parameter.name for parameter in parameters if parameter.tied_ranks[:1] in ((), (dist.get_rank(),))]
             dtype = getattr(torch, worker.program.problem.dtype)
             dtype = torch.promote_types(dtype, torch.float32) if getattr(settings, "master_weights", False) else dtype
             self._bound = AcrossStages(optimizer, settings.learning_rate, worker, stages, self.updated, sent, dtype)
-        if self._bound.has_modes:
+        if self._bound.has_modes:  # a schedule-free optimizer changes the parameters in its `train()` and `eval()`
             self._bound.after_mode = self._take_shards
 
     @property
@@ -127,8 +130,8 @@ class SplitOptimizer:
     def named(self, copies: Sequence[tuple[LocalParameter, torch.Tensor]] = ()) -> ModelAndOptimizer:
         """Return the weights and the optimizer state by name. A resumed run also fills `copies` of the weights."""
         weights = [_describe_held(*pair) for pair in self.held()]
-        updated = None
-        further = [_describe_held(*pair) for pair in copies]
+        updated = None  # the tensors that the optimizer updates, if they are not `weights`
+        further = [_describe_held(*pair) for pair in copies]  # the other tensors that a resumed run fills
         if self._gathers:
             updated = [weight._replace(tensor=self.updated[weight.name], cut=None) for weight in weights]
         if isinstance(self._bound, AcrossStages):
@@ -156,7 +159,7 @@ class SplitOptimizer:
         if self._max_norm is not None:
             self._clip_(gradients, self._max_norm)
         gradients = self._gather_shards(gradients)
-        if marked and self._worker.sees_values:
+        if marked and self._worker.sees_values:  # skip only the parameters that no other rank has used either
             pairs = zip(self._parameters, gradients, strict=True)
             candidates = [(parameter.name, gradient) for parameter, gradient in pairs if parameter.name in marked]
             marked = {name for name, gradient in candidates if _is_marked(gradient)}
@@ -185,6 +188,7 @@ class SplitOptimizer:
             self._flat_gradient.zero_()
 
     def _take_shards(self) -> None:
+        """Copy this rank's shards out of the unsharded parameters, if the optimizer updates those."""
         for parameter, weight in self.held() if self._gathers else ():
             weight.copy_(parameter.take(self.updated[parameter.name].detach()))
 
@@ -215,7 +219,7 @@ class SplitOptimizer:
             return terms
         # Take the norm of the whole flat vector, then correct for the replicated parameters that it overcounts.
         most = max(weight for _, weight in terms)
-        small = defaultdict(list)
+        small = defaultdict(list)  # the small gradients by their weight of correction, which is negative
         merged = [(self._flat_gradient, most)]
         for gradient, weight in terms:
             if weight < most and gradient.numel() < _SMALL:
@@ -226,7 +230,7 @@ class SplitOptimizer:
 
 
 def _describe_held(parameter: LocalParameter, local: torch.Tensor) -> Held:
-    is_first = parameter.tied_ranks[:1] in ((), (dist.get_rank(),))
+    is_first = parameter.tied_ranks[:1] in ((), (dist.get_rank(),))  # it is not tied, or this is its first rank
     return Held(parameter.name, parameter.shape, local, parameter.pieces if parameter.shards else None, is_first)
 
 

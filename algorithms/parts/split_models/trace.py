@@ -29,6 +29,7 @@ from harness.state.random_streams import GeneratorStates
 
 Stack = tuple[str, ...]  # the names of the running modules, outermost first; empty in the problem's own code
 
+# the methods and functions by which Python code reads the values of a tensor
 _READS = {"__array__", "__bool__", "__contains__", "__float__", "__index__", "__int__", "item", "numpy", "tolist"}
 _READS |= {"allclose", "equal", "is_nonzero"}
 
@@ -81,7 +82,7 @@ def trace_of(problem: Problem) -> Trace:
     with dry_run_model(problem) as model:
         skipped = skip_equal_blocks_(model) if problem.is_fake else {}
         trace = record_trace(problem, model)
-        fill_in_(trace, skipped)
+        fill_in_(trace, skipped)  # a skipped block gets the entries of the block that it equals
         return trace
 
 
@@ -90,7 +91,7 @@ def record_trace(problem: Problem, model: nn.Module) -> Trace:
     recorder = _Recorder(model)
     traced = copy.copy(problem)
     samples = first_samples(problem)
-    vars(traced)["gather"] = partial(recorder.gather, problem.gather)
+    vars(traced)["gather"] = partial(recorder.gather, problem.gather)  # tells the recorder when a batch is being read
     buffers = None if problem.is_fake else ChangedBuffers(model, frozen_too=False)
     versions = {name: parameter._version for name, parameter in model.named_parameters()}
     before = {} if problem.is_fake else counters(model.named_modules())
@@ -132,14 +133,19 @@ class _ValueReads(TorchFunctionMode):
         if getattr(func, "__name__", "") in _READS:
             self._report()
         elif func is functional.scaled_dot_product_attention:
-            self._attend(args[3] if args[3:] else (kwargs or {}).get("attn_mask"))
+            self._attend(args[3] if args[3:] else (kwargs or {}).get("attn_mask"))  # the mask is the fourth argument
         elif func is functional.multi_head_attention_forward and not (kwargs or {}).get("need_weights", True):
             self._attend((kwargs or {}).get("attn_mask"))
         return func(*args, **(kwargs or {}))
 
 
 class _Recorder(DispatchMode):
-    """Fills a trace from module hooks and operators."""
+    """Fills a trace from module hooks and operators.
+
+    The hooks `enter` and `leave` keep the stack of running modules, and each event is recorded under that stack. A draw
+    from the generators of Python or numpy calls no hook, so `check_generators` compares their states between modules.
+    While `gather` reads a batch, neither branches nor the flow of tensors are recorded.
+    """
 
     def __init__(self, model: nn.Module) -> None:
         super().__init__()
@@ -173,7 +179,7 @@ class _Recorder(DispatchMode):
         returned = tensors_in(outputs)
         # After a write to a view of a fake tensor, autograd makes the view again from its base.
         bases = [tensor._base for tensor in returned if isinstance(tensor, FakeTensor) and tensor._base is not None]
-        for tensor in (*returned, *bases):
+        for tensor in (*returned, *bases):  # the caller of a module may use its outputs, so that is no leak
             self._made_in[tensor] = self._made_in.get(tensor, ())[: len(self._stack)]
 
     def gather(self, gather: Callable[[torch.Tensor], Any], samples: torch.Tensor) -> Any:
@@ -181,7 +187,7 @@ class _Recorder(DispatchMode):
         self._gathering = True
         rows = gather(samples)
         self._gathering = False
-        self._generators = _read_python_generators()
+        self._generators = _read_python_generators()  # the draws of an augmentation are no branch
         return rows
 
     def attend(self, mask: torch.Tensor | None) -> None:
@@ -221,7 +227,7 @@ class _Recorder(DispatchMode):
         for tensor in inputs:
             if id(tensor) in self._names:
                 self.trace.readers.setdefault(self._names[id(tensor)], set()).add(self._stack)
-            elif tensor.requires_grad:
+            elif tensor.requires_grad:  # an activation leaks if it is read after the module that made it has returned
                 self.trace.leaky |= set(self._made_in.get(tensor, ())) - set(self._stack)
         sources = {name for tensor in inputs for name in self._sources.get(tensor, ())}
         has_activations = any(tensor not in self._sources for tensor in inputs)
@@ -235,13 +241,14 @@ class _Recorder(DispatchMode):
 
 def _only_builds_masks(module: nn.Module) -> bool:
     """Return whether a module is Hugging Face code that reads values only for masks and positions."""
+    # The module is the model around the blocks, or has no parameters. With LayerDrop it also skips blocks at random.
     around_blocks = hasattr(module, "base_model") or next(module.parameters(), None) is None
     return type(module).__module__.startswith("transformers.") and around_blocks and not getattr(module, "layerdrop", 0)
 
 
 def _read_python_generators() -> tuple[Any, ...]:
     numpy: Any = np.random.get_state()
-    return random.getstate(), numpy[1].tobytes(), numpy[2:]
+    return random.getstate(), numpy[1].tobytes(), numpy[2:]  # the array of keys becomes bytes, which `!=` can compare
 
 
 def _read_torch_generators() -> bytes:

@@ -1,6 +1,7 @@
 """Builds the functions by which `ddp` computes the workers' mean gradient for a batch.
 
-These functions accumulate over micro-batches, and return the names of the parameters that they marked as unused.
+These functions accumulate over micro-batches. They return the names of the parameters that they marked as unused, by a
+gradient of -0.0 (`unused.py`). `first_forward` returns the context that measures the memory of the first forward pass.
 """
 
 from collections.abc import Collection, Iterator
@@ -99,7 +100,7 @@ def passes_through(
     model = parallel.module.model
     parameters = trainable(model)
     unused = UnusedParameters(model)
-    unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused
+    unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused  # DDP waits for their hooks
     weighing = weighing_of(problem, model, WorkerMesh.of_all_ranks())
 
     @contextmanager
@@ -115,14 +116,13 @@ def passes_through(
         awaited = [parameters[name] for name in unused_in_last_pass.names()]
         if not awaited:
             return []
-        # DDP sends a bucket once all its parameters have got a gradient. `find_unused_parameters` would cost every
-        # model a search of the graph and one more all-reduce, so unused parameters get the mark (-0.0) as their
-        # gradient instead.
+        # DDP sends a bucket once all its parameters have got a gradient, so unused ones get the mark as their gradient.
+        # `find_unused_parameters` would cost every model a search of the graph and one more all-reduce.
         marked = unused.mark()
         torch.autograd.backward(awaited, [torch.full_like(parameter, MARK) for parameter in awaited])
         return marked
 
     if worker.state.is_resumed:  # DDP rebuilds its buckets after its first step, which changes the order of sums
-        average(problem._pick_first(algorithm.batch_size).to(worker.device))
+        average(problem._pick_first(algorithm.batch_size).to(worker.device))  # so run a first step, and discard it
         gradient.zero_()
     return average

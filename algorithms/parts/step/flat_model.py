@@ -41,7 +41,7 @@ from harness.problems.batch import Samples
 from harness.problems.native_loss import NativeLoss
 from harness.state.parameters import Slot, trainable
 
-Average = Callable[[Samples], Collection[str] | None]
+Average = Callable[[Samples], Collection[str] | None]  # averages a batch's gradient, and names the unused parameters
 
 
 class FlatModel:
@@ -61,7 +61,8 @@ class FlatModel:
         sparse: the gradient of a model with `tables`; otherwise None.
         layout: where each parameter lies in both vectors.
         unused: finds the parameters that have got no gradient since the last step.
-        marked: the unused parameters that this worker has marked for a sum over workers; None if it decides alone.
+        marked: this worker's unused parameters, whose gradients are -0.0 for the sum over workers. It is None if the
+            worker decides alone which parameters to skip.
         first_forward: returns the context in which a forward pass is measured.
     """
 
@@ -104,13 +105,13 @@ class FlatModel:
         mesh = mesh or (WorkerMesh.of_all_ranks() if self._is_data_parallel else None)
         self._weighing = weighing_of(problem, module, mesh)
         self.marked: Collection[str] | None = None
-        # Torch counts the writes to a tensor in `_version`. Another count than this shows a write by the algorithm.
+        # Torch counts the writes to a tensor in `_version`. If it differs from this count, the algorithm has written.
         self._zeroed = self._dense._version
 
         self._footprint = Footprint(worker) if worker else None
         self.first_forward: Block = partial(self._footprint.forward, [self.weights]) if self._footprint else nullcontext
         is_weighed = self._weighing is not None and self._weighing.affects_single_pass
-        self._is_pass_plain = not (is_weighed or problem.is_fake)
+        self._is_pass_plain = not (is_weighed or problem.is_fake)  # whether a single pass is only `loss.backward()`
         self._never_used = None  # compression loses the marks, so the workers tell each other what they have used
         if worker and is_compressed:
             self._never_used = NeverUsed(problem.traits.unused, worker.device)
@@ -118,7 +119,10 @@ class FlatModel:
 
     @inner_work
     def backward(self, batch: Samples, first_forward: Block | None = None, before_last: Block = nullcontext) -> None:
-        """Accumulate the gradient of a batch's loss, weighted so that the workers' mean is the global gradient."""
+        """Accumulate the gradient of a batch's loss, weighted so that the workers' mean is the global gradient.
+
+        `first_forward` returns a context for the first forward pass, and `before_last` one for each pass but the last.
+        """
         passes = self._algorithm.micro_batches_of(self._problem, batch)
         is_done_natively = passes == 1 and self._add_gradient_natively(batch)
         if not is_done_natively:

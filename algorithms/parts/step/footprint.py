@@ -26,7 +26,7 @@ class Footprint:
         loss = problem.loss(model, batch)
     loss.backward()
     optimizer.step()
-    footprint.record(kept, optimizer.state)
+    footprint.record(model.parameters(), optimizer.state)
     """
 
     def __init__(self, worker: Worker) -> None:

@@ -19,7 +19,7 @@ from harness.problems.base import Problem
 from harness.problems.batch import Samples
 from harness.rules import Count, Positive, annotated_in, optional, shared_settings
 
-Block = Callable[[], AbstractContextManager[Any]]
+Block = Callable[[], AbstractContextManager[Any]]  # returns a new context manager for each `with` block
 Loss = Callable[[Samples], torch.Tensor]
 
 
@@ -42,9 +42,10 @@ class GradientAlgorithm(Algorithm, ABC):
     autocast: Literal["bfloat16"] | None = optional(None)
 
     def __init_subclass__(cls, **options: Any) -> None:
+        """Keep the three fields above keyword-only, if a subclass declares one again with another default."""
         super().__init_subclass__(**options)
         for name in {"accumulate", "max_grad_norm", "autocast"} & vars(cls).keys() & annotated_in(cls):
-            # Make the field keyword-only, or it would precede required fields.
+            # A plain default would make the field positional, and it would then precede required fields.
             if not isinstance(vars(cls)[name], Field):
                 setattr(cls, name, optional(vars(cls)[name]))
 
@@ -85,7 +86,7 @@ class GradientAlgorithm(Algorithm, ABC):
 
     @property
     def step_settings(self) -> KnownSettings:
-        """The settings whose optimizer and schedule a replica uses: the fields, whatever the baseline gets."""
+        """The settings from which a replica takes its optimizer and schedule. `known_settings` may have others."""
         return shared_settings(self, KnownSettings)
 
     def micro_batches_of(self, problem: Problem, batch: Samples) -> int:
@@ -110,7 +111,7 @@ def backward(
         first_forward: returns a context manager for the first forward pass.
         weighing: weights the micro-batches' losses; needed unless the loss is a mean over samples.
     """
-    micro_batches: Sequence[Samples] = batch.tensor_split(passes) if passes > 1 else [batch] * passes
+    micro_batches: Sequence[Samples] = batch.tensor_split(passes) if passes > 1 else [batch] * passes  # none if 0
     if weighing:
         micro_batches, loss_of = weighing.weighted(micro_batches, loss_of)
     for micro_batch in equal_passes(micro_batches, loss_of, passes > 1 and before_last is not nullcontext):
@@ -132,7 +133,7 @@ def squared_norm(gradient: torch.Tensor | SparseGradient) -> torch.Tensor:
     dtype = torch.promote_types(gradient.dtype, torch.float32)
     row_length = 2**16
     remainder = len(flat) % row_length
-    if remainder == len(flat):
+    if remainder == len(flat):  # the gradient is shorter than one row
         return torch.linalg.vector_norm(flat, dtype=dtype).square()
     rows = (flat[remainder:] if remainder else flat).view(-1, row_length)
     total = torch.linalg.vector_norm(rows, dim=1, dtype=dtype).square().sum()

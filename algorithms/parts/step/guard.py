@@ -2,8 +2,8 @@
 
 `zero_grad()` sets `grad` to None. The next backward pass would then allocate new gradients, and the algorithm would go
 on to average a flat gradient that nothing writes to. So a hook on each parameter binds such gradients again, zeroed,
-before autograd adds to them. Their zeros are the marks of `unused.py`: a torch optimizer skips a parameter that no
-worker has used since, as it does in plain PyTorch.
+before autograd adds to them. Their zeros are -0.0, by which `unused.py` marks an unused parameter. So a torch optimizer
+skips a parameter that no worker has used since, as it does in plain PyTorch.
 
 If the user replaces a `grad` or `data` by another tensor, the binding cannot be restored, and the guard raises an
 error.
@@ -24,8 +24,8 @@ from algorithms.parts.step.unused import MARK, is_marked
 from harness.errors import UserError
 from harness.state.parameters import Slot
 
-# A loop that zeroes in place skips parameters only in its first step. This attribute of the model is saved in
-# checkpoints, so that the first step after a resume skips none either.
+# The guard sets this attribute of a model whose loop zeroes gradients in place. Such a loop skips unused parameters
+# only in its first step. The attribute is saved in checkpoints, so that the first step after a resume skips none.
 _IN_PLACE = "_gradients_are_zeroed_in_place"
 _guarded = WeakTensorKeyDictionary()  # maps a parameter to its guard, its index in the guard, and its hook's handle
 
@@ -50,11 +50,15 @@ def release_parameters_(parameters: Iterable[nn.Parameter]) -> None:
     """Stop guarding these parameters. Unguarded ones are ignored."""
     for parameter in parameters:
         if parameter in _guarded:
-            _guarded.pop(parameter)[2].remove()
+            _guarded.pop(parameter)[2].remove()  # the third item is the hook's handle
 
 
 class _Guard:
-    """The hooks on one model's parameters. The guard holds weak references, so that it keeps no model in memory."""
+    """The hooks on one model's parameters. The guard holds weak references, so that it keeps no model in memory.
+
+    In each step, autograd first calls `before_accumulation` for each parameter that gets a gradient. A torch optimizer
+    then calls `before_step`, which hides the gradient of an unused parameter, and `after_step`, which puts it back.
+    """
 
     def __init__(
         self, model: nn.Module, parameters: Sequence[nn.Parameter], flat: torch.Tensor, layout: Sequence[Slot]
@@ -67,12 +71,12 @@ class _Guard:
         # the parameters that this worker has not used since they were marked as unused
         self._unused = set(range(len(parameters)))
         self._model = weakref.ref(model)
-        self._is_after_step = False
+        self._is_after_step = False  # whether no gradient has arrived since the last optimizer step
 
     def before_accumulation(self, index: int, _: torch.Tensor) -> None:
         if self._check_parameter(index).grad is None:
             self._bind_again()
-        elif self._is_after_step and (model := self._model()) is not None:
+        elif self._is_after_step and (model := self._model()) is not None:  # the loop has not set `grad` to None
             vars(model)[_IN_PLACE] = True
         self._is_after_step = False
         self._unused.discard(index)

@@ -28,8 +28,8 @@ class JoinedShards:
         shards = [shard_of(vector, rank, num_shards) for vector in vectors]
         self.flat = torch.cat(shards)
         self.sizes = [len(shard) for shard in shards]
-        self._kept = []
-        self._begins = []
+        self._kept = []  # the size of each shard without its padding
+        self._begins = []  # where each shard begins in the concatenation of the unsharded vectors
         start = 0
         for vector, size in zip(vectors, self.sizes, strict=True):
             begin, end = (min(place * size, len(vector)) for place in (rank, rank + 1))

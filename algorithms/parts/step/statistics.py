@@ -47,7 +47,7 @@ class RunningStatistics:
         numbers = [
             first.new_full((size,), index % len(layers), dtype=torch.int64) for index, size in enumerate(self._sizes)
         ]
-        self._layer_of_value = torch.cat(numbers)
+        self._layer_of_value = torch.cat(numbers)  # for each element of `Statistics.values`, the index of its layer
         self._retained = first.new_tensor([1 - (layer.momentum or 0.0) for layer in layers], dtype=torch.float64)
         self._is_cumulative = first.new_tensor([layer.momentum is None for layer in layers], dtype=torch.bool)
 
@@ -62,15 +62,15 @@ class RunningStatistics:
             buffer.copy_(source)
 
     def add_batches(self, common: Statistics, before: Statistics, after: Statistics) -> Statistics:
-        """Return the common statistics as if they had tracked the batches that took a worker's from before to after."""
+        """Return `common` as if it had also tracked the batches that took a worker from `before` to `after`."""
         batches = after.counts - before.counts
         counts = common.counts + batches
-        decay = self._retained**batches
+        decay = self._retained**batches  # (1 - momentum)^k, for each layer
         # With momentum=None a layer keeps the plain mean of all batches.
         total = counts.clamp(min=1).double()
         common_weight = torch.where(self._is_cumulative, common.counts / total, decay)
         before_weight = torch.where(self._is_cumulative, before.counts / total, decay)
-        latest = after.values.to(common.values.dtype)
+        latest = after.values.to(common.values.dtype)  # if both weights are `decay`, this is the module's formula
         values = latest + common_weight.to(latest.dtype)[self._layer_of_value] * (common.values - latest)
         values += before_weight.to(latest.dtype)[self._layer_of_value] * (latest - before.values)
         values[len(values) // 2 :].clamp_(min=0)  # rounding must not make a variance negative

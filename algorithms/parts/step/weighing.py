@@ -4,8 +4,9 @@
     D    <- the sum over all micro-batches of all ranks that train one model          all-reduce of a few numbers
     loss <- sum of d / D times the loss of each
 
-harness/inspection/losses/terms.py has the factors of other losses. A mean over samples needs none of this. On a GPU the
-counts stay on the device and are checked some steps later.
+A term is a mean or a sum within the loss. Its `Site` is the call that computes it, and its count is its denominator. A
+term's rule computes that count without a forward pass. On a GPU the counts stay on the device and are checked some
+steps later. harness/inspection/losses/terms.py has the factors of other losses. A mean over samples needs none of this.
 
 A user's algorithm gets these weights from `FlatModel.backward` or a `Replica`. If it keeps one model, all its workers
 must call that equally often.
@@ -52,8 +53,8 @@ class Weighing:
     def __init__(self, problem: Problem, model: nn.Module, mesh: WorkerMesh | None) -> None:
         self._problem = problem
         self._model = model
-        self.terms = problem.loss_terms
-        self._ranks = len(mesh.averaging_ranks()) if mesh else 1
+        self.terms = problem.loss_terms  # what the dry runs have shown about the loss
+        self._ranks = len(mesh.averaging_ranks()) if mesh else 1  # the number of ranks that average their gradients
         shares_counts = self._ranks > 1 and bool(self.terms.counted)
         self._group = mesh.averaging_group() if mesh and shares_counts else None  # the ranks that sum their counts
         self._sizes: Sequence[int] = ()  # the samples in each micro-batch of the current batch
@@ -72,7 +73,7 @@ class Weighing:
         return self.begin(micro_batches, loss_of), lambda batch: self.loss(next(numbers), partial(loss_of, batch))
 
     def begin(self, micro_batches: Sequence[Samples], loss_of: Callable[[Samples], Any]) -> Sequence[Samples]:
-        """Count the labels of a batch, and return its micro-batches; as rows if counting has already read them.
+        """Count the labels of a batch, and return its micro-batches. These hold rows if counting has read them.
 
         Args:
             loss_of: computes a loss; used only if there is no other way to get the counts.
@@ -119,7 +120,7 @@ class Weighing:
         totals = [sum(batch_counts[site] for batch_counts in counts) for site in self.terms.counted]
         if self._group is not None and device.type == "cuda":  # the totals stay tensors, so that the host does not wait
             zero = torch.zeros((), dtype=torch.float64, device=device)
-            summed = torch.stack([zero + total for total in totals])
+            summed = torch.stack([zero + total for total in totals])  # adding `zero` makes a tensor of a number
             dist.all_reduce(summed, group=self._group)
             totals = list(summed)
         elif self._group is not None:
@@ -158,6 +159,7 @@ class Weighing:
         self._weigh_(number, watcher.found, is_scaled=True)
 
     def _weigh_(self, number: int, reductions: Mapping[Site, Reduction], is_scaled: bool) -> None:
+        """Hook each term of a micro-batch's loss, so that the backward pass applies the term's factor."""
         fraction = self._sizes[number] / sum(self._sizes)
         self.terms.weigh_(reductions, fraction / self._ranks, self._totals, fraction if is_scaled else 1.0)
 
@@ -204,7 +206,7 @@ class Weighing:
                 if kind == "mean" and hasattr(node, "_saved_total_weight"):
                     total = node._saved_total_weight
                     check_later(partial(self._refuse_ignored_labels, total.dtype), total, node._saved_target.numel())
-        if self._watch is not None:
+        if self._watch is not None:  # look for a reduction that the dry runs have not shown, and that lacks a weight
             self._watch.check(reductions, self._sizes[number])
 
     def _refuse_ignored_labels(self, dtype: torch.dtype, counted: float, labels: float) -> None:

@@ -22,7 +22,7 @@ from typing_extensions import override
 
 POSITIONS = 1  # the sequence dimension of an activation of shape (samples, positions, features)
 
-Move = Callable[[torch.Tensor], torch.Tensor]
+Move = Callable[[torch.Tensor], torch.Tensor]  # an entry of the table above, such as a sum or a gather
 Entered = TypeVar("Entered")
 
 
@@ -151,7 +151,7 @@ class Features:
         return self._group.largest(values)
 
 
-class _Communicate(torch.autograd.Function):
+class _Communicate(torch.autograd.Function):  # applies one collective to an activation, and another to its gradient
     @staticmethod
     @override
     def forward(ctx: Any, x: torch.Tensor, in_forward: Move, in_backward: Move) -> torch.Tensor:
@@ -174,4 +174,4 @@ def _communicate(x: torch.Tensor, in_forward: Move, in_backward: Move) -> torch.
 
 
 def _identity(x: torch.Tensor) -> torch.Tensor:
-    return x.view_as(x)
+    return x.view_as(x)  # `_Communicate` would take `x` itself for a sum in place

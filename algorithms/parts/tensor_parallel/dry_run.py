@@ -33,7 +33,7 @@ from harness.problems.structure.tensor_styles import LATENT, PARTIAL, ROW
 from harness.state.parameters import trainable
 from harness.state.random_streams import forked_generators
 
-Hook = Callable[[str, torch.Tensor], torch.Tensor]
+Hook = Callable[[str, torch.Tensor], torch.Tensor]  # takes a module's name and an activation, and replaces the latter
 
 _RULE = (
     "between a column and a row, use only operators on single features or heads, and take sizes from the activations"
@@ -52,6 +52,7 @@ def why_plan_is_wrong(problem: Layered, degree: int) -> str | None:
 
 
 def _try_plan(problem: Layered, degree: int) -> str:
+    """Run the unsplit model and then the last rank's share of it. Return how they differ; "" if they agree."""
     plan = plan_of(problem)
     rank = _OneRank(problem, degree, degree - 1)
     with (
@@ -69,10 +70,10 @@ def _try_plan(problem: Layered, degree: int) -> str:
             raise
         except (RuntimeError, ValueError, IndexError, AssertionError, UserError) as error:
             return f"the model fails once {rank.last}.weight is split ({summarize_error(error)}): {_RULE}"
-    # Some gradients are pure rounding noise.
+    # Some gradients are pure rounding noise, so errors are also measured against a fraction of the largest gradient.
     floor = 1e-2 * max((gradient.norm() for gradient in expected.values()), default=0.0)
     for name, gradient in reversed(expected.items()):
-        is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL
+        is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL  # each rank may then have one term of the gradient
         expects_one_term = is_partial and LATENT not in plan.values()
         if expects_one_term and gradient.any() and torch.equal(actual[name], gradient):
             return f'every rank has the full gradient of {name}: remove the style "partial" from its module'
@@ -91,20 +92,20 @@ def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
         resize_heads_(model, plan_of(problem), degree)
         with _attach_hooks(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
             draws = record_trace(problem.without_chunks(), model).draws
-    are_sharded = {}
+    are_sharded = {}  # a random tensor is sharded if its shape differs from that in the unsplit pass
     for name, unsplit_shapes in trace_of(problem).draws.items():
         are_sharded[name] = {shape != whole for shape, whole in zip(draws.get(name, ()), unsplit_shapes, strict=False)}
     return are_sharded
 
 
 class _OneRank:
-    """Hooks that record the unsplit pass, and hooks that repeat it as one rank."""
+    """Hooks that record the unsplit pass (`record`), and hooks that repeat it as one rank (`shard` and `unshard`)."""
 
     def __init__(self, problem: Layered, degree: int, rank: int) -> None:
         self._ratios = {name: fused_ratios(problem, style) for name, style in plan_of(problem).items()}
         self._rank = rank
         self._degree = degree
-        self.last = next(iter(self._ratios))
+        self.last = next(iter(self._ratios))  # the module whose output was sharded last, for error messages
         self._latents = {name for name, style in plan_of(problem).items() if style == LATENT}
         self._recorded: dict[str, deque[torch.Tensor]] = defaultdict(deque)
 
@@ -117,6 +118,7 @@ class _OneRank:
         return recorded.clone()
 
     def take(self, name: str, full: torch.Tensor) -> torch.Tensor:
+        """Return this rank's features of an activation of the named module."""
         if name in self._latents:
             return full
         return fused_shard(full, full.dim() - 1, self._rank, self._degree, self._ratios.get(name, (1,)))
@@ -158,8 +160,8 @@ def _attach_hooks(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook
     def unshard_output(module: nn.Module, inputs: Any, output: Any) -> torch.Tensor:
         return unshard("", getattr(output, "logits", output))
 
-    final = final_columns(problem, model)
-    ends_sharded = isinstance(model, nn.Sequential) or shards_loss(problem)
+    final = final_columns(problem, model)  # the column-parallel modules that no row-parallel one follows
+    ends_sharded = isinstance(model, nn.Sequential) or shards_loss(problem)  # otherwise their outputs stay whole
     with ExitStack() as hooks:
         for name, style in plan_of(problem).items():
             module = model.get_submodule(name)

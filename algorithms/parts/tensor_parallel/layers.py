@@ -71,7 +71,6 @@ class LayerSplit:
         problem: its `tensor_plan` says how to split layers.
         group: the ranks that split each layer; None for a single rank, which splits nothing.
         sequence_parallel: whether activations are sharded along the sequence dimension where the plan allows it.
-        device: the device of the models.
         pieces: 0 if no collective overlaps a matmul; else the number of chunks of a sequence, see `overlap.py`.
 
     Attributes:
@@ -99,8 +98,8 @@ class LayerSplit:
             self._group: TensorGroup = group_class(group, sequence_parallel)
             # the group for layers outside of sequence parallelism
             self._outside: TensorGroup = group_class(group, False) if sequence_parallel else self._group
-            self._final = final_columns(problem, self._unsplit)
-            self._sharded_loss = shards_loss(problem)
+            self._final = final_columns(problem, self._unsplit)  # the columns that no row follows, the last one first
+            self._sharded_loss = shards_loss(problem)  # whether the loss takes their outputs without gathering them
 
     def indices(self, model: nn.Module) -> list[torch.Tensor]:
         """Return the indices of this rank's shard of each trainable parameter in the unsplit flat model, int64."""
@@ -120,10 +119,14 @@ class LayerSplit:
             return
         held_modules = set((model if held is None else held).modules())
         modules = {name: module for name, module in model.named_modules() if module in held_modules}
+
+        # Note the parameters for `sum_gradients`, as (module, attribute). Leave out experts that ranks divide.
         summed = [name.rpartition(".") for name in partial_parameters(model, self._plan, self.sequence_layers, True)]
         owned = [(modules[owner], key) for owner, _, key in summed if owner in modules]
         slots = [(module, key) for module, key in owned if not is_divided(module)]
         self._partial = list({getattr(*slot): slot for slot in slots}.values())  # one slot for each tied parameter
+
+        # Replace each split parameter by this rank's shard, and each split module's forward pass by the parallel one.
         shards = self._assign_shards(modules, parameters)
         local = {
             full: nn.Parameter(
@@ -134,13 +137,13 @@ class LayerSplit:
         for name, module in modules.items():
             for key, full in list(module.named_parameters(recurse=False)):
                 setattr(module, key, local.get(full, full))
-                if full in shards and not full.requires_grad:
+                if full in shards and not full.requires_grad:  # the module itself records the shard of a frozen one
                     vars(module).setdefault(SHARDS, {})[key] = shards[full]
             self._replace_forward_(module, self._plan.get(name, ""), self._choose_group(name))
         resize_heads_(model, self._plan, self._group.size)
         self._separate_streams_(modules)
         self._cut_and_join_(model)
-        # no row-parallel layer follows to free this layer's cached input
+        # No row-parallel layer follows the last column-parallel one, so a hook frees its cached input.
         for name in modules.keys() & self._final[:1]:
             modules[name].register_forward_hook(lambda *_: self._forget(), always_call=True)
 
@@ -202,6 +205,7 @@ class LayerSplit:
             return output
         if names[layer] in self.sequence_layers and not is_last:
             return self._group.cut(output)
+        # The output's features are sharded if the last split module up to this layer is column-parallel.
         is_sharded = is_last if decoder else final_columns(self._problem, self._unsplit, names[layer + 1 :])
         return self._group.cut(output, output.dim() - 1) if is_sharded else output
 
@@ -245,6 +249,7 @@ class LayerSplit:
             module.forward = partial(vocab_parallel_embedding, module, group)  # type: ignore[method-assign]
 
     def _separate_streams_(self, modules: Mapping[str, nn.Module]) -> None:
+        """Give each module that draws random numbers the stream of this rank or of the group; see `randomness.py`."""
         if draws := sharded_draws(self._problem, self._group.size):
             streams = ShardedRandomness(self._device, self._group.rank)
             for name in draws.keys() & modules.keys():
@@ -254,13 +259,13 @@ class LayerSplit:
     def _cut_and_join_(self, model: nn.Module) -> None:
         """Shard the sequence before sequence-parallel layers, gather it after them, and gather sharded outputs."""
         group = self._group
-        ends_inside = cut_and_join_(model, self.sequence_layers, self._group)
+        ends_inside = cut_and_join_(model, self.sequence_layers, self._group)  # whether it ends sharded by position
         if not self._sharded_loss and (self._final or ends_inside):
             join = group.join_features if self._final else group.join_positions
             heads = list(map(model.get_submodule, self._final)) or [output_layer(model)]
             for last in [model[-1]] if isinstance(model, nn.Sequential) else heads:
                 last.register_forward_hook(lambda _, inputs, output: join(output))
-        if self._problem.has_chunked_loss and self._final:
+        if self._problem.has_chunked_loss and self._final:  # such a loss applies the head itself, and needs its split
             features = self._describe_features(len(self._unsplit.get_submodule(self._final[0]).weight) // group.size)
             vars(output_layer(model))[SPLIT] = HeadSplit(self._choose_group(self._final[0]).enter, vocabulary=features)
         elif self._problem.has_chunked_loss and ends_inside:

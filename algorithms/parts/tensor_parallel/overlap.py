@@ -12,6 +12,10 @@ these libraries use copies between GPUs.
 Outside of split layers each position is computed independently, so a rank may hold any positions. Here a rank holds a
 run of consecutive positions of each piece of the flattened batch, in a tensor of shape (samples, positions / ranks,
 features). No collective then needs a copy.
+
+The backward pass of column-parallel layers runs four autograd nodes in turn. `_Column` computes the gradient of the
+input, and starts to gather a sharded input again. `_Begin` starts to sum that gradient over the ranks. While the sum is
+in flight, `_WeightGradient` computes the gradient of the weight. `_Wait` then waits for the sum.
 """
 
 # C: pieces, T: ranks, P: positions of one piece on one rank, F: features
@@ -47,7 +51,7 @@ class OverlappingGroup(TensorGroup):
         inside, shard, shared = self.once_for(x, self._enter_early)
         weight = cast_like_autocast(weight)
         bias = None if bias is None else cast_like_autocast(bias)
-        later = None
+        later = None  # a placeholder, through which the output's gradient reaches `_WeightGradient`
         if weight.requires_grad and torch.is_grad_enabled():
             later = _WeightGradient.apply(weight, shard, shared, (*inside.shape[:-1], len(weight)))
             run_after(later, inside, 1)
@@ -91,7 +95,7 @@ class OverlappingGroup(TensorGroup):
         return x.contiguous().view(gcd(self.pieces, len(x) * x.shape[1] // self.size), self.size, -1, *x.shape[2:])
 
     def _enter_early(self, x: Tensor) -> tuple[Tensor, Tensor, "_InFlight"]:
-        """Return the input of column-parallel layers, whose all-gather may be in flight, and this rank's part of it."""
+        """Return the layers' whole input, whose all-gather may be in flight, this rank's shard, and the collectives."""
         shard = cast_like_autocast(x)
         shared = _InFlight(self)
         if self.sequence_parallel:
@@ -210,7 +214,7 @@ class _Column(torch.autograd.Function):
             return (None,) * 6
         weight, shard = ctx.saved_tensors
         gradient = gradient.contiguous()
-        needs = ctx.needs_input_grad
+        needs = ctx.needs_input_grad  # for the arguments of `forward`: 0 is the input, and 2 is the bias
         if shard is not None:
             ctx.shared.regather(shard)
         grad_bias = gradient.reshape(-1, len(weight)).sum(0) if needs[2] else None
@@ -289,7 +293,7 @@ def cast_like_autocast(tensor: Tensor) -> Tensor:
 
 
 def run_after(tensor: Tensor, first: Tensor, turns: int) -> None:
-    """Schedule a tensor's backward node after the node of `first`. Autograd runs higher sequence numbers first."""
+    """Put a tensor's backward node `turns` places after that of `first`. Autograd runs higher numbers first."""
     # A private API; without it only the overlap is lost.
     if hasattr(tensor.grad_fn, "_set_sequence_nr") and first.grad_fn is not None:
         tensor.grad_fn._set_sequence_nr(max(0, first.grad_fn._sequence_nr() - turns))  # type: ignore[union-attr]

@@ -1,4 +1,7 @@
-"""Interprets a problem's `tensor_plan`: how the parameters and activations of its model are sharded."""
+"""Interprets a problem's `tensor_plan`: how the parameters and activations of its model are sharded.
+
+`harness/problems/structure/tensor_styles.py` explains the styles. The degree is how many workers split each layer.
+"""
 
 import copy
 from collections.abc import Collection, Mapping
@@ -100,7 +103,7 @@ def resize_heads_(model: Any, plan: Mapping[str, str], degree: int) -> None:
 def fused_ratios(problem: Layered, style: str) -> tuple[int, ...]:
     """Return the relative sizes of the matrices fused in a weight. Several query heads may share a key and a value."""
     heads = list(transformers_heads(shapes_of(problem)).values()) if style == COLUMN_QKV else []
-    return (heads[0] // heads[-1], 1, 1) if heads else (1,) * FUSED.get(style, 1)
+    return (heads[0] // heads[-1], 1, 1) if heads else (1,) * FUSED.get(style, 1)  # query heads for each key head
 
 
 def find_placement(model: nn.Module, plan: Mapping[str, str], parameter: str) -> Placement:
@@ -115,11 +118,11 @@ def module_placement(how: str, module: nn.Module, parameter: str) -> Placement:
         return Replicate()
     if parameter != "weight" or isinstance(module, nn.Embedding):
         return Shard(0)
-    return Shard(int((how == ROW) != is_transposed(module)))
+    return Shard(int((how == ROW) != is_transposed(module)))  # "row" cuts the inputs: dimension 1, or 0 if transposed
 
 
 def sequence_parallel_layers(plan: Mapping[str, str]) -> set[str]:
-    """Return the layers of the chain whose activations sequence parallelism shards."""
+    """Return the children of an `nn.Sequential` whose activations sequence parallelism shards."""
     marked_layers = {name.partition(".")[0] for name, style in plan.items() if style == SEQUENCE}
     row_layers = {name for name, style in plan.items() if style == ROW and "." not in name}
     return marked_layers | row_layers
@@ -138,7 +141,7 @@ def sequence_layers(problem: Layered) -> set[str]:
 
 def is_within(name: str, layers: Collection[str]) -> bool:
     """Return whether a module or a parameter is one of these layers, or belongs to one."""
-    return any(prefix in layers for prefix in accumulate(name.split("."), "{}.{}".format))
+    return any(prefix in layers for prefix in accumulate(name.split("."), "{}.{}".format))  # "a", "a.b", "a.b.c"
 
 
 def why_positions_stay_whole(problem: Layered) -> str:
@@ -167,9 +170,9 @@ def partial_parameters(
 
 
 def final_columns(problem: Layered, model: nn.Module, without: Collection[str] = ()) -> list[str]:
-    """Return the column-parallel modules that no row-parallel one follows, if the layers `without` are left out."""
+    """Return the column-parallel modules that no row-parallel one follows, last first. Ignore the layers `without`."""
     plan = plan_of(problem)
-    order = trace_of(problem).called or dict(model.named_modules())
+    order = trace_of(problem).called or dict(model.named_modules())  # the trace of a fake `nn.Sequential` is empty
     split = [name for name in order if plan.get(name) in (*FUSED, ROW) and name.partition(".")[0] not in without]
     return list(dict.fromkeys(takewhile(lambda name: plan[name] != ROW, reversed(split))))
 

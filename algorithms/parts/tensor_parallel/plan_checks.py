@@ -40,7 +40,7 @@ def check_tensor_parallel(
             f"{names.prefix}.sequence_parallel=true would make {cause} differ between ranks: set it to false"
         )
     is_known = problem.is_large and not problem.runs_user_code  # the built-in plans are tested on small models instead
-    reason = "" if is_known else why_plan_is_wrong(problem, degree)
+    reason = "" if is_known else why_plan_is_wrong(problem, degree)  # None if the dry run does not fit into memory
     if reason:
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
     mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
@@ -52,13 +52,13 @@ def check_tensor_parallel(
 def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> None:
     """Refuse tied parameters that are split differently, and split ones that are read outside of their module."""
     plan = plan_of(problem)
-    summed = partial_parameters(model, plan_of(problem), inside, every_name=True)
+    summed = partial_parameters(model, plan_of(problem), inside, every_name=True)  # the ranks sum their gradients
     aliases: dict[nn.Parameter, dict[str, str]] = {}  # for each parameter, its names and the names of its modules
     for owner, module in model.named_modules():
         for name, parameter in module.named_parameters(owner, recurse=False):
             aliases.setdefault(parameter, {})[name] = owner
     for owners in aliases.values():
-        ways = set()
+        ways = set()  # how the plan treats the parameter under each of its names
         for name, owner in owners.items():
             num_fused = FUSED.get(plan.get(owner, ""), 1)
             ways.add((find_placement(model, plan, name), num_fused, name in summed))
