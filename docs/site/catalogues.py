@@ -104,12 +104,8 @@ def _tabulate_hardware() -> str:
 
 
 def _tabulate_problems() -> str:
-    sections: dict[str, list[str]] = {
-        "Ready to train": [],
-        "With a download": [],
-        "With your files": [],
-        "Predicted": [],
-    }
+    titles = ("Ready to train", "With a download", "With your files", "Predicted")
+    sections: dict[str, list[str]] = {title: [] for title in titles}
     for name in list_files("problem"):
         needs = find_example("problem", name).needs
         if name in list_files("timed_as"):

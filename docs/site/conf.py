@@ -16,14 +16,8 @@ project = html_title = "Twinclock"
 extensions = ["myst_parser", "sphinx.ext.autodoc", "manual"]
 root_doc = "README"
 source_suffix = {".md": "markdown", ".yaml": "markdown"}
-include_patterns = [
-    "README.md",
-    "CONTRIBUTING.md",
-    "CHANGELOG.md",
-    "tests/README.md",
-    "docs/**.md",
-    "experiments/**.md",
-]
+include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "tests/README.md"]
+include_patterns += ["docs/**.md", "experiments/**.md"]
 include_patterns += [f"conf/{group}/*.yaml" for group in GROUPS]
 exclude_patterns = [".*", "build", "runs", "tests/*/*", "**/runs"]
 

@@ -24,9 +24,11 @@ _CLUSTER = "hardware=sim_ethernet hardware.num_workers=4"
 _HOST = "hardware=sim_dgx hardware.num_workers=8"
 DOWNLOADED = "its data, which the command downloads once"
 _ROWS = "algorithm=hogwild hardware=sim_cpu"
+_DIGITS = "algorithm=all_reduce problem=digits_mlp"
+_FSDP = "algorithm=fsdp algorithm.checkpointing=true"
 USUAL = {
     "algorithm": Example(f"{_CLUSTER} problem=digits_mlp"),
-    "hardware": Example("algorithm=all_reduce problem=digits_mlp"),
+    "hardware": Example(_DIGITS),
     "problem": Example(f"algorithm=all_reduce {_CLUSTER}"),
 }
 SPECIAL = {  # the keys are names with spaces between them
@@ -51,13 +53,9 @@ SPECIAL = {  # the keys are names with spaces between them
         "cpu numa2": Example("algorithm=hogwild problem=word2vec"),
         "sim_cpu sim_numa2 sim_numa4 sim_epyc": Example("algorithm=hogwild problem=logistic_regression"),
         "gpus": Example("algorithm=ddp problem=digits_mlp", "a CUDA device"),
-        "netns4": Example("algorithm=all_reduce problem=digits_mlp", "Linux, root and iproute2"),
-        "torchrun": Example(
-            "algorithm=all_reduce problem=digits_mlp", "Linux", "torchrun --nproc-per-node 2 --no-python"
-        ),
-        "sim_here sim_netns4": Example(
-            "algorithm=all_reduce problem=digits_mlp", "a calibration of this machine, which the first run makes"
-        ),
+        "netns4": Example(_DIGITS, "Linux, root and iproute2"),
+        "torchrun": Example(_DIGITS, "Linux", "torchrun --nproc-per-node 2 --no-python"),
+        "sim_here sim_netns4": Example(_DIGITS, "a calibration of this machine, which the first run makes"),
         "sim_dgx sim_nvl72": Example("algorithm=fsdp problem=transformer_8b algorithm.checkpointing=true"),
         "sim_gpu_ethernet sim_pcie_a100 sim_pcie_l40s sim_pcie_rtx4090 sim_pcie_t4": Example(
             "algorithm=ddp problem=resnet50"
@@ -75,13 +73,9 @@ SPECIAL = {  # the keys are names with spaces between them
         ),
         "resnet50 vgg16": Example("algorithm=ddp hardware=sim_gpu_ethernet"),
         "sized": Example("problem.parameters=25.6e6 measured.step_s=0.2 algorithm=ddp hardware=sim_gpu_ethernet"),
-        "transformer_8b": Example(f"algorithm=fsdp algorithm.checkpointing=true {_HOST}"),
-        "transformer_70b": Example(
-            "algorithm=fsdp algorithm.checkpointing=true hardware=sim_dgx hardware.num_workers=64"
-        ),
-        "transformer_405b": Example(
-            "algorithm=fsdp algorithm.checkpointing=true hardware=sim_dgx hardware.num_workers=512"
-        ),
+        "transformer_8b": Example(f"{_FSDP} {_HOST}"),
+        "transformer_70b": Example(f"{_FSDP} hardware=sim_dgx hardware.num_workers=64"),
+        "transformer_405b": Example(f"{_FSDP} hardware=sim_dgx hardware.num_workers=512"),
         "table": Example(
             "problem.path=iris.csv problem.label=species algorithm=ddp hardware=cpu",
             "a table of yours, here `iris.csv` with the column `species` (docs/guides/data.md)",

@@ -64,9 +64,8 @@ def measure_scatter(problem: str, roots: dict[str, Path], folder: Path) -> dict[
 
 def measure_families(root: Path, folder: Path) -> dict[str, float]:
     """Return the median error of the twins' speedups and the seconds of the README's sweep."""
-    took_s = time_command(
-        ["-m", "experiment=mnist1d", FAMILIES, *BOTH_CLOCKS, "hydra.sweep.dir=runs/jobs"], folder, root
-    )
+    arguments = ["-m", "experiment=mnist1d", FAMILIES, *BOTH_CLOCKS, "hydra.sweep.dir=runs/jobs"]
+    took_s = time_command(arguments, folder, root)
     speedups: dict[str, dict[str, float]] = defaultdict(dict)
     for path in folder.glob("runs/jobs/*/summary.json"):
         record = Record(path.parent)

@@ -27,13 +27,8 @@ CLOCKS = {"real": ("real", "wall", "cpu"), "sim": ("simulated", "virtual", "sim_
 
 def template(folder: Path) -> dict[str, Any]:
     """Do one run; return the content of its files."""
-    settings = [
-        "experiment=smallest",
-        "algorithm=all_reduce",
-        "hardware=sim_cpu",
-        f"runs_dir={folder}",
-        "baseline=none",
-    ]
+    settings = ["experiment=smallest", "algorithm=all_reduce", "hardware=sim_cpu"]
+    settings += [f"runs_dir={folder}", "baseline=none"]
     subprocess.run([sys.executable, "run.py", *settings], cwd=ROOT, check=True, capture_output=True)
     (manifest,) = folder.glob("*/*/manifest.json")
     rows = (manifest.parent / "history.jsonl").read_text().splitlines()

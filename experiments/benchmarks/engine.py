@@ -88,7 +88,9 @@ def main() -> None:
         for ranks in (256, 1024):  # the two runs differ by 48 calls of each rank
             rows[f"call_{ranks}_us"].append((many_s[ranks] - few_s[ranks]) / (48 * ranks) * 1e6)
         for name, few, many in (("launched_start_few_ms", 4, 60), ("launched_start_ms", 64, 128)):  # numbers of ranks
-            rows.setdefault(name, []).append((launched_s(many, 1)[0] - launched_s(few, 1)[0]) / (many - few) * 1e3)
+            many_ranks_s, _ = launched_s(many, 1)
+            few_ranks_s, _ = launched_s(few, 1)
+            rows.setdefault(name, []).append((many_ranks_s - few_ranks_s) / (many - few) * 1e3)
         rows.setdefault("launched_call_us", []).append(launched_s(16, 300)[1] * 1e6)
     figures = {name: round(statistics.median(values), 3) for name, values in rows.items()}
     ratio = round(figures["call_1024_us"] / figures["call_256_us"], 3)

@@ -33,9 +33,8 @@ class Images(Dataset):
     """Compressed pixels, of which a sample is a random crop."""
 
     def __init__(self) -> None:
-        self._packed = zlib.compress(
-            np.random.default_rng(0).integers(64, size=DECODED_BYTES, dtype=np.uint8).tobytes()
-        )
+        pixels = np.random.default_rng(0).integers(64, size=DECODED_BYTES, dtype=np.uint8)
+        self._packed = zlib.compress(pixels.tobytes())
 
     def __len__(self) -> int:
         return 100_000
@@ -56,14 +55,16 @@ def network() -> nn.Module:
 def plain(num_workers: int, steps: int, on_gpu: bool) -> float:
     """Return the samples per second of a loop over a `DataLoader`."""
     torch.set_num_threads(1)
-    model = network().to(device := "cuda" if on_gpu else "cpu")
+    device = "cuda" if on_gpu else "cpu"
+    model = network().to(device)
     times_s = []
     optimizer = torch.optim.SGD(model.parameters(), 0.01)
     loader = DataLoader(Images(), BATCH, shuffle=True, num_workers=num_workers, pin_memory=on_gpu)
     for step, batch in zip(range(1, steps + 1), loader, strict=False):
         images, labels = (tensor.to(device, non_blocking=True) for tensor in batch)
         optimizer.zero_grad()
-        (loss := nn.functional.cross_entropy(model(images), labels)).backward()
+        loss = nn.functional.cross_entropy(model(images), labels)
+        loss.backward()
         optimizer.step()
         if step in (steps // PARTS, steps):
             loss.item()  # wait for the GPU

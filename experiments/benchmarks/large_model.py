@@ -79,20 +79,17 @@ def main() -> None:
         parser.add_argument(f"--{name}", type=int, default=default)
     parser.add_argument("overrides", nargs="*")
     options = parser.parse_args()
-    pairs = []
+    rounds = []
     sizes = {"vocabulary": 32000, "layers": options.layers, "width": 1024, "hidden": 2816, "heads": 16, "context": 32}
     for _ in range(options.repeats):
         with tempfile.TemporaryDirectory() as plain_dir, tempfile.TemporaryDirectory() as run_dir:
-            script = plain(options.workers, sizes, Path(plain_dir))  # the peak, and the seconds to the first step
-            run = harness(options.workers, sizes, Path(run_dir), options.overrides)
-            pairs.append((script, run))
+            script_bytes, script_s = plain(options.workers, sizes, Path(plain_dir))
+            run_bytes, run_s = harness(options.workers, sizes, Path(run_dir), options.overrides)
+            rounds.append((script_bytes, run_bytes / script_bytes, script_s, run_s - script_s))
             model_bytes = sum(file.stat().st_size for file in Path(run_dir, "run").glob("model*.safetensors"))
-    figures = {
-        "plain_peak_bytes": statistics.median(script[0] for script, _ in pairs),
-        "peak_over_plain": round(statistics.median(run[0] / script[0] for script, run in pairs), 3),
-        "plain_first_step_s": round(statistics.median(script[1] for script, _ in pairs), 1),
-        "first_step_later_s": round(statistics.median(run[1] - script[1] for script, run in pairs), 1),
-    }
+    plain_bytes, peak_ratio, plain_s, later_s = map(statistics.median, zip(*rounds, strict=True))
+    figures = {"plain_peak_bytes": plain_bytes, "peak_over_plain": round(peak_ratio, 3)}
+    figures |= {"plain_first_step_s": round(plain_s, 1), "first_step_later_s": round(later_s, 1)}
     print(json.dumps({"benchmark": "large_model", "model_bytes": model_bytes, **vars(options), **figures}))
 
 

@@ -24,6 +24,7 @@ def _list_products() -> dict[str, Case]:
     tokens = _draw(16, 64, 128)
     heads = (_draw(8, 4, 128, 32), _draw(8, 4, 128, 32), _draw(8, 4, 128, 32))
     words = torch.randint(10_000, (128, 32))
+    causal_attention = partial(functional.scaled_dot_product_attention, is_causal=True)
     return {
         "Linear": (nn.Linear(512, 512), (_draw(128, 512),)),
         "Linear, batch of 8": (nn.Linear(1024, 1024), (_draw(8, 1024),)),
@@ -33,10 +34,7 @@ def _list_products() -> dict[str, Case]:
         "TransformerEncoderLayer": (nn.TransformerEncoderLayer(128, 4, 512, batch_first=True), (tokens,)),
         "TransformerDecoderLayer": (nn.TransformerDecoderLayer(128, 4, 512, 0.0, batch_first=True), (tokens, tokens)),
         "scaled_dot_product_attention": (functional.scaled_dot_product_attention, heads),
-        "scaled_dot_product_attention, causal": (
-            partial(functional.scaled_dot_product_attention, is_causal=True),
-            heads,
-        ),
+        "scaled_dot_product_attention, causal": (causal_attention, heads),
         "Embedding": (nn.Embedding(10_000, 128), (words,)),
         "EmbeddingBag": (nn.EmbeddingBag(10_000, 128), (words,)),
         "EmbeddingBag, max": (nn.EmbeddingBag(10_000, 128, mode="max"), (words,)),

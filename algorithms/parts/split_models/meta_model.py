@@ -68,9 +68,10 @@ class MetaModel:
 
     def fill_shards_(self, parameters: Sequence[LocalParameter], shards: Sequence[torch.Tensor]) -> None:
         """Write the initial values of this rank's shards of a large model into these tensors."""
-        for parameter, shard in zip(parameters, shards, strict=True) if self._built else ():
-            for piece in parameter.pieces(shard):
-                piece.values.copy_(self._built.initial(parameter.name, piece.offsets, piece.values.shape))  # type: ignore[union-attr]
+        if self._built:
+            for parameter, shard in zip(parameters, shards, strict=True):
+                for piece in parameter.pieces(shard):
+                    piece.values.copy_(self._built.initial(parameter.name, piece.offsets, piece.values.shape))
 
     def set_zeros_(self, parameters: Sequence[nn.Parameter]) -> None:
         """Move parameters from "meta" to the device as zeros that take no memory."""

@@ -80,9 +80,8 @@ class SplitOptimizer:
         stage_size = prod(group.size() for group in in_stage if group is not None)
         self._parameters = parameters
         self._weights = weights
-        self._tied = sorted(
-            (parameter.offset, index) for index, parameter in enumerate(parameters) if parameter.tied_ranks
-        )
+        tied = [(parameter.offset, index) for index, parameter in enumerate(parameters) if parameter.tied_ranks]
+        self._tied = sorted(tied)  # by the offset in the unsplit model, so that all ranks sum them in one order
         self._replicas = [_count_copies(parameter, stage_size) for parameter in parameters]
         # whether the optimizer updates unsharded copies of the parameters, from which the rank then takes its shards
         self._gathers = not optimizer.is_elementwise and any(parameter.shards for parameter in parameters)
@@ -93,7 +92,8 @@ class SplitOptimizer:
         # Choose the optimizer. `stages` is None unless the optimizer also needs the parameters of the other stages.
         stages = pipeline if pipeline is not None and takes_whole_model(optimizer, worker) else None
         if flat and not self._gathers and stages is None:
-            self._flat_optimizer = FlatOptimizer(optimizer, flat[0], flat[1], settings.learning_rate, flat[2])
+            flat_weights, flat_gradient, layout = flat
+            self._flat_optimizer = FlatOptimizer(optimizer, flat_weights, flat_gradient, settings.learning_rate, layout)
         else:
             pairs = zip(parameters, self._gather_shards(weights), strict=True)
             self.updated = {parameter.name: nn.Parameter(weight) for parameter, weight in pairs}
@@ -177,9 +177,10 @@ class SplitOptimizer:
 
     def reload(self, names: Collection[str]) -> None:
         """Gather the named parameters again after a write to their shards, if the optimizer holds unsharded copies."""
-        for parameter, weight in self.held() if self._gathers else ():
-            if parameter.name in names:
-                self.updated[parameter.name].detach().copy_(parameter.gather(weight))
+        if self._gathers:
+            for parameter, weight in self.held():
+                if parameter.name in names:
+                    self.updated[parameter.name].detach().copy_(parameter.gather(weight))
 
     def zero_grad(self) -> None:
         """Free the gradients, or zero the flat gradient."""
@@ -189,8 +190,9 @@ class SplitOptimizer:
 
     def _take_shards(self) -> None:
         """Copy this rank's shards out of the unsharded parameters, if the optimizer updates those."""
-        for parameter, weight in self.held() if self._gathers else ():
-            weight.copy_(parameter.take(self.updated[parameter.name].detach()))
+        if self._gathers:
+            for parameter, weight in self.held():
+                weight.copy_(parameter.take(self.updated[parameter.name].detach()))
 
     def _collect_weights(self) -> dict[str, torch.Tensor]:
         gathered = {f"gathered {name}": parameter for name, parameter in self.updated.items() if self._gathers}
@@ -212,9 +214,8 @@ class SplitOptimizer:
 
     def _list_norm_terms(self, gradients: Sequence[torch.Tensor]) -> list[tuple[torch.Tensor, float]]:
         """Return (tensor, weight) pairs whose weighted squared norms count each element of the model once."""
-        terms = [
-            (gradient, 1 / count) for gradient, count in zip(gradients, self._replicas, strict=True) if gradient.numel()
-        ]
+        pairs = zip(gradients, self._replicas, strict=True)
+        terms = [(gradient, 1 / num_copies) for gradient, num_copies in pairs if gradient.numel()]
         if self._flat_gradient is None or not terms:
             return terms
         # Take the norm of the whole flat vector, then correct for the replicated parameters that it overcounts.

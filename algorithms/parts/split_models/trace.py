@@ -107,9 +107,8 @@ def record_trace(problem: Problem, model: nn.Module) -> Trace:
         recorder.check_generators()
     trace = recorder.trace
     trace.changed_buffers = list(buffers.copies()) if buffers else []
-    trace.changed_parameters = [
-        name for name, parameter in model.named_parameters() if parameter._version != versions[name]
-    ]
+    parameters = model.named_parameters()
+    trace.changed_parameters = [name for name, parameter in parameters if parameter._version != versions[name]]
     after = {} if problem.is_fake else counters(model.named_modules())
     trace.counts = {path for (path, _), _ in after.items() - before.items()}
     trace.may_change = problem.runs_user_code and not problem.is_fake

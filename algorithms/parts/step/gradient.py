@@ -159,7 +159,5 @@ def clip_flat_(gradient: torch.Tensor, max_norm: float | None) -> None:
 
 def notes_of_passes(passes: int, batch_size: int) -> list[str]:
     """Return a warning if a batch is cut into more micro-batches than it has samples."""
-    note = (
-        f"algorithm.accumulate={passes} is more than algorithm.batch_size={batch_size}: micro-batches have one sample"
-    )
-    return [note] if passes > batch_size else []
+    cause = f"algorithm.accumulate={passes} is more than algorithm.batch_size={batch_size}"
+    return [f"{cause}: micro-batches have one sample"] if passes > batch_size else []

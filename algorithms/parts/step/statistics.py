@@ -44,9 +44,8 @@ class RunningStatistics:
             return
         self._sizes = [len(buffer) for buffer in self._values]
         first = self._values[0]
-        numbers = [
-            first.new_full((size,), index % len(layers), dtype=torch.int64) for index, size in enumerate(self._sizes)
-        ]
+        indexed_sizes = enumerate(self._sizes)  # the means of all layers come first, then their variances
+        numbers = [first.new_full((size,), index % len(layers), dtype=torch.int64) for index, size in indexed_sizes]
         self._layer_of_value = torch.cat(numbers)  # for each element of `Statistics.values`, the index of its layer
         self._retained = first.new_tensor([1 - (layer.momentum or 0.0) for layer in layers], dtype=torch.float64)
         self._is_cumulative = first.new_tensor([layer.momentum is None for layer in layers], dtype=torch.bool)

@@ -29,9 +29,8 @@ class UnusedParameters:
     """Detects which gradients of a flattened model are written, by their version counters."""
 
     def __init__(self, model: nn.Module) -> None:
-        self._gradients = {
-            name: parameter.grad for name, parameter in trainable(model).items() if parameter.grad is not None
-        }
+        parameters = trainable(model).items()
+        self._gradients = {name: parameter.grad for name, parameter in parameters if parameter.grad is not None}
         self.reset()
 
     def reset(self) -> None:

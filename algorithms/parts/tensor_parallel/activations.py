@@ -55,10 +55,9 @@ class TensorGroup:
 
     def enter(self, x: torch.Tensor) -> torch.Tensor:
         """Return the input of a column-parallel layer, all-gathered if it is sharded along the sequence."""
-        in_forward, in_backward = (
-            (self.all_positions, self.scatter) if self.sequence_parallel else (_identity, self.sum)
-        )
-        return self.once_for(x, lambda tensor: _communicate(tensor, in_forward, in_backward))
+        if self.sequence_parallel:
+            return self.once_for(x, lambda tensor: _communicate(tensor, self.all_positions, self.scatter))
+        return self.once_for(x, lambda tensor: _communicate(tensor, _identity, self.sum))
 
     def once_for(self, x: torch.Tensor, enter: Callable[[torch.Tensor], Entered]) -> Entered:
         """Return `enter(x)`, which is computed once for successive layers that take the same tensor."""

@@ -170,9 +170,8 @@ def _attach_hooks(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook
             elif style == ROW and not isinstance(module, nn.Embedding):
                 hooks.enter_context(module.register_forward_pre_hook(partial(before, name)))
         if final and ends_sharded:
-            hooks.enter_context(
-                (model[-1] if isinstance(model, nn.Sequential) else model).register_forward_hook(unshard_output)
-            )
+            last = model[-1] if isinstance(model, nn.Sequential) else model
+            hooks.enter_context(last.register_forward_hook(unshard_output))
         yield
 
 

@@ -128,12 +128,10 @@ class LayerSplit:
 
         # Replace each split parameter by this rank's shard, and each split module's forward pass by the parallel one.
         shards = self._assign_shards(modules, parameters)
-        local = {
-            full: nn.Parameter(
-                shard.take(full.detach()).clone(memory_format=torch.contiguous_format), full.requires_grad
-            )
-            for full, shard in shards.items()
-        }
+        local = {}
+        for full, shard in shards.items():
+            values = shard.take(full.detach()).clone(memory_format=torch.contiguous_format)
+            local[full] = nn.Parameter(values, full.requires_grad)
         for name, module in modules.items():
             for key, full in list(module.named_parameters(recurse=False)):
                 setattr(module, key, local.get(full, full))

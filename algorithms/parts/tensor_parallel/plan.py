@@ -55,9 +55,8 @@ def plan_of(problem: Layered) -> dict[str, str]:
         require(style in STYLES, f"tensor_plan[{pattern!r}]", f"must be one of {', '.join(STYLES)}", style)
         names = matching(modules, str(pattern))
         if not names:
-            raise UserError(
-                f"the tensor_plan has {pattern!r}, which matches no module: use a name of `named_modules()`"
-            )
+            fix = "use a name of `named_modules()`"
+            raise UserError(f"the tensor_plan has {pattern!r}, which matches no module: {fix}")
         for name in names:
             plan |= _resolve_style(name, modules[name], style)
     return plan
@@ -242,15 +241,13 @@ def check_degree(problem: Problem, degree: int, field: str, sequence_parallel: b
     fewer = max(number for number in range(1, degree + 1) if gcd(*sizes.values()) % number == 0)
     for name, size in sizes.items():
         if size % degree:
-            raise UserError(
-                f"{field} must divide {name}={size}, which it splits, got {degree}: set {field}={fewer}", field
-            )
+            rule = f"must divide {name}={size}, which it splits"
+            raise UserError(f"{field} {rule}, got {degree}: set {field}={fewer}", field)
     for name in _vocabularies(problem):
         rows = len(shapes_of(problem).get_submodule(name).weight)
         if (degree - 1) * ceil(rows / degree) >= rows:
-            raise UserError(
-                f"{field}={degree} leaves a rank none of the {rows} tokens of {name}: set a smaller one", field
-            )
+            reason = f"leaves a rank none of the {rows} tokens of {name}"
+            raise UserError(f"{field}={degree} {reason}: set a smaller one", field)
 
 
 @cached_on_problem

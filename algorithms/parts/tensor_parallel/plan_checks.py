@@ -36,9 +36,8 @@ def check_tensor_parallel(
     inside = sequence_layers(problem) if sequence_parallel else set()
     _check_parameters(problem, model_to_look_at(problem), inside)
     if cause := sequence_parallel and why_positions_stay_whole(problem):
-        raise UserError(
-            f"{names.prefix}.sequence_parallel=true would make {cause} differ between ranks: set it to false"
-        )
+        setting = f"{names.prefix}.sequence_parallel=true"
+        raise UserError(f"{setting} would make {cause} differ between ranks: set it to false")
     is_known = problem.is_large and not problem.runs_user_code  # the built-in plans are tested on small models instead
     reason = "" if is_known else why_plan_is_wrong(problem, degree)  # None if the dry run does not fit into memory
     if reason:

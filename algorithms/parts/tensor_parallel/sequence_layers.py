@@ -31,10 +31,11 @@ def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup)
         elif is_sharded and name not in inside:
             _change_input_(layer, group.join_positions)
         is_sharded = name in inside
-        for attention in filter(is_attention, layer.children()) if decoder and is_sharded else ():
-            _change_input_(attention, partial(_make_stand_in, group.size))
-            for child in attention.children():
-                _change_input_(child, _unwrap_stand_in)
+        if decoder and is_sharded:
+            for attention in filter(is_attention, layer.children()):
+                _change_input_(attention, partial(_make_stand_in, group.size))
+                for child in attention.children():
+                    _change_input_(child, _unwrap_stand_in)
     return is_sharded
 
 
