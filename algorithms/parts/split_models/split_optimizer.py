@@ -219,14 +219,14 @@ class SplitOptimizer:
         if self._flat_gradient is None or not terms:
             return terms
         # Take the norm of the whole flat vector, then correct for the replicated parameters that it overcounts.
-        most = max(weight for _, weight in terms)
+        max_weight = max(weight for _, weight in terms)
         small = defaultdict(list)  # the small gradients by their weight of correction, which is negative
-        merged = [(self._flat_gradient, most)]
+        merged = [(self._flat_gradient, max_weight)]
         for gradient, weight in terms:
-            if weight < most and gradient.numel() < _SMALL:
-                small[weight - most].append(gradient.flatten())
-            elif weight < most:
-                merged.append((gradient, weight - most))
+            if weight < max_weight and gradient.numel() < _SMALL:
+                small[weight - max_weight].append(gradient.flatten())
+            elif weight < max_weight:
+                merged.append((gradient, weight - max_weight))
         return merged + [(torch.cat(parts), weight) for weight, parts in small.items()]
 
 

@@ -94,7 +94,7 @@ def record_trace(problem: Problem, model: nn.Module) -> Trace:
     vars(traced)["gather"] = partial(recorder.gather, problem.gather)  # tells the recorder when a batch is being read
     buffers = None if problem.is_fake else ChangedBuffers(model, frozen_too=False)
     versions = {name: parameter._version for name, parameter in model.named_parameters()}
-    before = {} if problem.is_fake else counters(model.named_modules())
+    counters_before = {} if problem.is_fake else counters(model.named_modules())
     with ExitStack() as hooks, _ValueReads(recorder.branch, recorder.attend), recorder:
         for name, module in model.named_modules():
             if isinstance(module, torch.jit.ScriptModule):  # it takes no hooks
@@ -109,8 +109,8 @@ def record_trace(problem: Problem, model: nn.Module) -> Trace:
     trace.changed_buffers = list(buffers.copies()) if buffers else []
     parameters = model.named_parameters()
     trace.changed_parameters = [name for name, parameter in parameters if parameter._version != versions[name]]
-    after = {} if problem.is_fake else counters(model.named_modules())
-    trace.counts = {path for (path, _), _ in after.items() - before.items()}
+    counters_after = {} if problem.is_fake else counters(model.named_modules())
+    trace.counts = {path for (path, _), _ in counters_after.items() - counters_before.items()}
     trace.may_change = problem.runs_user_code and not problem.is_fake
     return trace
 
@@ -246,8 +246,12 @@ def _only_builds_masks(module: nn.Module) -> bool:
 
 
 def _read_python_generators() -> tuple[Any, ...]:
-    numpy: Any = np.random.get_state()
-    return random.getstate(), numpy[1].tobytes(), numpy[2:]  # the array of keys becomes bytes, which `!=` can compare
+    numpy_state: Any = np.random.get_state()
+    return (
+        random.getstate(),
+        numpy_state[1].tobytes(),
+        numpy_state[2:],
+    )  # the array of keys becomes bytes, which `!=` can compare
 
 
 def _read_torch_generators() -> bytes:

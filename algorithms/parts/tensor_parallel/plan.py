@@ -101,8 +101,10 @@ def resize_heads_(model: Any, plan: Mapping[str, str], degree: int) -> None:
 @cached_on_problem
 def fused_ratios(problem: Layered, style: str) -> tuple[int, ...]:
     """Return the relative sizes of the matrices fused in a weight. Several query heads may share a key and a value."""
-    heads = list(transformers_heads(shapes_of(problem)).values()) if style == COLUMN_QKV else []
-    return (heads[0] // heads[-1], 1, 1) if heads else (1,) * FUSED.get(style, 1)  # query heads for each key head
+    head_counts = list(transformers_heads(shapes_of(problem)).values()) if style == COLUMN_QKV else []
+    return (
+        (head_counts[0] // head_counts[-1], 1, 1) if head_counts else (1,) * FUSED.get(style, 1)
+    )  # query heads for each key head
 
 
 def find_placement(model: nn.Module, plan: Mapping[str, str], parameter: str) -> Placement:
@@ -181,8 +183,8 @@ def shards_loss(problem: Layered) -> bool:
     """Return whether the loss is computed from the shards of the outputs, which are then not gathered."""
     model = shapes_of(problem)
     takes_shards = problem.has_objective_of_part and not problem.has_own_loss and bool(final_columns(problem, model))
-    is_known = type(model) is nn.Sequential or decoder_names(model) is not None
-    return takes_shards and is_known and (problem.has_chunked_loss or not problem.loss_terms.is_weighted)
+    has_known_layers = type(model) is nn.Sequential or decoder_names(model) is not None
+    return takes_shards and has_known_layers and (problem.has_chunked_loss or not problem.loss_terms.is_weighted)
 
 
 def check_plan(problem: Problem, sequence_parallel: bool, names: SettingNames = ALGORITHM_NAMES) -> Layered:

@@ -33,13 +33,15 @@ def check_tensor_parallel(
     check_degree(problem, degree, field, sequence_parallel)
     if degree == 1 or problem.is_fake:
         return []
-    inside = sequence_layers(problem) if sequence_parallel else set()
-    _check_parameters(problem, model_to_look_at(problem), inside)
+    sharded_layers = sequence_layers(problem) if sequence_parallel else set()
+    _check_parameters(problem, model_to_look_at(problem), sharded_layers)
     if cause := sequence_parallel and why_positions_stay_whole(problem):
         setting = f"{names.prefix}.sequence_parallel=true"
         raise UserError(f"{setting} would make {cause} differ between ranks: set it to false")
-    is_known = problem.is_large and not problem.runs_user_code  # the built-in plans are tested on small models instead
-    reason = "" if is_known else why_plan_is_wrong(problem, degree)  # None if the dry run does not fit into memory
+    skips_dry_run = (
+        problem.is_large and not problem.runs_user_code
+    )  # the built-in plans are tested on small models instead
+    reason = "" if skips_dry_run else why_plan_is_wrong(problem, degree)  # None if the dry run does not fit into memory
     if reason:
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
     mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
@@ -57,15 +59,17 @@ def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> N
         for name, parameter in module.named_parameters(owner, recurse=False):
             aliases.setdefault(parameter, {})[name] = owner
     for owners in aliases.values():
-        ways = set()  # how the plan treats the parameter under each of its names
+        treatments = set()  # how the plan treats the parameter under each of its names
         for name, owner in owners.items():
             num_fused = FUSED.get(plan.get(owner, ""), 1)
-            ways.add((find_placement(model, plan, name), num_fused, name in summed))
-        if len(ways) > 1:
+            treatments.add((find_placement(model, plan, name), num_fused, name in summed))
+        if len(treatments) > 1:
             fix = "split them along the same dimension, or leave them out of the plan"
             raise UserError(f"{' and '.join(owners)} are tied, and the tensor_plan splits them differently: {fix}")
         name = next(iter(owners))
-        outside = any(set(stack).isdisjoint(owners.values()) for stack in trace_of(problem).readers.get(name, ()))
-        if outside and (name in summed or find_placement(model, plan, name).is_shard()):
+        is_read_outside = any(
+            set(stack).isdisjoint(owners.values()) for stack in trace_of(problem).readers.get(name, ())
+        )
+        if is_read_outside and (name in summed or find_placement(model, plan, name).is_shard()):
             fix = "leave the module out of the plan"
             raise UserError(f"the tensor_plan splits {name}, which is read outside of its module's `forward`: {fix}")
