@@ -123,16 +123,16 @@ class _InFlight:
         self.sums: list[Any] = []
         self.regathered: Tensor | None = None
 
-    def gather(self, own: Tensor) -> Tensor:
+    def gather(self, shard: Tensor) -> Tensor:
         """Start an all-gather of shape (C, P, F) into (C, T, P, F)."""
-        whole = own.new_empty((len(own), self.group.size, *own.shape[1:]))
-        for piece, part in zip(whole, own, strict=True):
+        whole = shard.new_empty((len(shard), self.group.size, *shard.shape[1:]))
+        for piece, part in zip(whole, shard, strict=True):
             self.gathers.append(dist.all_gather_single(piece.flatten(0, 1), part, self.group.group, async_op=True))
         return whole
 
-    def scatter(self, own: Tensor, terms: Tensor) -> None:
+    def scatter(self, shard: Tensor, terms: Tensor) -> None:
         """Start a reduce-scatter of shape (T, P, F) into this rank's (P, F)."""
-        self.sums.append(dist.reduce_scatter_single(own, terms.flatten(0, 1), group=self.group.group, async_op=True))
+        self.sums.append(dist.reduce_scatter_single(shard, terms.flatten(0, 1), group=self.group.group, async_op=True))
 
     def multiply(self, whole: Tensor, weight: Tensor, bias: Tensor | None = None) -> Tensor:
         """Apply `linear` to the result of `gather`, to each piece as soon as it has arrived."""
@@ -158,10 +158,10 @@ class _Wait(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, own: Tensor, shared: _InFlight) -> Tensor:
+    def forward(ctx: Any, shard: Tensor, shared: _InFlight) -> Tensor:
         ctx.shared = shared
         ctx.set_materialize_grads(False)
-        return own.view_as(own)
+        return shard.view_as(shard)
 
     @staticmethod
     @override
@@ -175,10 +175,10 @@ class _Begin(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, own: Tensor, shared: _InFlight) -> Tensor:
+    def forward(ctx: Any, shard: Tensor, shared: _InFlight) -> Tensor:
         ctx.shared = shared
         ctx.set_materialize_grads(False)
-        return shared.gather(own) if shared.group.sequence_parallel else own.view_as(own)
+        return shared.gather(shard) if shared.group.sequence_parallel else shard.view_as(shard)
 
     @staticmethod
     @override
@@ -201,9 +201,11 @@ class _Column(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, inside: Tensor, weight: Tensor, bias: Any, later: Any, own: Any, shared: _InFlight) -> Tensor:
+    def forward(
+        ctx: Any, inside: Tensor, weight: Tensor, bias: Any, later: Any, shard: Any, shared: _InFlight
+    ) -> Tensor:
         ctx.shared = shared
-        ctx.save_for_backward(weight, own)
+        ctx.save_for_backward(weight, shard)
         ctx.set_materialize_grads(False)
         return shared.multiply(inside, weight, bias)
 
@@ -226,9 +228,9 @@ class _WeightGradient(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(ctx: Any, weight: Tensor, own: Tensor, shared: _InFlight, shape: tuple[int, ...]) -> Tensor:
+    def forward(ctx: Any, weight: Tensor, shard: Tensor, shared: _InFlight, shape: tuple[int, ...]) -> Tensor:
         ctx.shared = shared
-        ctx.save_for_backward(own)
+        ctx.save_for_backward(shard)
         ctx.set_materialize_grads(False)
         shared.weights += 1
         return weight.new_empty(()).expand(shape)

@@ -50,10 +50,12 @@ def check_tensor_parallel(
     return [f"{name} {note}" for name in mixed[:1]] + ([untested] if reason is None else [])
 
 
-def _check_parameters(problem: Layered, model: nn.Module, inside: set[str]) -> None:
+def _check_parameters(problem: Layered, model: nn.Module, sharded_layers: set[str]) -> None:
     """Refuse tied parameters that are split differently, and split ones that are read outside of their module."""
     plan = plan_of(problem)
-    summed = partial_parameters(model, plan_of(problem), inside, every_name=True)  # the ranks sum their gradients
+    summed = partial_parameters(
+        model, plan_of(problem), sharded_layers, every_name=True
+    )  # the ranks sum their gradients
     aliases: dict[nn.Parameter, dict[str, str]] = {}  # for each parameter, its names and the names of its modules
     for owner, module in model.named_modules():
         for name, parameter in module.named_parameters(owner, recurse=False):
