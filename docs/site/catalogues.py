@@ -16,7 +16,7 @@ from harness.commands.dispatch import COMMANDS
 from harness.settings.folders import GROUPS
 
 PAGES = [ROOT / f"{page}.md" for page in (*OVERVIEWS.values(), OPTIONS)]
-# The groups are the line that begins a catalogue, its name, and the line that ends it.
+# A match captures the line that begins a catalogue, the catalogue's name, and the line that ends it.
 CATALOGUE = re.compile(r"^(<!-- begin (\w+)[^\n]*-->\n).*?^(<!-- end \2 -->)$", re.M | re.S)
 FAMILIES = {  # an algorithm that is not named here has the family of the one that it extends
     "Sequential": "sgd",

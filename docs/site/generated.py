@@ -24,7 +24,7 @@ def commands() -> str:
 
 
 def _read_help(word: str) -> str:
-    """Return the help of a command. It runs outside the clone's root, or it might say `.venv/bin/twinclock`."""
+    """Return a command's help. It runs outside the clone's root, so that the help never says `.venv/bin/twinclock`."""
     command = [Path(sys.executable).with_name("twinclock"), word, "--help"]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, cwd=CONF).stdout
 

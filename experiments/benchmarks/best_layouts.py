@@ -57,7 +57,7 @@ def sweeps(rows: list[Row]) -> dict[str, list[Row]]:
 
 
 def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
-    """Return the layout that is ranked first, and its loss: how much slower it ran than the best predictable one."""
+    """Return the layout that is ranked first, and how much slower it ran than the best of those with a prediction."""
     predicted = []
     for row in rows:
         try:
@@ -115,9 +115,8 @@ def main() -> None:
     parser.add_argument("settings", nargs="*")
     parser.add_argument("--set", action="append", default=[], metavar="COLUMN=VALUE", help="fills an empty column")
     parser.add_argument("--sweep", action="append", help="only this sweep")
-    parser.add_argument(
-        "--within", type=float, help="to save time, only layouts at most this much slower than the best"
-    )
+    within_help = "to save time, only layouts at most this much slower than the best"
+    parser.add_argument("--within", type=float, help=within_help)
     parser.add_argument("--plan", action="store_true", help="search all layouts, not only the measured ones")
     parser.add_argument("--top", type=int, default=5, help="that of `twinclock plan`")
     parser.add_argument("--most-gpus", type=int, default=sys.maxsize, help="only sweeps on at most this many GPUs")

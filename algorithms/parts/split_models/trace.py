@@ -247,11 +247,7 @@ def _only_builds_masks(module: nn.Module) -> bool:
 
 def _read_python_generators() -> tuple[Any, ...]:
     numpy_state: Any = np.random.get_state()
-    return (
-        random.getstate(),
-        numpy_state[1].tobytes(),
-        numpy_state[2:],
-    )  # the array of keys becomes bytes, which `!=` can compare
+    return random.getstate(), numpy_state[1].tobytes(), numpy_state[2:]  # `!=` can compare bytes, but not an array
 
 
 def _read_torch_generators() -> bytes:

@@ -61,7 +61,7 @@ class FlatModel:
         sparse: the gradient of a model with `tables`; otherwise None.
         layout: where each parameter lies in both vectors.
         unused: finds the parameters that have got no gradient since the last step.
-        marked: this worker's unused parameters, whose gradients are -0.0 for the sum over workers. It is None if the
+        marked: this worker's unused parameters, which it has marked (-0.0) for a sum over workers. It is None if the
             worker decides alone which parameters to skip.
         first_forward: returns the context in which a forward pass is measured.
     """

@@ -69,7 +69,7 @@ class RunningStatistics:
         total = counts.clamp(min=1).double()
         common_weight = torch.where(self._is_cumulative, common.counts / total, decay)
         before_weight = torch.where(self._is_cumulative, before.counts / total, decay)
-        latest = after.values.to(common.values.dtype)  # if both weights are `decay`, this is the module's formula
+        latest = after.values.to(common.values.dtype)  # with a momentum, the next lines are the formula at the top
         values = latest + common_weight.to(latest.dtype)[self._layer_of_value] * (common.values - latest)
         values += before_weight.to(latest.dtype)[self._layer_of_value] * (latest - before.values)
         values[len(values) // 2 :].clamp_(min=0)  # rounding must not make a variance negative

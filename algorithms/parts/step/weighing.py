@@ -4,9 +4,9 @@
     D    <- the sum over all micro-batches of all ranks that train one model          all-reduce of a few numbers
     loss <- sum of d / D times the loss of each
 
-A term is a mean or a sum within the loss. Its `Site` is the call that computes it, and its count is its denominator. A
-term's rule computes that count without a forward pass. On a GPU the counts stay on the device and are checked some
-steps later. harness/inspection/losses/terms.py has the factors of other losses. A mean over samples needs none of this.
+A term is a mean or a sum within the loss, and its `Site` is the call that computes it. Its count is its denominator,
+which a rule may compute without a forward pass. On a GPU the counts stay on the device and are checked some steps
+later. harness/inspection/losses/terms.py has the factors of other losses. A mean over samples needs none of this.
 
 A user's algorithm gets these weights from `FlatModel.backward` or a `Replica`. If it keeps one model, all its workers
 must call that equally often.

@@ -201,13 +201,11 @@ class _Column(torch.autograd.Function):
 
     @staticmethod
     @override
-    def forward(
-        ctx: Any, inside: Tensor, weight: Tensor, bias: Any, later: Any, shard: Any, shared: _InFlight
-    ) -> Tensor:
+    def forward(ctx: Any, x: Tensor, weight: Tensor, bias: Any, later: Any, shard: Any, shared: _InFlight) -> Tensor:
         ctx.shared = shared
         ctx.save_for_backward(weight, shard)
         ctx.set_materialize_grads(False)
-        return shared.multiply(inside, weight, bias)
+        return shared.multiply(x, weight, bias)
 
     @staticmethod
     @override
@@ -295,7 +293,7 @@ def cast_like_autocast(tensor: Tensor) -> Tensor:
 
 
 def run_after(tensor: Tensor, first: Tensor, turns: int) -> None:
-    """Put a tensor's backward node `turns` places after that of `first`. Autograd runs higher numbers first."""
+    """Put a tensor's backward node `turns` places after `first`'s. Autograd runs higher sequence numbers first."""
     # A private API; without it only the overlap is lost.
     if hasattr(tensor.grad_fn, "_set_sequence_nr") and first.grad_fn is not None:
         tensor.grad_fn._set_sequence_nr(max(0, first.grad_fn._sequence_nr() - turns))  # type: ignore[union-attr]

@@ -101,10 +101,8 @@ def resize_heads_(model: Any, plan: Mapping[str, str], degree: int) -> None:
 @cached_on_problem
 def fused_ratios(problem: Layered, style: str) -> tuple[int, ...]:
     """Return the relative sizes of the matrices fused in a weight. Several query heads may share a key and a value."""
-    head_counts = list(transformers_heads(shapes_of(problem)).values()) if style == COLUMN_QKV else []
-    return (
-        (head_counts[0] // head_counts[-1], 1, 1) if head_counts else (1,) * FUSED.get(style, 1)
-    )  # query heads for each key head
+    heads = list(transformers_heads(shapes_of(problem)).values()) if style == COLUMN_QKV else []
+    return (heads[0] // heads[-1], 1, 1) if heads else (1,) * FUSED.get(style, 1)  # query heads for each key head
 
 
 def find_placement(model: nn.Module, plan: Mapping[str, str], parameter: str) -> Placement:

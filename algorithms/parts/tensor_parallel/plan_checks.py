@@ -38,9 +38,7 @@ def check_tensor_parallel(
     if cause := sequence_parallel and why_positions_stay_whole(problem):
         setting = f"{names.prefix}.sequence_parallel=true"
         raise UserError(f"{setting} would make {cause} differ between ranks: set it to false")
-    skips_dry_run = (
-        problem.is_large and not problem.runs_user_code
-    )  # the built-in plans are tested on small models instead
+    skips_dry_run = problem.is_large and not problem.runs_user_code  # built-in plans are tested on small models instead
     reason = "" if skips_dry_run else why_plan_is_wrong(problem, degree)  # None if the dry run does not fit into memory
     if reason:
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
@@ -53,9 +51,7 @@ def check_tensor_parallel(
 def _check_parameters(problem: Layered, model: nn.Module, sharded_layers: set[str]) -> None:
     """Refuse tied parameters that are split differently, and split ones that are read outside of their module."""
     plan = plan_of(problem)
-    summed = partial_parameters(
-        model, plan_of(problem), sharded_layers, every_name=True
-    )  # the ranks sum their gradients
+    summed = partial_parameters(model, plan, sharded_layers, every_name=True)  # the ranks sum their gradients
     aliases: dict[nn.Parameter, dict[str, str]] = {}  # for each parameter, its names and the names of its modules
     for owner, module in model.named_modules():
         for name, parameter in module.named_parameters(owner, recurse=False):
@@ -69,9 +65,8 @@ def _check_parameters(problem: Layered, model: nn.Module, sharded_layers: set[st
             fix = "split them along the same dimension, or leave them out of the plan"
             raise UserError(f"{' and '.join(owners)} are tied, and the tensor_plan splits them differently: {fix}")
         name = next(iter(owners))
-        is_read_outside = any(
-            set(stack).isdisjoint(owners.values()) for stack in trace_of(problem).readers.get(name, ())
-        )
+        stacks = trace_of(problem).readers.get(name, ())  # the modules that were running at each read of the parameter
+        is_read_outside = any(set(stack).isdisjoint(owners.values()) for stack in stacks)
         if is_read_outside and (name in summed or find_placement(model, plan, name).is_shard()):
             fix = "leave the module out of the plan"
             raise UserError(f"the tensor_plan splits {name}, which is read outside of its module's `forward`: {fix}")

@@ -26,7 +26,7 @@ def cut_and_join_(model: nn.Module, inside: Collection[str], group: TensorGroup)
     is_sharded = False
     for name in decoder.in_order if decoder else dict(model.named_children()):
         layer = model.get_submodule(name)
-        if name in inside and not is_sharded and not isinstance(layer, nn.Embedding):  # a split one shards its output
+        if name in inside and not is_sharded and not isinstance(layer, nn.Embedding):  # an embedding shards by itself
             _change_input_(layer, group.cut_positions)
         elif is_sharded and name not in inside:
             _change_input_(layer, group.join_positions)
