@@ -81,9 +81,8 @@ class Gpus(Hardware):
             return notices
         if not cuda.has_nccl():
             raise UserError("hardware.backend=nccl: this torch was built without NCCL: set hardware.backend=gloo")
-        rule = (
-            f"must be at most {count}, one for each CUDA device, with hardware.backend=nccl (gloo lets workers share)"
-        )
+        limit = f"must be at most {count}, one for each CUDA device"
+        rule = f"{limit}, with hardware.backend=nccl (gloo lets workers share)"
         require(workers - num_servers <= count, "hardware.num_workers", rule, workers - num_servers)
         if workers > 1 and self._library == "nccl":
             notices += nccl_memory.note_shortage(nccl_memory.read_free_bytes())

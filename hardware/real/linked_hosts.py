@@ -95,9 +95,8 @@ class LinkedHosts(Hardware):
     def move_servers(self, servers: range, have_own_hosts: bool) -> Hardware:
         if have_own_hosts:
             return self
-        return _HostsWithServers(
-            **{setting.name: getattr(self, setting.name) for setting in fields(LinkedHosts)}, servers=servers
-        )
+        settings = {setting.name: getattr(self, setting.name) for setting in fields(LinkedHosts)}
+        return _HostsWithServers(**settings, servers=servers)
 
     @override
     def execute(self, program: Program, progress: Callable[[int], None]) -> Execution:
@@ -142,9 +141,8 @@ class LinkedHosts(Hardware):
         cores = self._topology.num_cores
         if workers <= cores:
             return ""
-        return (
-            f"{crowd(workers, num_servers)} share {cores} core{'s' if cores > 1 else ''}, so each computes more slowly"
-        )
+        noun = "cores" if cores > 1 else "core"
+        return f"{crowd(workers, num_servers)} share {cores} {noun}, so each computes more slowly"
 
     def _collect_facts(self) -> dict[str, Any]:
         crew = self._crew

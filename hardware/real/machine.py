@@ -117,9 +117,8 @@ class RealMachine(Hardware):
     @override
     def check_there(self) -> None:
         rule = "must be auto or gloo on this machine, since shared memory needs Linux on x86-64"
-        require(
-            self.transport_in_effect in ("gloo", find_default_transport()), "hardware.transport", rule, self.transport
-        )
+        is_available = self.transport_in_effect in ("gloo", find_default_transport())
+        require(is_available, "hardware.transport", rule, self.transport)
         if self._pins:
             self.topology.check_policy(self.pin_policy)
 

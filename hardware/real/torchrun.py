@@ -150,12 +150,11 @@ class Torchrun(Hardware):
         for card in self._cards if self._pins else ():
             card.cores.check_policy(self.pin_policy)
         unpinned = UNPINNED if self.pinning and not may_pin() else ""
-        has_switch = self.backend == "gloo" and (self.tf32 is not None or self.cudnn_benchmark)
+        sets_gpu_option = self.backend == "gloo" and (self.tf32 is not None or self.cudnn_benchmark)
         notices = [notice for notice in (self._describe_oversubscription(), unpinned) if notice]
-        if has_switch:
-            notices.append(
-                "hardware.tf32 and hardware.cudnn_benchmark have no effect on CPUs: set hardware.backend=nccl"
-            )
+        if sets_gpu_option:
+            fix = "set hardware.backend=nccl"
+            notices.append(f"hardware.tf32 and hardware.cudnn_benchmark have no effect on CPUs: {fix}")
         return notices + self._note_shared_memory()
 
     @override

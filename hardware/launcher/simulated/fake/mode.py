@@ -91,7 +91,7 @@ class SkipsLargeOperators(DispatchMode):
         except (IndexError, RuntimeError):
             self._reads.note(f"placeholders in {func.overloadpacket.__name__}, which failed")
             raise
-        writes = effects(func)[0]
+        writes, _ = effects(func)  # the positions and names of the arguments that it writes
         written = [value for name, value in (*enumerate(args), *kwargs.items()) if name in writes]
         for leaf in tree_leaves((result, written)):
             if isinstance(leaf, torch.Tensor):

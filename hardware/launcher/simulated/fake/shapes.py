@@ -92,7 +92,7 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     created = [tensor for tensor in outputs if id(tensor) not in positions]
     if any(tensor.layout is not torch.strided for tensor in created):
         return None
-    writes = effects(operator)[0]
+    writes, _ = effects(operator)  # the positions and names of the arguments that it writes
     written_args = [value for name, value in (*enumerate(meta_args), *meta_kwargs.items()) if name in writes]
     written = [leaf for leaf in tree_leaves(written_args) if isinstance(leaf, torch.Tensor)]
     storages = {tensor.untyped_storage()._cdata for tensor in inputs}

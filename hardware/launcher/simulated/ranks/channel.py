@@ -88,9 +88,8 @@ class RankChannel:
         peer = None if peer is None else int(peer)  # the wire takes no enums or numbers of NumPy
         tag = int(tag)
         part = self._begin_part(parcel, is_message=True, peer=peer)
-        self._engine.tell(
-            "post", part.ended.number, self._number, parcel.specs[0], sends, rank, peer, tag, route, joins
-        )
+        part_number = part.ended.number
+        self._engine.tell("post", part_number, self._number, parcel.specs[0], sends, rank, peer, tag, route, joins)
         return RankPost(part)
 
     def _begin_part(self, parcel: Parcel, is_message: bool, peer: int | None = None) -> RankPart:

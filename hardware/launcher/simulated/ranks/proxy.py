@@ -222,9 +222,8 @@ class Proxy:
         output_tensors = [tensors[place] for place in written]
         collective, rank, kind, payload_bytes, root, unequal = rest
         call = Call(operation, [tensors[place] for place in matched], input_tensors, output_tensors, gives, factor)
-        part = self._channels[channel].meet(
-            collective, rank, call, _find_combine(*combine), kind, payload_bytes, root, unequal
-        )
+        combiner = _find_combine(*combine)
+        part = self._channels[channel].meet(collective, rank, call, combiner, kind, payload_bytes, root, unequal)
         sparse = {place: tensors[place] for place in written if isinstance(specs[place], bytes)}
         self._track_part(number, part, lambda: root, sparse)
 

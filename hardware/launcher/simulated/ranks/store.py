@@ -146,10 +146,8 @@ def passed_on() -> dict[str, Callable[..., Any]]:
 
         return method
 
-    return {
-        name: wrap_method(name, getattr(dist.Store, name))
-        for name in ("queue_push", "queue_pop", "queue_len", "list_keys")
-    }
+    names = ("queue_push", "queue_pop", "queue_len", "list_keys")
+    return {name: wrap_method(name, getattr(dist.Store, name)) for name in names}
 
 
 class TCPStore(RankStore):

@@ -202,7 +202,8 @@ class Parent:
         nodes = self._nodes
         if not self._parents and (may_group or not self.role.waiting.knows_rank):
             is_on_all_nodes = self._options.num_nodes or fills_node
-            self._parents = list(map(nodes.index, dict.fromkeys(nodes))) if is_on_all_nodes else [0]
+            first_rank_of_each_node = list(map(nodes.index, dict.fromkeys(nodes)))
+            self._parents = first_rank_of_each_node if is_on_all_nodes else [0]
         if not self._parents or self._engine.current.rank in self._parents:
             return True
         is_admitted, _ = self._engine.ask("admission", self.role.stage)

@@ -173,7 +173,8 @@ class Loading:
         task = loop._send_idx
         put(loop)
         if loop._send_idx > task:
-            self._workers[loop][loop._task_info[task][0]].asked_s.append(self._engine.now_s())
+            worker_id = loop._task_info[task][0]
+            self._workers[loop][worker_id].asked_s.append(self._engine.now_s())
 
     def _wait_for_batch(self, process: Callable, loop: Any, data: Any, worker_id: int) -> Any:
         """Sleep until a batch is ready. Its worker began it when it had the request and had ended its last batch."""

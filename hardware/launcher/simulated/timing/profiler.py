@@ -113,9 +113,8 @@ def _make_events(profile: torchs.profile, spans: list[_Span], **options: Any) ->
         if device_us and profile.use_device:
             name = f"kernel of {span.name}"
             events[-1].append_kernel(name, 0, device_us)
-            events.append(
-                FunctionEvent(len(events), name, 0, end_us, end_us + device_us, device_type=DeviceType.CUDA, **common)
-            )
+            kernel_span_us = end_us, end_us + device_us
+            events.append(FunctionEvent(len(events), name, 0, *kernel_span_us, device_type=DeviceType.CUDA, **common))
     return events
 
 

@@ -25,7 +25,8 @@ def install(cache: Path, description: str) -> None:
     with suppress(OSError):  # scripts that do not call it need no folder that can be written
         if not program.exists() or program.read_bytes() != text.encode():
             program.parent.mkdir(parents=True, exist_ok=True)
-            (unfinished := program.with_suffix(f".{os.getpid()}")).write_bytes(text.encode())
+            unfinished = program.with_suffix(f".{os.getpid()}")  # so that no other rank sees half a file
+            unfinished.write_bytes(text.encode())
             unfinished.chmod(0o755)
             unfinished.rename(program)
     os.environ.update({"PATH": os.pathsep.join([str(program.parent), *os.get_exec_path()]), _HOST: description})

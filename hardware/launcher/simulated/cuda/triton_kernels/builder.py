@@ -192,7 +192,8 @@ class Builder(InterpreterBuilder):
         stored = _stored_as(value.dtype)
         while (places := np.flatnonzero(pending)).size:
             this_round = np.zeros(pending.shape, bool)
-            this_round.flat[places[np.unique(pointers.data.ravel()[places], return_index=True)[1]]] = True
+            _, first_of_each_address = np.unique(pointers.data.ravel()[places], return_index=True)
+            this_round.flat[places[first_of_each_address]] = True
             bits = native.load(pointers.data, this_round, np.zeros(this_round.shape, stored), stored)
             before = floats.from_bits(bits, name)
             native.store(pointers.data, floats.to_bits(before + value.data, name), this_round)

@@ -81,11 +81,9 @@ class _Rewriter(ast.NodeTransformer):
         return _make_helper_call("logical", ast.Constant(isinstance(node.op, ast.Or)), *lazy_operands)
 
     def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
-        return (
-            _make_helper_call("not", self.visit(node.operand))
-            if isinstance(node.op, ast.Not)
-            else self.generic_visit(node)
-        )
+        if isinstance(node.op, ast.Not):
+            return _make_helper_call("not", self.visit(node.operand))
+        return self.generic_visit(node)
 
     def visit_For(self, node: ast.For) -> ast.AST:
         if isinstance(node.iter, ast.Call) and ast.unparse(node.iter.func).rpartition(".")[2] == "range":
