@@ -17,7 +17,7 @@ class ChunkQueue:
     Attributes:
         ranks: the workers that claim from it. The first of them fills it.
         table: the chunks as compiled code reads them.
-        indices: the tensors whose addresses the table has.
+        indices: the sample indices of each chunk. The table has only their addresses, so this keeps them alive.
         has_more: whether further chunks may follow those of the table.
     """
 

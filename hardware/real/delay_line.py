@@ -42,7 +42,7 @@ def open_device() -> int:
 
 def delay(device: int, latency_s: float, parent: int) -> None:
     """Delay packets until the other end of `parent`, a pipe, is closed."""
-    under_way: deque[tuple[float, bytes]] = deque()
+    under_way: deque[tuple[float, bytes]] = deque()  # the time at which each packet is due, and the packet
     while True:
         wait_s = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
         ready, _, _ = select.select([device, parent], [], [], wait_s)

@@ -1,8 +1,8 @@
 """Hardware that consists of this machine's CUDA devices: workers are processes, time is the wall clock.
 
-In a step of a synchronous algorithm over NCCL, the host does not wait for its GPU. It does wait for the count of a loss
-with a mask of its own, to learn which parameters got no gradient, for the seeds of `random_k`, and for copies: those
-of evaluation points and checkpoints, and those with `loader.pin_memory=false` or over gloo.
+In a step of a synchronous algorithm over NCCL, the host usually does not wait for its GPU. It does wait to read the
+count of a loss with a mask of its own, to learn which parameters got no gradient, and to read the seeds of `random_k`.
+It also waits for copies: those of evaluation points and checkpoints, with `loader.pin_memory=false`, or over gloo.
 """
 
 import os
@@ -75,7 +75,7 @@ class Gpus(Hardware):
         """
         count = self._count_devices()
         workers = self._ranks_on_gpus
-        num_servers -= self.workers_offered - workers
+        num_servers -= self.workers_offered - workers  # servers that run on CPUs need no GPU
         notices = [] if workers <= count else [_describe_sharing(workers, num_servers, count)]
         if self.backend == "gloo":
             return notices

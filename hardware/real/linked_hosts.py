@@ -152,7 +152,7 @@ class LinkedHosts(Hardware):
 
 @dataclass(frozen=True, kw_only=True)
 class _HostsWithServers(LinkedHosts):
-    """The same hosts, with servers in the workers' namespaces, in turn."""
+    """The same hosts, where servers share the workers' hosts, round robin. Ranks after the servers get their own."""
 
     servers: range
 

@@ -47,7 +47,7 @@ class RealMachine(Hardware):
         timeout_s: the timeout of collectives.
         stragglers: factor of a rank's computing time, by rank: 4 is four times as slow.
         transport: how processes exchange tensors: shared_memory, gloo (TCP), or auto for shared memory where it is
-            safe. Files and runs without the setting are older than it, and keep gloo.
+            safe. Files and runs that lack this setting were made before it existed, and keep gloo.
     """
 
     kind: ClassVar[str] = "real"
@@ -99,7 +99,7 @@ class RealMachine(Hardware):
         return self.num_workers or max(int(places) // self.intra_op_threads, 1)
 
     @cached_property
-    def _quota(self) -> float:
+    def _quota(self) -> float:  # how many CPUs a container lets this process use
         return cpu_quota() or math.inf
 
     @cached_property
@@ -108,7 +108,7 @@ class RealMachine(Hardware):
 
     @cached_property
     def topology(self) -> Topology:
-        """The cores in use. Off Linux they are one node, since no worker could be kept on a virtual socket."""
+        """The cores in use. Outside Linux they are one node, since no worker could be kept on a virtual socket."""
         threads = self.intra_op_threads
         num_places = self.num_workers * threads if self.num_workers else max(FEWEST_PLACES, threads)
         machine = self._whole_topology.choose_cores(num_places, self.pin_policy)
@@ -199,7 +199,7 @@ class RealMachine(Hardware):
         if self._pins:
             cpus = [seat.cpus for seat in self._seats]
             nodes = [sockets.index(seat.socket) for seat in self._seats]
-            beneath = list(map(self.topology.nodes_beneath, sockets))
+            beneath = list(map(self.topology.nodes_beneath, sockets))  # the NUMA nodes of each socket
         else:  # every worker may run on every CPU, so the machine counts as one node
             all_cpus = tuple(sorted({cpu for core in self.topology.cores for cpu in core.cpus}))
             cpus = [all_cpus] * self.workers_offered
@@ -229,11 +229,11 @@ class RealMachine(Hardware):
         return f"{opening} and {_format_count(cores, 'core')}, which {sockets} virtual sockets share"
 
     def _note_slow_cores(self) -> list[str]:
-        """Return a notice about the kinds of cores in use, unless there is one kind or fast cores are left over."""
+        """Return a notice about fast and slow cores, unless all cores are alike or the run leaves fast ones unused."""
         whole = self._whole_topology
-        if not whole.spare_cpus:
+        if not whole.spare_cpus:  # it has no slow cores
             return []
-        num_fast = whole.choose_cores(0).num_cores
+        num_fast = whole.choose_cores(0).num_cores  # it always takes the fast cores, and slow ones only as needed
         num_slow = whole.num_cores - num_fast
         opening = f"this machine has {_format_count(num_fast, 'fast core')} and {_format_count(num_slow, 'slow one')}"
         if num_slow_used := self.topology.num_cores - num_fast:

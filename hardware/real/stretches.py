@@ -49,11 +49,12 @@ class Stretches:
         num_workers = run.crew.num_workers
         self._run = run
         self.stop_s = 0.0
-        self._lanes = np.zeros(num_workers, LANE)
-        self._words = torch.zeros(TICKETS + APART * num_workers, dtype=torch.int64).numpy()  # torch aligns its memory
+        self._lanes = np.zeros(num_workers, LANE)  # one record for each worker; see harness/kernels/lanes.py
+        # The counters and flags that all workers share in compiled code. Torch allocates them, since it aligns memory.
+        self._words = torch.zeros(TICKETS + APART * num_workers, dtype=torch.int64).numpy()
         self._merge_lock = lock_words("global_mutex", 0)
         open_mutex(self._merge_lock)
-        self._pipe_out, self._pipe_in = os.pipe()
+        self._pipe_out, self._pipe_in = os.pipe()  # the barrier of compiled code; `_barrier` is that of Python
         self._barrier = threading.Barrier(num_workers)
         self._jobs: dict[int, KernelJob] = {}
         self._queues: dict[Hashable, ChunkQueue] = {}
@@ -76,11 +77,11 @@ class Stretches:
             self._open_queues()
         self._wait()
         queue = self._queues[job.queue]
-        current = [_NO_INDICES]  # keeps the indices of an unfinished chunk alive
+        current = [_NO_INDICES]  # keeps the indices of an unfinished chunk alive after the queue has dropped it
         while self._prepare_stretch(place.rank, queue):
             with place.clock.stopped():
                 self._run_stretch(place, job)
-                if lane["ticket"] >= 0:
+                if lane["ticket"] >= 0:  # the position in the queue of the last chunk that the worker has claimed
                     current[0] = queue.indices[lane["ticket"]]
                 if place.rank == 0:
                     self._conclude_stretch(place, job)
@@ -91,12 +92,12 @@ class Stretches:
         return int(lane["visits"])
 
     def abort(self) -> None:
-        """Make all workers return from compiled code, and wait for nobody any more."""
+        """Make all workers return from compiled code, and break all barriers."""
         abandon_locks(self._merge_lock)
         if not self._barrier.broken:
             self._barrier.abort()
             self._words[STOP] = 1
-            os.write(self._pipe_in, bytes(2 * len(self._lanes)))  # a stretch has two barriers
+            os.write(self._pipe_in, bytes(2 * len(self._lanes)))  # a byte for each worker at a stretch's two barriers
 
     def close(self) -> None:
         """Close the pipe. All workers must have ended."""
@@ -136,14 +137,14 @@ class Stretches:
 
     def _prepare_stretch(self, rank: int, queue: ChunkQueue) -> bool:
         """Fill the queues, and return whether anything is left to do. All workers get the same answer."""
-        tickets = TICKETS + APART * queue.ranks[0]
+        tickets = TICKETS + APART * queue.ranks[0]  # the index of the word that counts the claims from this queue
         if rank == 0:
             self._words[:TICKETS] = 0
             self._lanes["due_samples"] = min(self._jobs[0].find_horizon().snapshot_samples, NEVER)
         if rank == queue.ranks[0]:
             queue.drop(self._words[tickets])
             self._words[tickets] = 0
-            visits = self._lanes["visits"] + 1
+            visits = self._lanes["visits"] + 1  # a queue's share of the samples follows its workers' progress so far
             queue.fill(self._ahead_samples * (visits[queue.ranks].sum() / visits.sum()))
         self._wait()
         lane = self._lanes[rank]
@@ -163,7 +164,7 @@ class Stretches:
         lane["claim_times"] = claims_ns.ctypes.data
         lane["most_claim_times"] = len(claims_ns)
         address = self._lanes.ctypes.data + place.rank * LANE.itemsize
-        salt = (job.salt + int(lane["visits"])) % 2**63
+        salt = (job.salt + int(lane["visits"])) % 2**63  # where the kernel's random numbers continue
         waited_s = job.kernel(job.model, _NO_INDICES, 0.0, job.access, salt, lane=address)
         self._run.leave_if_stopping()
 
@@ -185,6 +186,7 @@ class Stretches:
         run = self._run
         lanes = self._lanes
         fault_s = run.check_fault(place.clock)
+        # Samples are in flight if they were trained on but not yet counted, such as those of an unfinished chunk.
         unfinished = lanes["samples"] * lanes["position"] // np.maximum(1, lanes["length"])
         in_flight = int((unfinished + lanes["unmerged_samples"] + lanes["uncounted_samples"]).sum())
         if samples := int(lanes["counted_samples"].sum()):
@@ -192,18 +194,19 @@ class Stretches:
         self._samples += samples
         self._has_work = bool((lanes["samples"] + lanes["uncounted_samples"] + lanes["must_merge"]).any())
 
-        # Half of what is left allows for a wrong estimate of the workers' speeds.
+        # Plan for only half of the time until a checkpoint or a fault, since the workers' speeds are estimates.
         horizon = job.find_horizon()
         ahead_s = min(STRETCH_S, horizon.interval_s / 2, fault_s / 2)
         samples_per_s = (self._samples + in_flight) / max(self._seconds, 1e-9)
         self._ahead_samples = min(samples_per_s * ahead_s, horizon.interval_samples - in_flight)
 
-        if run.flag.is_raised:
+        if run.flag.is_raised:  # the runner wants a pause
             run.counters.add("paused", len(lanes) - 1)  # the others wait for this worker
             run.flag.wait(run.counters, run.leave_if_stopping)
 
 
 def _describe_merge_(lane: Any, merge: Merge) -> None:
+    """Write into a worker's lane how its compiled code merges the replica; see `Merge`."""
     check_mergeable(merge.model, merge.known, merge.common)
     lane["model"] = merge.model.data_ptr()
     lane["known"] = merge.known.data_ptr()

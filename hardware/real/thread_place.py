@@ -43,7 +43,7 @@ class PlacedTensor:
 class ThreadPlace(HostPlace):
     """Provides shared tensors, barriers, locks and time to a worker that runs as a thread."""
 
-    runs_jobs = True
+    runs_jobs = True  # it can run a whole loop over chunks in compiled code; see `run_job`
 
     def __init__(self, rank: int, run: "_Run") -> None:
         self.rank = rank
@@ -52,14 +52,13 @@ class ThreadPlace(HostPlace):
         self.num_nodes = run.crew.num_nodes
         self.num_memories = len(run.crew.numa_nodes)
         self.device = torch.device("cpu")
-        self.kernel_s = 0.0
+        self.kernel_s = 0.0  # the seconds of computing so far
         self.waits = Waits(run.crew.events_kept)
-        # host times of the first batches; host times at which kernel calls begin and end
-        self.steps = array("d")
-        self.kernels = array("d")
+        self.steps = array("d")  # for the timeline: the host times at which the first batches began
+        self.kernels = array("d")  # for the timeline: the begin and the end of each of the first kernel calls
         self._events_kept = run.crew.events_kept
         self._run = run
-        self._num_shared = 0
+        self._num_shared = 0  # how often this worker has called `shared`
         self._is_in_job = False
         self._kernel: Kernel | None = None  # the last kernel that ran
         self._background = Background(run.crew.timeout_s, self._report_failure)
@@ -129,14 +128,14 @@ class ThreadPlace(HostPlace):
         with self.clock.paused():
             self._note_kernel(job.kernel, job.model, job.access)
             if job.merge is not None:
-                self._run.may_lose.add(self.num_workers > 1 and self._run.holds(job.merge.model))
+                self._run.may_lose.add(self.num_workers > 1 and self._run.holds(job.merge.model))  # as in `merge`
             self._is_in_job = True
             visits = self._run.stretches.train(self, job)
             self._is_in_job = False
         return visits
 
     def merge(self, model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:
-        """Merge a replica into the common model; the kernels' locks do not exclude workers that share the replica."""
+        """Merge a replica into the common model. Workers that share the replica may lose updates, even with locks."""
         self._run.may_lose.add(self.num_workers > 1 and self._run.holds(model))
         begin_s = time.perf_counter()
         super().merge(model, known, common, share)
@@ -226,6 +225,7 @@ class ThreadPlace(HostPlace):
         self.record_computing(begin_s, time.perf_counter())
 
     def _note_kernel(self, kernel: Kernel, model: Model, access: Access) -> None:
+        """Record whether this call of a kernel may lose updates, and which tensors a new kernel uses."""
         is_common = kernel.adds_beyond_model or self._run.holds(model)
         self._run.may_lose.add(access.locking == "none" and self.num_workers > 1 and is_common)
         if kernel is not self._kernel:

@@ -59,7 +59,7 @@ def run_in_threads(crew: Crew, program: Program, progress: Callable[[int], None]
         run.start()
         while not run.over.wait(wait_s):
             progress(run.counters.value("samples"))
-            wait_s = run.pauses.look()
+            wait_s = run.pauses.look()  # begins or ends a pause of the workers, if the monitor wants one
         progress(run.counters.value("samples"))
     except KeyboardInterrupt as interrupt:
         run.failures.insert(0, interrupt)
@@ -82,10 +82,10 @@ class _Run:
         self.program = program
         self.monitor = monitor
         self.counters = LocalCounters()
-        self.flag = PauseFlag()
+        self.flag = PauseFlag()  # raised while workers are to pause
         self.pauses = Pauses(self.flag, self.counters, monitor, crew.num_workers, crew.timeout_s)
-        self.over = threading.Event()
-        self.stopping = False
+        self.over = threading.Event()  # wakes the main thread when all workers have finished, or one has failed
+        self.stopping = False  # tells the workers to end; see `leave_if_stopping`
         self.locks = LocalLocks(crew.timeout_s, self.leave_if_stopping)
         self._meeting = threading.Barrier(crew.num_workers)
         self.stretches = Stretches(self)
@@ -94,11 +94,11 @@ class _Run:
         self.replicas: dict[tuple[int, str], torch.Tensor] = {}  # the private models of kernels, by rank and name
         # the data rows of kernels that are not in shared tensors, by array name
         self.loaded_rows: dict[str, torch.Tensor] = {}
-        self.may_lose: set[bool] = set()  # whether updates of a kernel that ran could overwrite each other
+        self.may_lose: set[bool] = set()  # each kernel call and merge adds whether it may lose updates
         self._arrivals: list[list[Arrived]] = [[] for _ in crew.cpus]  # for each worker, one entry per barrier
         self.observations: list[Observation] = []
-        self.start_s = 0.0
-        self._ledgers: dict[int, Ledger] = {}
+        self.start_s = 0.0  # the host time at which the run's clock started
+        self._ledgers: dict[int, Ledger] = {}  # the record of each finished worker's time, by rank
         self._measures: dict[int, Measures] = {}
         self.failures: list[BaseException] = []
         self._lock = threading.Lock()
@@ -146,7 +146,10 @@ class _Run:
             raise _Stopped
 
     def check_fault(self, clock: HostClock) -> float:
-        """End the run if its fault is due, and otherwise return the run time until then. `mortal` sees no stretches."""
+        """End the run if its fault is due, else return the run time until then.
+
+        `mortal` does not see stretches, since the workers run them with their clocks paused.
+        """
         left_s = find_fault_s(self.program.attempt, clock) - clock.now()
         if left_s <= 0:
             self._kill()
@@ -206,7 +209,7 @@ class _Run:
         if self.crew.events_kept:
             names = [f"worker {rank}" for rank in range(self.crew.num_workers)]
             execution.timeline = partial(timeline.write, ledgers=ledgers, clock=breakdown.clock, names=names)
-        if self.may_lose == {False}:
+        if self.may_lose == {False}:  # kernels ran, and none could lose an update
             execution.metrics["async/lost_frac"] = 0.0
         if tensors := [*self.shared, *self._list_private_tensors()]:
             execution.facts["placement"] = {
@@ -257,19 +260,19 @@ class _Run:
         watch = CoreWatch(self.crew.cpus[place.rank], is_thread=True)
         self.meet(place.rank, Arrived("start"))
         with self._lock:
-            self.start_s = self.start_s or time.perf_counter()
+            self.start_s = self.start_s or time.perf_counter()  # the first worker to get here sets it
         self.monitor.began(self.start_s)
         place.clock = clock = HostClock(self.start_s, self.flag.stopped_s)
         if (factor := self.crew.stragglers.get(place.rank, 1)) > 1:
             place.straggler = Straggler(factor, clock, partial(place.spend, idle=False))
-        with mortal(self.program.attempt, place.rank, clock, self._kill):
+        with mortal(self.program.attempt, place.rank, clock, self._kill):  # kills the run when a planned fault is due
             self.program.run(worker)
         finish_s = time.perf_counter()
         place.finish()
         with self._lock:
             self._resumed_s = max(self._resumed_s, clock.find_end_of_pause(self.stretches.stop_s))
         self.meet(place.rank, Arrived("end"))
-        # Workers return from their last stretch one by one. Those that have finished do not make that cost run time.
+        # Workers return from their last stretch one by one. That stays off the clock, also for one that has finished.
         if finish_s < self._resumed_s:
             clock.pause_afterwards(finish_s - self.start_s, self._resumed_s - self.start_s)
         ledger = Ledger(

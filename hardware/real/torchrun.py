@@ -66,7 +66,7 @@ class Torchrun(Hardware):
         return self.backend == "nccl" and self.count_hosts(self._world.size) == 1
 
     def count_hosts(self, num_ranks: int) -> int:
-        """Return the hosts of a run, once all ranks have reported. With fewer ranks it stays on rank 0's host."""
+        """Return the number of a run's hosts, once all ranks have reported. A smaller run stays on rank 0's host."""
         if num_ranks < self._world.size:
             return 1
         return self._world.planned_hosts or len({card.machine for card in self._cards})
@@ -98,7 +98,7 @@ class Torchrun(Hardware):
             return self._world.size // self._world.planned_hosts
         # Slurm's values look like "8(x4),2"
         names = ("LOCAL_WORLD_SIZE", "SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE")
-        number = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))
+        number = re.match(r"\d+", next(filter(None, map(os.environ.get, names)), ""))  # of the first that is set
         if number:
             return int(number[0])
         return max(1, len(cuda.devices())) if self.backend == "nccl" else self.workers_offered
@@ -125,7 +125,7 @@ class Torchrun(Hardware):
     def in_its_words(self, refusal: str) -> str:
         """Replace hardware.num_workers in a refusal by the launcher's option, since the launcher starts the workers.
 
-        Algorithms that require a number of workers have no servers.
+        That number is also the number of ranks, since algorithms that require a number of workers have no servers.
         """
         number = re.search(r"set hardware\.num_workers=(\d+)", refusal)
         if number is None:
@@ -205,6 +205,7 @@ class Torchrun(Hardware):
 
     @cached_property
     def _cards(self) -> list[Card]:
+        """The host, cores and device that each rank has reported."""
         from hardware.real.world.leader import cards_of  # noqa: PLC0415 - imports torch.distributed lazily
 
         assert not self._world.planned_hosts
@@ -244,6 +245,7 @@ class Torchrun(Hardware):
         )
 
     def _check_devices(self) -> None:
+        """Refuse NCCL if torch lacks it, or if a rank has no GPU of its own."""
         for rank, card in enumerate(self._cards_on_gpus):
             if card.device is None:
                 where = f"rank {rank} on host {card.host}"
@@ -329,8 +331,8 @@ class _WorldWithServers(Torchrun):
 
     @override
     def _make_local_hardware(self, num_workers: int, intra_op_threads: int) -> Hardware:
-        apart = super()._make_local_hardware(num_workers, intra_op_threads)
-        return apart.move_servers(self.servers, self.have_own_hosts) if num_workers == self.workers_offered else apart
+        local = super()._make_local_hardware(num_workers, intra_op_threads)
+        return local.move_servers(self.servers, self.have_own_hosts) if num_workers == self.workers_offered else local
 
     @property
     @override
@@ -344,7 +346,7 @@ class _WorldWithServers(Torchrun):
 
 
 def _is_planned() -> bool:
-    """Return whether this process only builds the run of another job."""
+    """Return whether this process only builds and checks a run that another job will train."""
     world = find_world(os.environ)
     return world is not None and world.planned_hosts > 0
 

@@ -54,7 +54,7 @@ def _run_job(job: Job, future: Future) -> None:
         future.set_exception(error)
 
 
-_find_copier = cache(_Copier)
+_find_copier = cache(_Copier)  # one copier for each device and direction
 
 
 class _CopiedMessage(dist.Work):
@@ -66,7 +66,7 @@ class _CopiedMessage(dist.Work):
 
     def wait(self, timeout: timedelta = timedelta(0)) -> bool:
         try:
-            work = self._job.result(timeout.total_seconds() or None)
+            work = self._job.result(timeout.total_seconds() or None)  # for torch, a timeout of 0 means none
         except TimeoutError:
             raise dist.DistBackendError(f"Timed out waiting {timeout} for a message and its copy") from None
         return work is None or work.wait(timeout)

@@ -22,14 +22,14 @@ from hardware.real.cores import scheduling
 from harness.environment.system import is_linux
 
 NAMES = ("gloo_tcp_loop", "pt_gloo_runloop")  # the names of gloo's threads in torch 2.13
-LOOK_EVERY_S = 0.5
+LOOK_EVERY_S = 0.5  # seconds between two checks for other programs on the worker's cores
 FIRST_LOOK_S = 0.02  # seconds until the first check: several time slices
 FOREIGN_SHARE = 0.3  # other programs count as busy if they take this fraction of the worker's cores
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
-_released = threading.Event()
+_released = threading.Event()  # set by `release`, which ends the checks
 _has_paused = threading.Event()  # set if workers have paused since the last check
 _arranged: tuple[int, set[int]] | None = None  # the current policy and CPUs of gloo's threads in this process
-_gives_way = False
+_gives_way = False  # whether the worker has its core to itself, and so yields it to gloo's threads
 
 
 def keep_quiet(everywhere: set[int], shared: bool = False, num_peers: int = 0) -> None:
@@ -121,7 +121,7 @@ def _is_crowded_now() -> bool:
 
 
 def _keep_adapting(cpus: set[int], everywhere: set[int], worker: threading.Thread, num_peers: int) -> None:
-    before = time.perf_counter(), busy_s(cpus), time.process_time()
+    before = time.perf_counter(), busy_s(cpus), time.process_time()  # wall time, all programs' CPU time, and our own
     while not _released.wait(LOOK_EVERY_S) and worker.is_alive():
         now = time.perf_counter(), busy_s(cpus), time.process_time()
         passed_s, all_s, own_s = (after - earlier for after, earlier in zip(now, before, strict=True))
@@ -129,6 +129,7 @@ def _keep_adapting(cpus: set[int], everywhere: set[int], worker: threading.Threa
         if _has_paused.is_set():
             _has_paused.clear()
             continue
+        # Each peer on the same CPUs is taken to use as much of them as this worker.
         is_crowded = are_others_busy(passed_s * len(cpus), all_s, own_s * (1 + num_peers))
         _choose_policy(is_crowded, cpus, everywhere)
         with suppress(OSError):  # the worker has ended

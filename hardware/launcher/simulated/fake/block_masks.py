@@ -22,7 +22,7 @@ _SAMPLED = "_twinclock_sampled"  # an attribute of the storages that hold sample
 
 
 def sample(reads: Reads) -> None:
-    """Let `create_block_mask` list the blocks of masks without values, for good. It costs what it does with values."""
+    """Let `create_block_mask` sample the blocks of masks without values, for good. Its virtual time is unchanged."""
     create = flex_attention.create_block_mask
 
     @wraps(create)
@@ -31,7 +31,7 @@ def sample(reads: Reads) -> None:
         if values.state(mask.kv_num_blocks) != values.TRUE:
             reads.note(f"a block mask from {_GRID} x {_GRID} positions of each block")
             bound = inspect.signature(create).bind(*arguments, **options).arguments
-            with ThreadPoolExecutor(1) as thread:  # other threads compute with values, and at no cost
+            with ThreadPoolExecutor(1) as thread:  # outside the main thread, operators have values and cost no time
                 thread.submit(_list_blocks, mask, create, bound).result()
         return mask
 
@@ -44,7 +44,7 @@ def is_made_up(listed: torch.Tensor) -> bool:
 
 
 def _list_blocks(mask: flex_attention.BlockMask, create: Callable[..., Any], arguments: dict[str, Any]) -> None:
-    """Write the blocks of a smaller mask, whose blocks are the grids, into a mask."""
+    """Fill the block lists of `mask` from a small mask that has only `_GRID` x `_GRID` positions of each block."""
     device = mask.kv_num_blocks.device
     rows, columns = (_choose_positions(*sizes, device) for sizes in zip(mask.seq_lengths, mask.BLOCK_SIZE, strict=True))
     smaller = {"Q_LEN": len(rows), "KV_LEN": len(columns), "BLOCK_SIZE": _GRID, "device": device, "_compile": False}

@@ -18,13 +18,16 @@ _aten = torch.ops.aten
 _CPU = torch.device("cpu")
 _FAKE = torch._C._TorchDispatchModeKey.FAKE
 _COMPOSED = ("c10d", "_c10d_functional", "_c10d_functional_autograd", "_dtensor", "fsdp")  # their kernels call aten's
-_UNSEEN: Any = object()
+_UNSEEN: Any = object()  # marks a call that is not in the cache of effects, where None is a valid entry
 _FILLS = {"zeros": 0, "zeros_like": 0, "new_zeros": 0, "ones": 1, "ones_like": 1, "new_ones": 1}
-_SHAPED = {getattr(_aten, name) for name in (*LIKE, *NEW)}  # these read no values
+_SHAPED = {getattr(_aten, name) for name in (*LIKE, *NEW)}  # operators such as `zeros_like`, which read no values
 
 
 class SkipsLargeOperators(DispatchMode):
     """The mode of a rank under `--fake`. It lies below the mode that charges operators, which sees no difference.
+
+    An operator's `Effect` decides what happens. Without one, it runs on stand-ins (`_run_on_values`). If its results
+    are small and its inputs have values, or if it routes tokens, it is computed (`_compute`). Otherwise it is skipped.
 
     Args:
         reads: records where the script reads made-up values.
@@ -34,7 +37,7 @@ class SkipsLargeOperators(DispatchMode):
         super().__init__()
         self._reads = reads
         self._is_rank = True
-        self._effects: dict[tuple, Effect | None] = {}
+        self._effects: dict[tuple, Effect | None] = {}  # caches `effect_of`, by the operator and its arguments' layouts
         os.register_at_fork(after_in_child=lambda: setattr(self, "_is_rank", False))  # a DataLoader's worker computes
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:  # noqa: C901 - it runs for each operator
@@ -43,14 +46,14 @@ class SkipsLargeOperators(DispatchMode):
             return func(*args, **kwargs)
         key: list[Any] = [func, torch.get_default_dtype(), *kwargs]
         tensors: list[torch.Tensor] = []
-        describe((*args, *kwargs.values()), key, tensors)
+        describe((*args, *kwargs.values()), key, tensors)  # appends to both lists
         device = kwargs.get("device") or next((tensor.device for tensor in tensors if not tensor.is_cpu), _CPU)
         if func is _aten.copy_.default:
             device = args[0].device
         if device.type == "meta" or (tensors and tensors[0].is_meta and "_like" not in func.__name__):
             return func(*args, **kwargs)
         if func.namespace in _COMPOSED:
-            with self:
+            with self:  # torch has left this mode, which has to see the operators that the kernel calls
                 return func.redispatch(backend_of(device), *args, **kwargs)
         # `worst` is the least true state among the inputs: TRUE < STAND_IN < UNWRITTEN.
         worst = TRUE if func.overloadpacket in _SHAPED else max(map(values.state, tensors), default=TRUE)
@@ -61,14 +64,14 @@ class SkipsLargeOperators(DispatchMode):
         effect = self._effects.get(cache_key := tuple(key), _UNSEEN)
         if effect is _UNSEEN:
             effect = self._effects[cache_key] = effect_of(func, args, kwargs)
-        if effect is None:
+        if effect is None:  # the shapes of its results cannot be found without running it
             return self._run_on_values(func, args, kwargs, tensors, worst)
         if effect.is_view:
             return func(*args, **kwargs)
         if worst != UNWRITTEN and effect.is_small:
             result = self._compute(func, args, kwargs, worst)
         elif worst != TRUE and effect.most_bytes <= routing.ROUTING_BYTES and routing.prepare(func, args, tensors):
-            result = self._compute(func, args, kwargs, STAND_IN)
+            result = self._compute(func, args, kwargs, STAND_IN)  # it derives something from made-up indices
         else:
             pins = bool(kwargs.get("pin_memory")) or func is _aten._pin_memory.default
             result = self._skip(func, effect, tensors, device, pins)
@@ -99,6 +102,7 @@ class SkipsLargeOperators(DispatchMode):
         return result
 
     def _skip(self, func: Any, effect: Effect, tensors: list[torch.Tensor], device: torch.device, pins: bool) -> Any:
+        """Allocate an operator's results without running it, and mark them and all that it writes as not computed."""
         if func is _aten._amp_foreach_non_finite_check_and_unscale_.default:
             self._reads.note("gradients without an overflow")  # its flag keeps its value
             return None
@@ -107,7 +111,7 @@ class SkipsLargeOperators(DispatchMode):
                 tensors[position].resize_(shape.size)
             values.skipped(tensors[position])
         result = _allocate(effect.result, tensors, device, pins)
-        value = True if func.overloadpacket is _aten.all else None
+        value = True if func.overloadpacket is _aten.all else None  # None stands for the dtype's usual stand-in
         for tensor in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):
             if isinstance(tensor, torch.Tensor):
                 values.skipped(tensor, value)
@@ -181,5 +185,5 @@ def _needs_no_values(func: Any) -> bool:
         return True
     returns = [str(returned.type) for returned in func._schema.returns]
     returns_tensors = any("Tensor" in type_name for type_name in returns)
-    is_question = bool(returns) and not returns_tensors and not effects(func)[0]
+    is_question = bool(returns) and not returns_tensors and not effects(func)[0]  # [0]: the arguments that it writes
     return func.namespace == "profiler" or (is_question and torch.Tag.data_dependent_output not in func.tags)

@@ -21,6 +21,7 @@ from harness.environment.torch_private import _disable_current_modes
 from harness.errors import UserError
 from harness.libraries import INSTALLED, STANDARD, shorten_path
 
+# Reports name no file whose path begins with one of these: torch's, those in `hardware/`, and those like `<string>`.
 _UNNAMED = (*(os.path.join(folder, "") for folder in (Path(torch.__file__).parent, Path(__file__).parents[3])), "<")
 _SAVING = {  # module -> the functions in it that write tensors to files
     "safetensors.torch": ("save_file",),
@@ -37,15 +38,15 @@ class Reads:
 
     def __init__(self) -> None:
         self.found: dict[str, tuple[str, int]] = {}
-        self._last = self._last_shape = ""
+        self._last = self._last_shape = ""  # for `advice`: the latest read, and the latest read of a made-up shape
 
-    def note(self, given: str) -> None:
-        """Note that the calling code has received a made-up value, which `given` describes."""
+    def note(self, description: str) -> None:
+        """Note that the calling code has received a made-up value."""
         place = _describe_caller(sys._getframe())
-        first, count = self.found.get(place, (given, 0))
+        first, count = self.found.get(place, (description, 0))
         self.found[place] = first, count + 1
-        self._last = f"{place} was given {given}"
-        if given.startswith("shape"):
+        self._last = f"{place} was given {description}"
+        if description.startswith("shape"):
             self._last_shape = self._last
 
     def advice(self, error: Exception) -> str:
@@ -67,9 +68,11 @@ class Reads:
             after_import(module, partial(_refuse_saving, names=names))
 
     def _wrap_read(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap `tolist` or `numpy`, so that it notes reads of made-up values, and fills in missing values."""
+
         def read(tensor: torch.Tensor, **options: Any) -> Any:
             if not _is_made_up(tensor) or (tensor.is_cuda and not options.get("force")):
-                return method(tensor, **options)
+                return method(tensor, **options)  # without `force`, `numpy` raises its usual error for a GPU's tensor
             tensor = tensor.cpu()
             with _disable_current_modes():
                 if values.state(tensor) == values.UNWRITTEN:
@@ -122,7 +125,7 @@ def _refuse_saving(module: ModuleType, names: tuple[str, ...]) -> None:
 
 
 def _guard_save(save: Callable[..., Any], always: bool = False) -> Callable[..., Any]:
-    """Return a function that saves only true values: made-up ones could replace a real checkpoint."""
+    """Wrap `save` to refuse made-up values, which could replace a real checkpoint. `always` skips the search."""
 
     @wraps(save)
     def save_or_refuse(*arguments: Any, **options: Any) -> Any:
@@ -130,7 +133,7 @@ def _guard_save(save: Callable[..., Any], always: bool = False) -> Callable[...,
         is_in_memory = any(isinstance(argument, io.BytesIO) for argument in passed)  # as when pickle saves a tensor
         if is_in_memory or not (always or _holds_made_up(passed)):
             return save(*arguments, **options)
-        if isinstance(sys.exception(), Stopped):
+        if isinstance(sys.exception(), Stopped):  # --steps has ended the script, which saves on its way out
             raise Stopped
         raise UserError(
             "--fake has no values to save, and a checkpoint of made-up ones could replace a real one: turn the "

@@ -16,23 +16,24 @@ from hardware.launcher.simulated.fake.values import STAND_IN, TRUE, UNWRITTEN
 
 ROUTING_BYTES = 2**28  # the largest result derived from indices; one_hot has 8 bytes for each choice and expert
 _aten = torch.ops.aten
+# The operators that choose by score.
 CHOICES = {_aten.topk.default, _aten.argmax.default, _aten.max.dim, _aten.sort.default, _aten.sort.stable}
 _SCATTER = (_aten.scatter.src, _aten.scatter_.src)
 
 
 def spread(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any], result: Any) -> bool:
-    """Spread the indices that one of `CHOICES` has returned, if its scores are made up; return whether they are."""
+    """Spread the indices that one of `CHOICES` has returned evenly, if its scores are made up. Return True if so."""
     scores = args[0]
     indices = result if isinstance(result, torch.Tensor) else result[1]
     defaults = {argument.name: argument.default_value for argument in operator._schema.arguments}
-    dim = (defaults | dict(zip(defaults, args, strict=False)) | dict(kwargs))["dim"]
+    dim = (defaults | dict(zip(defaults, args, strict=False)) | dict(kwargs))["dim"]  # however the call has passed it
     is_ordered = operator.overloadpacket is _aten.sort
     if not _are_scores(scores, is_ordered) or dim is None:
         return False
     if not indices.numel() or not values.is_computed(indices):
         return False
-    rows = indices.movedim(dim, -1) if indices.dim() == scores.dim() else indices.unsqueeze(-1)
-    num_chosen = rows.size(-1)
+    rows = indices.movedim(dim, -1) if indices.dim() == scores.dim() else indices.unsqueeze(-1)  # (..., choices)
+    num_chosen = rows.size(-1)  # each row gets this many consecutive indices, from its entry in `firsts` on
     firsts = torch.arange(rows.numel() // num_chosen, device="cpu") * (1 if is_ordered else num_chosen)
     rows.copy_((firsts[:, None] + torch.arange(num_chosen, device="cpu")).remainder_(scores.size(dim)).view(rows.shape))
     values.written(indices)
@@ -55,7 +56,7 @@ def prepare(operator: Any, args: Sequence[Any], tensors: Sequence[torch.Tensor])
 
 
 def _are_scores(tensor: torch.Tensor, is_ordered: bool) -> bool:
-    """Return whether a tensor's order is made up. A short list that is sorted may hold indices as floats."""
+    """Return whether a tensor holds made-up scores. A small 1-D tensor that is sorted may hold indices as floats."""
     if not tensor.is_floating_point() or not tensor.dim():
         return False
     if (state := values.state(tensor)) == STAND_IN:
@@ -64,9 +65,9 @@ def _are_scores(tensor: torch.Tensor, is_ordered: bool) -> bool:
 
 
 def _is_derived(tensor: torch.Tensor) -> bool:
-    """Return whether a tensor holds made-up indices, or floats that are too many to be computed for another reason."""
-    is_number = tensor.is_floating_point() and values.is_computed(tensor)
-    return not is_number and tensor.dim() > 0 and values.state(tensor) == STAND_IN
+    """Return whether a tensor holds made-up indices, or so many floats that only routing can have computed them."""
+    is_small_float = tensor.is_floating_point() and values.is_computed(tensor)
+    return not is_small_float and tensor.dim() > 0 and values.state(tensor) == STAND_IN
 
 
 def _is_at_hand(tensor: torch.Tensor) -> bool:

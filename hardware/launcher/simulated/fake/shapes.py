@@ -23,7 +23,7 @@ class Shape(NamedTuple):
 
 
 class Given(NamedTuple):
-    """One of the tensors of a call, by its position among them."""
+    """A result that is one of the call's own tensors. `position` counts them in the order of `describe`."""
 
     position: int
 
@@ -78,7 +78,7 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     if takes_device and "device" not in meta_kwargs:
         meta_kwargs["device"] = _META
     inputs: list[torch.Tensor] = []
-    describe((*meta_args, *meta_kwargs.values()), [], inputs)
+    describe((*meta_args, *meta_kwargs.values()), key=[], tensors=inputs)  # collects the tensors into `inputs`
     try:
         result = operator(*meta_args, **meta_kwargs)
     except NotImplementedError:
@@ -95,7 +95,7 @@ def effect_of(operator: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> 
     writes, _ = effects(operator)  # the positions and names of the arguments that it writes
     written_args = [value for name, value in (*enumerate(meta_args), *meta_kwargs.items()) if name in writes]
     written = [leaf for leaf in tree_leaves(written_args) if isinstance(leaf, torch.Tensor)]
-    storages = {tensor.untyped_storage()._cdata for tensor in inputs}
+    storages = {tensor.untyped_storage()._cdata for tensor in inputs}  # `_cdata` identifies a storage
     shares_storage = all(tensor.untyped_storage()._cdata in storages for tensor in created)
 
     def describe_output(output: Any) -> Any:

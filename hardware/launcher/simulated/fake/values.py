@@ -7,8 +7,8 @@ import torch
 TRUE, STAND_IN, UNWRITTEN = range(3)  # the states of a storage: true values, made-up ones, or memory never written
 SMALL = 2**14  # the most elements of a floating-point result that is computed, or of a result that gets a stand-in
 INTEGER_BYTES = 2**26  # the largest result of integers or booleans that is computed: tokens, positions, masks
-_STATE = "_twinclock_state"
-_CONSTANT = "_twinclock_constant"
+_STATE = "_twinclock_state"  # the attribute of a storage that holds its state
+_CONSTANT = "_twinclock_constant"  # the attribute of a storage that holds the value and dtype of all its elements
 
 
 def state(tensor: torch.Tensor) -> int:
@@ -17,7 +17,7 @@ def state(tensor: torch.Tensor) -> int:
 
 
 def mark(tensor: torch.Tensor, new: int) -> None:
-    """Set the state of a tensor's storage, unless it is worse already."""
+    """Set the state of a tensor's storage, unless it is worse already. UNWRITTEN is the worst, and TRUE the best."""
     if tensor.layout is torch.strided and getattr(storage := tensor.untyped_storage(), _STATE, TRUE) < new:
         setattr(storage, _STATE, new)
 
@@ -37,7 +37,7 @@ def stand_in(dtype: torch.dtype) -> Any:
 
 
 def skipped(tensor: torch.Tensor, value: Any = None) -> None:
-    """Note that the values of a tensor were not computed; a small one gets a stand-in. Call it outside all modes."""
+    """Mark a tensor as not computed, and fill a small one with `value` or its stand-in. Call it outside all modes."""
     if tensor.layout is torch.strided:
         vars(tensor.untyped_storage()).pop(_CONSTANT, None)
     if state(tensor) != TRUE:

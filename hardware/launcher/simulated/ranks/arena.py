@@ -24,9 +24,9 @@ _NORESERVE = 0x4000  # Linux: memory that is never touched is not counted
 _NOTE_BYTES = 2**16  # at the beginning of the arena, for a note on how the rank ended
 _LENGTH_BYTES = 8
 _SMALLEST_BYTES = 64
-_KEPT = 10_000  # views of a rank's tensors that the launcher remembers
+_KEPT = 10_000  # the most views of a rank's tensors that the launcher remembers
 _DTYPES = list(dict.fromkeys(member for member in vars(torch).values() if isinstance(member, torch.dtype)))
-_NUMBERS = {dtype: number for number, dtype in enumerate(_DTYPES)}
+_NUMBERS = {dtype: number for number, dtype in enumerate(_DTYPES)}  # messages carry a dtype as its index
 
 # A tensor's offset (-1: no values), dtype and shape, and whether it holds placeholders; or a pickled sparse tensor.
 Spec = tuple[int, int, tuple[int, ...], bool] | bytes
@@ -57,7 +57,7 @@ def read_note(memory: mmap.mmap) -> Any:
 
 
 class Arena:
-    """The rank's allocator for the arena, whose blocks have sizes that are powers of 2.
+    """The rank's allocator for the arena. The size of each piece is a power of 2.
 
     Args:
         is_fake: whether tensors may lack values, as under `--fake`.
@@ -67,8 +67,8 @@ class Arena:
         self.is_fake = is_fake
         self.memory = memory
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
-        self._end = _NOTE_BYTES
-        self._free: dict[int, list[int]] = defaultdict(list)
+        self._end = _NOTE_BYTES  # the offset from which the arena has never been used
+        self._free: dict[int, list[int]] = defaultdict(list)  # the offsets of freed pieces, by their size
 
     def take(self, size_bytes: int) -> int:
         """Return the offset of a free piece."""
@@ -106,31 +106,31 @@ class Parcel:
     """The tensors of one operation of a rank, in its arena.
 
     Args:
-        given: tensors whose values the operation reads.
-        got: tensors that it writes.
+        reads: tensors whose values the operation reads.
+        writes: tensors that it writes.
         shown: tensors of which it needs dtype and shape alone.
 
     Attributes:
-        specs: place, dtype and shape of each tensor.
+        specs: the `Spec` of each tensor, which tells the launcher where to find it. Each tensor occurs once.
     """
 
     def __init__(
-        self, arena: Arena, given: Sequence[torch.Tensor], got: Sequence[torch.Tensor], shown: Sequence[torch.Tensor]
+        self, arena: Arena, reads: Sequence[torch.Tensor], writes: Sequence[torch.Tensor], shown: Sequence[torch.Tensor]
     ) -> None:
         self._arena = arena
         self._tensors: list[torch.Tensor] = []
-        self._places: dict[int, int] = {}
-        self._got = {id(tensor) for tensor in got}
+        self._places: dict[int, int] = {}  # each tensor's position in `specs`, by its id
+        self._got = {id(tensor) for tensor in writes}  # the ids of the tensors that the operation writes
         self.specs: list[Spec] = []
-        self._has_values = not (arena.is_fake and values.UNWRITTEN in map(values.state, (*given, *got)))
-        for tensors in (given, got, shown):
+        self._has_values = not (arena.is_fake and values.UNWRITTEN in map(values.state, (*reads, *writes)))
+        for tensors in (reads, writes, shown):
             for tensor in tensors:
                 if id(tensor) not in self._places:
                     self._places[id(tensor)] = len(self._tensors)
                     self._tensors.append(tensor)
                     self.specs.append(spec := self._make_spec(tensor))
-                    if tensors is given and isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes:
-                        arena.copy(tensor, spec[0], into=True)
+                    if tensors is reads and isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes:
+                        arena.copy(tensor, offset=spec[0], into=True)
 
     def places(self, tensors: Iterable[torch.Tensor]) -> list[int]:
         """Return the positions of these tensors in `specs`."""
@@ -150,17 +150,18 @@ class Parcel:
                     values.skipped(tensor)
             elif is_made_up and id(tensor) in self._got:
                 values.mark(tensor, values.STAND_IN)
-            if isinstance(spec, bytes):
+            if isinstance(spec, bytes):  # a sparse tensor
                 if id(tensor) in self._got and sparse is not None:
                     with _disable_current_modes(), torch.no_grad():
                         tensor.copy_(pickle.loads(sparse[place]))
-            elif spec[0] >= 0 and tensor.nbytes:
+            elif spec[0] >= 0 and tensor.nbytes:  # it has a piece of the arena, at the offset `spec[0]`
                 if id(tensor) in self._got and sparse is not None:
                     self._arena.copy(tensor, spec[0], into=False)
                 self._arena.give_back(spec[0], tensor.nbytes)
         self._tensors.clear()
 
     def _make_spec(self, tensor: torch.Tensor) -> Spec:
+        """Describe a tensor for the launcher, and reserve a piece of the arena if it has values."""
         if tensor.layout is not torch.strided:
             with _disable_current_modes():
                 return pickle.dumps(tensor.detach())

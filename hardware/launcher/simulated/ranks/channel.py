@@ -16,11 +16,7 @@ from hardware.simulated.devices.interfaces import AnyChannel
 
 
 class RankFabric:
-    """A stand-in for `Fabric` in the process of a rank.
-
-    Args:
-        library: torch's name of what moves the bytes.
-    """
+    """A stand-in for `Fabric` in the process of a rank. `library` is torch's name of what moves the bytes."""
 
     direct_pairs = None  # a script chooses its libraries itself
     has_timeouts = True
@@ -29,17 +25,17 @@ class RankFabric:
         self.engine = engine
         self.arena = arena
         self.library = library
-        self._numbers = count()
+        self._numbers = count()  # requests to the launcher name a channel by its number
 
     def channel(self, key: GroupKey, rank: int) -> AnyChannel[RankPart]:
         """Return the channel in which the calls of a group's ranks are matched."""
         number = next(self._numbers)
-        self.engine.tell("channel", number, key[0], tuple(key[1]), rank)
+        self.engine.tell("channel", number, key[0], tuple(key[1]), rank)  # a key is the group's name and its ranks
         return RankChannel(self, number, key[1])
 
 
 class RankChannel:
-    """A stand-in for `Channel`, which describes the arguments of the methods, in the process of a rank."""
+    """A stand-in for `Channel` in the process of a rank. That class documents the arguments of these methods."""
 
     def __init__(self, fabric: RankFabric, number: int, ranks: Sequence[int]) -> None:
         self.ranks = ranks
@@ -67,7 +63,7 @@ class RankChannel:
         root: int,
         unequal: bool,
     ) -> RankPart:
-        """Call a collective; all arguments go to `Channel.meet` in the launcher."""
+        """Call a collective. `Proxy._on_meet` unpacks the request, in which a position stands for each tensor."""
         factor = [call.factor] if isinstance(call.factor, torch.Tensor) else []
         parcel = Parcel(self._arena, [*call.inputs, *factor], call.outputs, call.matched)
         part = self._begin_part(parcel, is_message=False)
@@ -84,7 +80,7 @@ class RankChannel:
         self, sends: bool, rank: int, peer: int | None, tag: int, tensor: torch.Tensor, route: Route, joins: bool
     ) -> "RankPost":
         """Post one side of a message."""
-        parcel = Parcel(self._arena, [tensor], [] if sends else [tensor], [])  # a message may fill a part of it
+        parcel = Parcel(self._arena, [tensor], [] if sends else [tensor], [])  # a message may fill only a part of it
         peer = None if peer is None else int(peer)  # the wire takes no enums or numbers of NumPy
         tag = int(tag)
         part = self._begin_part(parcel, is_message=True, peer=peer)
@@ -112,7 +108,7 @@ class RankPost:
 
 
 def _name_combine(combine: Callable) -> tuple[str, str | None, int | None]:
-    """Return the name of a function of values.py, with the reduction and the root that it is given."""
+    """Return the name, reduction and root of a function of communication/values.py: the wire takes no functions."""
     if not isinstance(combine, partial):
         return combine.__name__, None, None
     by = combine.keywords.get("by")

@@ -27,7 +27,7 @@ class RankHost(Processor[RankPart]):
     """A host whose exchanges take place in the launcher, which also records when the host computes.
 
     Attributes:
-        is_apart: returns whether tensors on the CPU are the host's, and not the device's.
+        is_apart: returns whether tensors on the CPU belong to the host. Otherwise they count as the device's.
         issued_s: the seconds of all kernels and copies that it has given to an accelerator.
     """
 
@@ -44,7 +44,7 @@ class RankHost(Processor[RankPart]):
         """Poll a signal. A loop that only polls backs off, so that a long wait takes few polls."""
         activity = self.engine.current
         began_s, ended_s = self._polls_s
-        began_s = began_s if activity.local_s == ended_s else activity.local_s
+        began_s = began_s if activity.local_s == ended_s else activity.local_s  # any work since then begins a new run
         if super().passed(signal):
             return True
         if (waited_s := activity.local_s - began_s) > _EAGER_S and in_main_thread():
@@ -95,7 +95,7 @@ class RankStream(StreamCalls):
         self.device.engine.tell("put", self.number, signal.number)
 
     def mark(self) -> KnownSignal:
-        """Return a signal that happens when all before it has ended."""
+        """Return a signal that happens when all earlier work of the stream has ended."""
         end_kernel()
         signal = self.device.engine.signal()
         self.device.engine.tell("mark", self.number, signal.number)
@@ -117,8 +117,8 @@ class RankAccelerator(RankHost):
     def __init__(self, engine: RankEngine, pace: Pace, launch_s: float) -> None:
         super().__init__(engine, pace)
         self._launch_s = launch_s
-        self.default = self._current = self._told = RankStream(self, 0)
-        self._count = 0
+        self.default = self._current = self._told = RankStream(self, 0)  # `_told` is the launcher's current stream
+        self._count = 0  # the number of the newest stream
         self._is_forked = False
         os.register_at_fork(after_in_child=partial(setattr, self, "_is_forked", True))
 
@@ -140,7 +140,7 @@ class RankAccelerator(RankHost):
             self.issued_s += run_s
 
     def read(self) -> None:
-        """Let the host wait for the current stream, whose values it reads, unless they are the host's own."""
+        """Let the host wait for the current stream before it reads a tensor on the CPU, unless `is_apart`."""
         if not self.is_apart():
             self.wait_for_stream()
 

@@ -15,12 +15,12 @@ from hardware.simulated.engine.code_place import CodePlace, code_place
 from harness.errors import TwinclockError
 
 _END_S = 10.0  # host seconds after which a rank ends by itself if the launcher has gone
-_FORGOTTEN = 100  # signals that are reported to the launcher together
+_FORGOTTEN = 100  # the launcher is told of dropped signals once there are more than this
 _MAIN_THREAD = threading.main_thread().ident  # a forked rank keeps the id of the launcher's main thread
 
 
 class KnownSignal(Signal):
-    """A signal of the launcher's engine with a number that both know. The launcher drops it once the rank has."""
+    """A signal that the rank and the launcher both know by its number. The launcher drops it after the rank has."""
 
     __slots__ = ("_engine", "number")
 
@@ -55,8 +55,7 @@ class RankPart:
 class RankEngine:
     """A stand-in for `Engine` in the process of a rank.
 
-    Args:
-        wire: the connection to the launcher.
+    `tell` adds a request to a batch. `ask` sends the batch over the wire, and waits for the launcher's `Proxy`.
 
     Attributes:
         current: the rank's main activity. Other threads of the rank read its clock, and cost no time.
@@ -66,13 +65,13 @@ class RankEngine:
         self.current = Activity(rank, name, lambda: None, 0.0)
         self.current.dies_s = dies_s
         self._wire, self._lock = wire, threading.RLock()  # threads of the script may send requests too
-        self._requests: list[tuple] = []
-        self._forgotten: list[int] = []
-        self._spent = array("d")
-        self._place = CodePlace()
+        self._requests: list[tuple] = []  # the batch; a request is a name followed by arguments
+        self._forgotten: list[int] = []  # the numbers of dropped signals that the launcher still keeps
+        self._spent = array("d")  # the pairs of times from `spend` that are not yet in the batch
+        self._place = CodePlace()  # the line of the user's code that the launcher was last told
         self._moving: dict[int, RankPart] = {}  # parts whose values have not moved
         self._ending: dict[int, RankPart] = {}  # parts that have not ended; one that timed out ends before values move
-        self._count = 0
+        self._count = 0  # the number of the newest signal
         self._launcher = os.getppid()
 
     def signal(self) -> KnownSignal:
@@ -85,7 +84,7 @@ class RankEngine:
         self._forgotten.append(number)
 
     def begin(self, part: RankPart) -> None:
-        """Let answers of the launcher update a part in an exchange."""
+        """Register a part in an exchange, so that later answers of the launcher can move its values and end it."""
         self._moving[part.ended.number] = self._ending[part.ended.number] = part
 
     def spend(self, first: float, second: float) -> None:
@@ -106,7 +105,7 @@ class RankEngine:
 
     def tell(self, request: str, *arguments: Any) -> None:
         """Queue a request, which is sent to the launcher with the next `ask`."""
-        self.now_s()
+        self.now_s()  # settles deferred charges, so that they come before the request
         if self._spent:
             self._requests.append(("spend", self._spent.tobytes()))
             self._spent = array("d")
@@ -140,7 +139,7 @@ class RankEngine:
         return answer
 
     def ask_aside(self, request: str, *arguments: Any) -> None:
-        """Send a request without the batch, and leave the rank's clock alone, so that any thread may at any time."""
+        """Send one request, and leave the batch and the rank's clock alone. Any thread may call this at any time."""
         with self._lock:
             self._exchange([(request, *arguments)])
 
@@ -150,7 +149,7 @@ class RankEngine:
             self._wire.send(requests)
             local_s, moved, ended, error, answer = self._wire.receive()
         except Ended:
-            if os.getppid() != self._launcher:  # its guard ends this process with all that it has started
+            if os.getppid() != self._launcher:  # the launcher has died; its guard ends this rank and its children
                 time.sleep(_END_S)
             os._exit(1)
         for number, peer, sparse, is_made_up in moved:

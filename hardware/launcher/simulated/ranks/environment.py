@@ -7,7 +7,7 @@ import numpy as np
 
 from hardware.launcher.common.options import Agent
 
-_USUAL = Agent()
+_USUAL = Agent()  # the default settings of torchrun
 
 
 def environments(hosts: np.ndarray, agent: Agent = _USUAL, restarts: Sequence[int] = (0,)) -> list[dict[str, str]]:
@@ -16,7 +16,7 @@ def environments(hosts: np.ndarray, agent: Agent = _USUAL, restarts: Sequence[in
     Args:
         hosts: the host of each rank.
         agent: the settings of torchrun.
-        restarts: the restarts that the agent of each host has counted, or those of one agent for all hosts.
+        restarts: the number of restarts on each host, or a single number for all hosts.
     """
     node_numbers = {host: index for index, host in enumerate(dict.fromkeys(hosts.tolist()))}
     unless_set = {"OMP_NUM_THREADS": "1", "TORCH_NCCL_ASYNC_ERROR_HANDLING": "1"}

@@ -9,7 +9,7 @@ from hardware.simulated.engine.engine import Engine
 
 
 class Gate:
-    """Decides which ranks run the script, and how far.
+    """Decides which ranks run the script, and how far. A parent is a script that starts ranks of its own.
 
     Attributes:
         parents: the ranks that have started spawns; None if there are none, or if those were only helpers.
@@ -17,13 +17,13 @@ class Gate:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._changed = Signal()
-        self._released: Stage | None = None
-        self._has_ended = False
+        self._changed = Signal()  # wakes the waiting ranks; it is replaced after each use
+        self._released: Stage | None = None  # the stage up to which all ranks may run; None before the first release
+        self._has_ended = False  # whether rank 0 has ended
         self.parents: Sequence[int] | None = None
 
     def open(self, parents: Sequence[int] | None = None) -> None:
-        """Let the parents begin, or all ranks."""
+        """Let the ranks in `parents` begin the script, or all ranks if it is None."""
         if parents is None:
             return self.release(START)
         self.parents = parents
@@ -48,10 +48,10 @@ class Gate:
         return self._has_ended and self.parents is None
 
     def admits(self, rank: int, stage: Stage = START) -> bool:
-        """Return whether a rank goes on at a stage of the script, after a wait that takes no virtual time."""
+        """Return whether a rank goes on at a stage of the script. Wait, at no virtual time, until that is decided."""
         activity = self._engine.current
         dies_s = activity.dies_s
-        activity.dies_s = inf  # the deaths of the hardware may be those of a spawn's ranks
+        activity.dies_s = inf  # suspend its fault: the hardware's faults may be meant for the ranks of a spawn
         while not (self.has_released(stage) or self._has_ended or rank in (self.parents or ())):
             self._engine.wait(self._changed, "the first process group of rank 0", timed=False)
         if self.has_released(stage):

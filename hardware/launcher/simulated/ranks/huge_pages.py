@@ -18,7 +18,7 @@ def gather() -> None:
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         addresses, rights, _, _, _, *name = line.split()
         begin, end = (int(address, 16) for address in addresses.split(b"-"))
-        if rights == b"rw-p" and name in ([], [b"[heap]"]):
+        if rights == b"rw-p" and name in ([], [b"[heap]"]):  # private, writable, and not backed by a file
             first_page = (begin + _PAGE_BYTES - 1) // _PAGE_BYTES
-            for page in range(first_page, end // _PAGE_BYTES):  # one by one: a refusal ends a call
+            for page in range(first_page, end // _PAGE_BYTES):  # one by one, since a call stops at a refused page
                 madvise(ctypes.c_void_p(page * _PAGE_BYTES), ctypes.c_size_t(_PAGE_BYTES), _MADV_COLLAPSE)

@@ -30,7 +30,7 @@ _WHERE_ARE_YOU = SIGRTMAX  # a rank answers it with its stack, even while it com
 _ANSWER_S = 0.5  # host seconds that the answer may take
 _PATIENCE_S = 1.0  # host seconds after which a failure is reported even if it is another rank's turn
 
-Life = Callable[[int, Wire, mmap.mmap], None]
+Life = Callable[[int, Wire, mmap.mmap], None]  # what a rank's process runs, given its rank, its wire and its arena
 
 
 class RankProcess:
@@ -66,11 +66,7 @@ class RankProcess:
         self._failed_s: float | None = None  # host time at which a failure was first seen
 
     def check(self, ended: bool = False) -> None:
-        """Raise the rank's failure if there is one.
-
-        Args:
-            ended: whether the rank is about to end, so that this waits for its end.
-        """
+        """Raise the rank's failure if there is one. `ended` says that the rank is about to end, and waits for that."""
         failure = self._find_failure(ended)
         if failure is not None:
             self.failure = self.failure or failure
@@ -96,7 +92,7 @@ class RankProcess:
         return None
 
     def hear(self) -> Any:
-        """Wait for the rank's next message, show what the rank has printed before it, and return it."""
+        """Wait for the rank's next message and return it. First show what the rank has printed until then."""
         self.listening = True
         try:
             return self.wire.receive()
@@ -117,7 +113,7 @@ class RankProcess:
                 self._show(last)
 
     def relay(self) -> None:
-        """Let the lines of the ranks that this one starts keep their own numbers."""
+        """Pass on the output of the ranks that this one starts with their own rank numbers."""
         for output in self._outputs:
             output.relays = True
 
@@ -147,6 +143,7 @@ class RankProcess:
             output.show(last)
 
     def _find_failure(self, ended: bool = False) -> TwinclockError | None:
+        """Return the failure from the rank's note, or else from its exit status. With `ended`, wait for its exit."""
         if note := read_note(self.memory):
             failure_note, self.failed_at_s = note
             return failure_of(failure_note)
@@ -203,14 +200,14 @@ def _fork(rank: int, is_shown: bool, life: Life, earlier_ranks: Sequence[RankPro
     memory = shared_memory()
     launcher_end, rank_end = wire()
     stacks = memory_file(f"rank{rank}")
-    has_output = is_shown or rank == 0  # a parent passes on the output of its ranks
+    has_output = is_shown or rank == 0  # rank 0 may become a parent, which passes on the output of its ranks
     streams = (sys.stdout, sys.stderr) if has_output else ()
     outputs = [Output(rank, stream, is_shown) for stream in streams]
     if pid := fork():
         rank_end.close()
         memory.madvise(mmap.MADV_DONTFORK)  # the other ranks do not need it
         return RankProcess(rank, pid, launcher_end, memory, stacks, outputs)
-    try:
+    try:  # from here on, this is the rank's process
         adopt()
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         os.close(guard)
@@ -218,7 +215,7 @@ def _fork(rank: int, is_shown: bool, life: Life, earlier_ranks: Sequence[RankPro
         launcher_end.close()
         for earlier in earlier_ranks:
             earlier.wire.close()  # else the launcher would not notice that the older rank ends
-        for number in (1, 2):
+        for number in (1, 2):  # stdout and stderr
             os.dup2(outputs[number - 1].writer() if outputs else os.open(os.devnull, os.O_WRONLY), number)
         faulthandler.enable(stacks, all_threads=False)
         faulthandler.register(_WHERE_ARE_YOU, stacks, all_threads=False)

@@ -1,4 +1,4 @@
-"""Carry out the requests of a rank's process on the launcher's engine, in the baton thread of the rank."""
+"""Carry out the requests of a rank's process on the launcher's engine, in the thread that simulates the rank."""
 
 import pickle
 from array import array
@@ -63,18 +63,18 @@ class Proxy:
         self._device = place.timelines
         self._process = process
         self._views = Views(process.memory)
-        self._where = CodePlace()
+        self._where = CodePlace()  # the line of the user's code that the rank has last reported
         self._packer: Packer | None = None
         self.steps: list[tuple[Signal, int]] = []
         self.logged: list[Logged] = []
         self.told: dict[str, Any] = {}
-        self._channels: dict[int, Channel] = {}
+        self._channels: dict[int, Channel] = {}  # the keys of these five dicts are numbers that the rank has chosen
         self._parts: dict[int, Part] = {}  # parts in exchanges, until the device has them
-        self._works: dict[int, tuple[dist.Work, Part]] = {}
-        self._signals: dict[int, Signal] = {0: Signal()}
-        self._streams: dict[int, Stream] = {}
+        self._works: dict[int, tuple[dist.Work, Part]] = {}  # the parts that the device has, with their handles
+        self._signals: dict[int, Signal] = {0: Signal()}  # 0 never happens; it stands for signals without a number
+        self._streams: dict[int, Stream] = {}  # empty unless the device is an accelerator
         self._moved: list[_Moved] = []  # exchanges whose values moved since the last answer
-        self._ended: list[tuple[int, float]] = []
+        self._ended: list[tuple[int, float]] = []  # the parts that ended since the last answer, and when
         self._activity: Activity
         self._dies_s = inf  # the time of the rank's death, which is suspended while it is a parent
         self._answered = True  # whether the rank got its answer before this thread had its turn
@@ -96,7 +96,7 @@ class Proxy:
             while not self.has_finished:
                 if not self._answered:
                     self._engine.let_others_go()  # they get their answers, and compute side by side with this rank
-                *requests, (name, *arguments) = self._process.hear()
+                *requests, (name, *arguments) = self._process.hear()  # only the last request of a batch is answered
                 for request, *options in requests:
                     getattr(self, f"_on_{request}")(*options)
                 self._answered = False
@@ -118,7 +118,7 @@ class Proxy:
             self._process.show_output(last=True)
 
     def keep_only_totals(self, proxies: Sequence["Proxy"]) -> None:
-        """Let the account forget when old intervals were, between the first and the last step of these ranks."""
+        """Let the account keep only totals of old intervals, between the first and the last step of these ranks."""
         self._packer = Packer(self._device, self._engine, partial(_find_measured_span_s, proxies))
         self._device.on_exchange = self._packer.watch_exchange
 
@@ -145,7 +145,7 @@ class Proxy:
         except Ended:
             pass  # the next `hear` notices it
 
-    # Each of the following methods carries out the request of its name.
+    # Each method `_on_NAME` carries out the request NAME, which the rank sends by `RankEngine.tell` or `ask`.
 
     def _on_admission(self, stage: Stage) -> tuple[bool, bool]:
         """Return whether the rank goes on with the script, and whether all others do."""
@@ -156,7 +156,7 @@ class Proxy:
             self._gate.open(parents)
         self._process.relay()
         self._dies_s = min(self._dies_s, self._activity.dies_s)
-        self._activity.dies_s = inf  # the deaths of the hardware are those of its ranks
+        self._activity.dies_s = inf  # the hardware's faults now apply to the spawned ranks, and not to their parent
 
     def _on_release(self, stage: Stage) -> None:
         self._gate.release(stage)
@@ -186,7 +186,7 @@ class Proxy:
         account = self._device.account
         ended = self._device.mark()
         self.steps.append((ended, self._fabric.sent_bytes[self._place.rank]))
-        self._fabric.sent[self._place.rank].cut()
+        self._fabric.sent[self._place.rank].cut()  # begins the next step's count of bytes
         if len(account.steps) < account.events_kept:
             account.steps.append(ended)
         if self._streams and len(self.steps) > STEPS_AHEAD:  # otherwise the pending work would fill the memory
@@ -201,9 +201,9 @@ class Proxy:
         self.told = results
 
     def _on_sleep(self, seconds: float) -> None:
-        self._activity.now()
+        self._activity.now()  # settles deferred charges, and raises if the rank has died
         self._activity.charge(seconds)
-        self._engine.sync()  # a loop that sleeps can be ended
+        self._engine.sync()  # so that the engine can end a loop that only sleeps
 
     def _on_channel(self, number: int, name: str, ranks: tuple[int, ...], rank: int) -> None:
         self.has_group = True
@@ -215,6 +215,7 @@ class Proxy:
     def _on_meet(
         self, number: int, channel: int, specs: list[Spec], described: tuple, combine: tuple, rest: tuple
     ) -> None:
+        """Rebuild the call that `RankChannel.meet` has sent. It names each tensor by its position in `specs`."""
         tensors = [self._views.tensor(spec) for spec in specs]
         operation, matched, inputs, written, gives, factor = described
         factor = tensors[factor[0]] if isinstance(factor, list) else factor
@@ -258,12 +259,13 @@ class Proxy:
         self._works[number] = self._device.host_work(part, (), _refuse_source, timeout_s), part
 
     def _on_wait(self, number: int, timeout_s: float) -> None:
+        """Wait for a part. If possible, answer as soon as it ends, even before this thread has its next turn."""
         activity = self._activity
         work, part = self._works[number]
         give_up_s = activity.now() + timeout_s
-        pending = True
+        pending = True  # False once the wait is over, so that a later end of the part sends no second answer
 
-        def go_on() -> None:
+        def answer_early() -> None:
             if pending and part.ended.at_s <= give_up_s and part.ended.at_s < activity.dies_s:
                 self._answered = True
                 activity.local_s = max(activity.local_s, part.ended.at_s)
@@ -271,7 +273,7 @@ class Proxy:
 
         # All ranks that wait for the exchange go on when it ends, and not one by one.
         if not (self._streams or self._waits_cost):
-            part.ended.then(go_on)
+            part.ended.then(answer_early)
         try:
             work.wait(timedelta(seconds=timeout_s))
         finally:

@@ -17,17 +17,17 @@ from hardware.simulated.torch_backend.store import TIMEOUT
 from harness.errors import UserError
 
 DEFAULT_TIMEOUT = timedelta(seconds=300)  # torch's
-_FREE_PORTS = 40_000  # port 0 stands for the next one from here
-_PASSED = "\0"  # in a key, before the name of a method that C++ does not pass on to a store in Python
-_kept = list["RankStore"]()  # a PrefixStore keeps only the half of a store that is in C++
+_FREE_PORTS = 40_000  # a server that asks for port 0 gets the next unused number above this
+_PASSED = "\0"  # separates a key from the name of the method that is really meant; see `passed_on`
+_kept = list["RankStore"]()  # keeps all stores alive: a PrefixStore holds only the half of a store that is in C++
 
 
 class RankStore(dist.Store):
-    """A stand-in for `SimulatedStore`, which documents the methods, in the process of a rank.
+    """A stand-in for `SimulatedStore` in the process of a rank. That class documents the methods.
 
     Args:
         timeout: how long waits may take in virtual time.
-        space: the name of the keys that it has; the default store has those of "".
+        space: the namespace of its keys, which is "" for the default store.
     """
 
     timeout: timedelta  # a property that torch's stubs lack
@@ -40,7 +40,7 @@ class RankStore(dist.Store):
         _kept.append(self)
 
     def view(self, timeout: timedelta = TIMEOUT, space: str | None = None) -> "RankStore":
-        """Return another handle on the same keys, or one on those of another name."""
+        """Return another handle on the same keys, or on those of the namespace `space`."""
         return RankStore(self._engine, timeout, self._space if space is None else space)
 
     def clone(self) -> "RankStore":
@@ -123,6 +123,7 @@ def _make_method(method: str, *checks: Callable) -> Callable[..., Any]:
     return lambda store, *args: store.ask(method, *(check(arg) for check, arg in zip(checks, args, strict=True)))
 
 
+# Define the methods that only check their arguments and ask the launcher.
 for _check, _names in (
     ((_check_key,), "get delete_key queue_len"),
     ((_check_keys,), "check multi_get"),
@@ -135,7 +136,7 @@ for _alias, _name in {"deleteKey": "delete_key", "getNumKeys": "num_keys"}.items
 
 
 def passed_on() -> dict[str, Callable[..., Any]]:
-    """Return replacements of the PrefixStore methods that never reach a store in Python; they use `compare_set`."""
+    """Return replacements for the PrefixStore methods that C++ does not pass on. They travel in a `compare_set`."""
 
     def wrap_method(name: str, original: Callable[..., Any]) -> Callable[..., Any]:
         def method(store: dist.PrefixStore, *arguments: Any, **options: Any) -> Any:
@@ -190,7 +191,7 @@ class TCPStore(RankStore):
         super().__init__(store._engine, timeout, space)
         if world_size is None or world_size < 0:
             return
-        joined = store.view(timeout, f"clients of {self._space}")
+        joined = store.view(timeout, f"clients of {self._space}")  # the n-th client sets the key n here
         joined.set(str(count := self.add("init/", 1)), "")
         if is_master and wait_for_workers and count < world_size:
             try:
@@ -203,7 +204,7 @@ class TCPStore(RankStore):
 
 
 def _serve(servers: RankStore, port: int, multi_tenant: bool) -> str:
-    """Take a port, and return the name of the server. A rank that takes its own port again has dropped the old one."""
+    """Take a port, and return the server's name. A rank may take its own port again: it has dropped the old store."""
     this_rank = f"host {os.environ['GROUP_RANK']}, rank {servers._engine.current.rank}"
     server = f"{this_rank}, number {len(_kept)}"
     holder = servers.compare_set(f"server of port {port}", "", server).decode()

@@ -14,11 +14,7 @@ class Ended(Exception):
 
 
 class Wire:
-    """One end of a connection whose messages consist of Python's plain types.
-
-    Args:
-        reads, writes: file descriptors of the pipes.
-    """
+    """One end of a connection for messages of Python's plain types. It takes the file descriptors of both pipes."""
 
     def __init__(self, reads: int, writes: int) -> None:
         self._reads = reads
@@ -47,9 +43,9 @@ class Wire:
         return marshal.loads(memoryview(data)[_LENGTH_BYTES:])
 
     def hang_up(self) -> None:
-        """Let the other end find the connection closed. Other threads may be using this end."""
+        """Let the other end find the connection closed. The descriptor stays valid, since other threads may use it."""
         reads, writes = os.pipe()
-        os.dup2(writes, self._writes)
+        os.dup2(writes, self._writes)  # closes the real pipe, and puts one without a reader in its place
         os.close(reads)
         os.close(writes)
 

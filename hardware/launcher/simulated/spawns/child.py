@@ -25,6 +25,7 @@ from hardware.launcher.simulated.fake import values
 from hardware.launcher.simulated.timing.notes import note
 from harness.environment.torch_private import _disable_current_modes
 
+# Stands in for the `Popen` that pickling asks how to pass on open files: the rank fetches them from this process.
 _FETCHES_FILES = SimpleNamespace(duplicate_for_child=lambda file: file, DupFd=resource_sharer.DupFd)
 
 
@@ -36,7 +37,7 @@ class Child:
         load: returns the process in the rank, and prepares the rank as its start method does.
         variables: the environment variables that differ from those of a rank; None removes one.
         is_forked: whether the rank must be a fork of the parent, since nothing was pickled.
-        lent: the variables of the parent that the process has until it makes a process group.
+        lent: environment variables of the parent, which the process keeps until it makes a process group.
     """
 
     load: Callable[[], BaseProcess]
@@ -46,10 +47,10 @@ class Child:
 
     @staticmethod
     def pickled(process: BaseProcess, variables: Mapping[str, str | None]) -> "Child":
-        """Pack a process as the start method `spawn` does. The rank fetches open files from this process."""
+        """Pack a process as the start method `spawn` does."""
         data = io.BytesIO()
         preparation = spawn.get_preparation_data(process.name)
-        preparation.pop("twinclock", None)  # see `parent.py`
+        preparation.pop("twinclock", None)  # the code of `parent.guard_other_processes` that refuses process groups
         context.set_spawning_popen(_FETCHES_FILES)  # type: ignore[arg-type]
         try:
             reduction.dump(preparation, data)
@@ -77,7 +78,7 @@ class Child:
 
         Args:
             before: is called just before the process's own code.
-            before_group: takes a function to call before the process makes a group.
+            before_group: registers a function that is called before the process makes a process group.
         """
         apply_changes(self.variables)
         if before_group is not None:
@@ -93,7 +94,7 @@ class Child:
             except BaseException as error:
                 raised.append(error)
 
-        process.run = run_and_keep_error
+        process.run = run_and_keep_error  # `_bootstrap` would only print the error
         process._bootstrap()
         if raised:
             raise raised[0]

@@ -17,7 +17,7 @@ MAX_RANKS = 4096  # each is a process of this machine
 
 
 class Layout(NamedTuple):
-    """A machine with as many workers as a spawn has ranks, the environment and the process of each, and notes."""
+    """Where a spawn runs: hardware with a worker for each rank, each rank's environment and process, and notes."""
 
     hardware: Simulated
     environments: list[dict[str, str]]
@@ -31,19 +31,19 @@ def laid_out(
     """Return the layout of a spawn. The ranks of one parent are one node.
 
     Args:
-        num_gpus: the GPUs that a parent sees. Its ranks see as many, or one for each if they are more.
+        num_gpus: the number of GPUs that a parent sees. Its ranks see as many, but at least one for each rank.
         restarts: see `environments`.
 
     Raises:
         UserError: if the machine cannot have this number of workers.
     """
-    counts = [len(request.children) for request in requests]
-    nodes = np.repeat(np.arange(len(counts)), counts)
+    counts = [len(request.children) for request in requests]  # the number of ranks of each parent
+    nodes = np.repeat(np.arange(len(counts)), counts)  # the node of each rank
     rule = f"must be at most {MAX_RANKS}, since each is a process of this machine"
     require(len(nodes) <= MAX_RANKS, "the number of spawned ranks", rule, len(nodes))
     network: Any = hardware.network
     if len(counts) > 1 and counts[0] < getattr(network, "devices_per_host", 0):
-        network = replace(network, devices_per_host=counts[0])
+        network = replace(network, devices_per_host=counts[0])  # so that the next parent's ranks get the next host
     hardware = replace(hardware, num_workers=len(nodes), network=network)
     notes = []
     network.check(len(nodes))

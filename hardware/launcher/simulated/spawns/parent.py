@@ -40,6 +40,7 @@ _SLEPT = (
     "the parent slept while its ranks ran, so the times that it reads include time of this machine: wait with join(), "
     "or read the time in a rank"
 )
+# A process that is not a rank runs this code before it imports the script; see `guard_other_processes`.
 _REFUSES = f"""
 from torch.distributed import distributed_c10d
 def refuse(*arguments, **options):
@@ -49,13 +50,17 @@ distributed_c10d.rendezvous = distributed_c10d._new_process_group_helper = refus
 
 
 class Parent:
-    """The part of a rank that starts ranks.
+    """The part of a rank that starts ranks, in one of two ways.
+
+    `torch.multiprocessing.spawn` leads to `_start_processes`, which knows all processes and begins their spawn at once.
+    `Process.start` leads to `_start_rank`, which collects processes in `_gathering`. That spawn begins when the script
+    asks about one of them or calls torch's `spawn`, or when `_begin_late` has seen no new process for a while.
 
     Args:
-        environments: those of all ranks of the launcher's simulation.
+        environments: the environment variables of each rank of the launcher's simulation.
         is_alone: whether other ranks have yet to begin.
         began_s: what `time.time` says at virtual time 0.
-        has_deaths: whether ranks of the hardware die, which they can only once they have begun.
+        has_deaths: whether the hardware lets ranks die. A rank can die only once it has begun.
 
     Attributes:
         role: decides whether the script is a parent.
@@ -77,14 +82,14 @@ class Parent:
         self._began_s = began_s
         self._nodes = [int(environment["GROUP_RANK"]) for environment in environments]
         self._parents: list[int] = []  # the ranks whose spawns are simulated together, once that is known
-        self._dies_s = engine.current.dies_s
+        self._dies_s = engine.current.dies_s  # the time of this rank's fault, which is suspended while it is a parent
         self._running: dict[Spawn, float] = {}  # the spawns that have begun and not ended, and when they began
         self._gathering: Spawn | None = None
-        self._count = 0
-        self._spawned_s = 0.0
-        self._looks = 0
-        self._is_starting = False
-        self._environment: dict[str, str] = {}
+        self._count = 0  # the number of spawns so far
+        self._spawned_s = 0.0  # the virtual seconds of the spawns that have ended
+        self._looks = 0  # the checks of `_begin_late` since the last new process
+        self._is_starting = False  # whether a process is being added, during which its spawn must not begin
+        self._environment: dict[str, str] = {}  # the environment variables before the script began
         self.role = Role(is_alone, len(environments), bool(options.rank_flag) or has_deaths, self._release)
 
     def install(self) -> None:
@@ -149,7 +154,7 @@ class Parent:
         return None
 
     def _start_rank(self, process: BaseProcess, start: Callable[[BaseProcess], None]) -> None:
-        """Add a process to those that were started just before. They begin when the script first asks about one."""
+        """Add a process to the spawn that is being gathered, or `start` it as usual if it is not to be simulated."""
         with self.role.lock:
             is_spawn = self._takes_as_spawn(may_group=True, fills_node=False)
             self._is_starting = is_spawn
@@ -194,8 +199,8 @@ class Parent:
     def _takes_as_spawn(self, may_group: bool, fills_node: bool) -> bool:
         """Return whether the processes that the script is starting are simulated. Other ranks wait here for parents.
 
-        Rank 0 is the parent, or one rank of each node if the script is one for several nodes. Helpers need no parent on
-        other nodes, since a script that knows its rank may start them in one rank only.
+        Rank 0 is the parent, or one rank of each node if the script is written for several nodes. Helpers, which make
+        no group, need no parent on other nodes, since a script that knows its rank may start them in one rank only.
         """
         if not self.role.note_start(may_group):
             return False

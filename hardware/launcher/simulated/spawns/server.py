@@ -35,9 +35,10 @@ class Request:
 
     Args:
         number: counts the parent's spawns from 1.
-        node, num_nodes: if each node has a parent, their spawns with the same number are simulated together.
+        node, num_nodes: the parent's node, and the number of nodes with a parent. Their spawns with the same `number`
+            are simulated together.
         pid: the parent's process id.
-        start_s: the time of the spawns that have ended before.
+        start_s: the virtual seconds of the parent's earlier spawns.
         began_s: what `time.time` said in the parent.
     """
 
@@ -94,23 +95,23 @@ class Server:
 
     Args:
         simulate: runs the ranks of requests, and calls its second argument with their process ids.
-        steps: see `Options`.
+        steps: the value of --steps. A spawn that has taken that many steps stops its parents.
     """
 
     def __init__(self, simulate: Simulate, steps: int | None) -> None:
         self._simulate = simulate
         self._steps = steps
-        self._asks, self._listens = socket.socketpair()
-        self._records = memory_file("spawns")
+        self._asks, self._listens = socket.socketpair()  # the parents' end, and the server's
+        self._records = memory_file("spawns")  # each spawn's launcher appends its pickled attempt
 
-    def submit(self, request: Request, own: Connection, other: Connection) -> None:
-        """Begin a spawn. A parent calls this with both ends of a connection, and the launcher gets the end `other`."""
-        with closing(other):
+    def submit(self, request: Request, parent_end: Connection, launcher_end: Connection) -> None:
+        """Begin a spawn. A parent calls this with both ends of a connection, and the spawn's launcher gets one."""
+        with closing(launcher_end):
             if not any(child.is_forked for child in request.children):
-                socket.send_fds(self._asks, [b"."], [other.fileno(), 1, 2])
-                own.send(request)
-            elif not fork():
-                self._launch([request], [other])
+                socket.send_fds(self._asks, [b"."], [launcher_end.fileno(), 1, 2])  # 1, 2: stdout and stderr
+                parent_end.send(request)
+            elif not fork():  # processes that were not pickled exist only in forks of the parent
+                self._launch([request], [launcher_end])
 
     @contextmanager
     def serving(self) -> Iterator[list[Attempt]]:
@@ -139,13 +140,13 @@ class Server:
             signal.signal(number, lambda *_: None)
         waiting = defaultdict[int, list[tuple[Request, Connection, list[int]]]](list)
         with suppress(EOFError, OSError):
-            while files := socket.recv_fds(self._listens, 1, 3)[1]:
+            while files := socket.recv_fds(self._listens, 1, 3)[1]:  # the three descriptors that `submit` sends
                 connection = Connection(files[0])
                 request: Request = connection.recv()
                 waiting[request.number].append((request, connection, files[1:]))
                 if len(waiting[request.number]) == request.num_nodes:
                     self._fork_launcher(sorted(waiting.pop(request.number), key=lambda part: part[0].node))
-                _poll_children()
+                _poll_children()  # collects the launchers that have ended
         for pid in _poll_children():
             os.kill(pid, signal.SIGTERM)
         give_up_s = time.monotonic() + _PATIENCE_S
@@ -177,7 +178,7 @@ class Server:
             signal.signal(signal.SIGINT, lambda *_: None)
             signal.signal(signal.SIGTERM, signal.default_int_handler)
             open_standard_streams()
-            with _disable_current_modes():  # a fork of the parent has the parent's
+            with _disable_current_modes():  # a fork of the parent has inherited its dispatch modes
                 attempt, ending = self._simulate_spawn(requests, answer)
             with open(f"/proc/self/fd/{self._records}", "ab", buffering=0) as records:
                 records.write(pickle.dumps((requests[0].number, attempt)))
@@ -201,7 +202,7 @@ class Server:
         note = None
         if attempt.failure is not None:
             note = note_of(attempt.failure, failed or 0)
-            attempt.failure = WorkerFailed(note[1])  # not every error can be pickled
+            attempt.failure = WorkerFailed(note[1])  # only the message, since not every error can be pickled
         return attempt, Ending(exit_codes, failed or 0, note, attempt.end_s, has_group, bool(attempt.steps_s))
 
 

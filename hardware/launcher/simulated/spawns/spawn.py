@@ -20,10 +20,10 @@ class Spawn:
     Args:
         submit: sends the request, and returns the rank of the first process among those of all nodes.
         ended: is called when the parent has learnt of the end.
-        may_group, is_awaited: see `role.Spawned`.
+        may_group, is_awaited: whether their code can make a process group, and whether their start waits for their end.
 
     Attributes:
-        connection, other: the parent's end of the connection to the launcher of the spawn, and that launcher's.
+        connection, other: the two ends of a pipe: that of the parent, and that of the spawn's launcher.
     """
 
     def __init__(
@@ -40,8 +40,8 @@ class Spawn:
         self.children: list[Child] = []
         self.connection, self.other = Pipe()
         self.has_begun = False
-        self.first = 0
-        self.pids = list[int]()
+        self.first = 0  # the rank of this parent's first process
+        self.pids = list[int]()  # the process ids of the ranks of all nodes
         self.ending: Ending | None = None
 
     def is_running(self) -> bool:
@@ -88,7 +88,8 @@ class Handle:
     """Replaces the `Popen` of a process that is a rank of a spawn.
 
     Args:
-        is_starting: returns whether the parent is starting a process, at which Python polls all the earlier ones.
+        is_starting: returns whether the parent is starting a process. Python then polls all earlier processes, which
+            must not begin the spawn.
     """
 
     def __init__(self, spawn: Spawn, index: int, is_starting: Callable[[], bool]) -> None:
@@ -162,7 +163,7 @@ class Context(ProcessContext):
         index = (ending.failed - self._spawn.first) % len(self.processes)
         pid = self.processes[index].pid or 0
         error: Exception
-        if code < 0:
+        if code < 0:  # a signal has killed the rank
             name = signal.Signals(-code).name
             error = ProcessExitedException(f"process {index} terminated with signal {name}", index, pid, code, name)
         elif isinstance(failure, Exited):

@@ -17,19 +17,19 @@ from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.gpu_meter import GpuMeter
 from harness.environment.torch_private import tree_leaves
 
-_KEPT = 2**16  # the calls of compiled functions whose backward passes are recognised
+_KEPT = 2**16  # backward passes are recognised for at least this many of the latest calls of compiled functions
 
 
 class Regions:
     """Tells a meter to fuse while a compiled function runs, or an autograd node that one has made.
 
     Attributes:
-        edges: autograd's number of the first node of each call, and that of the first node after it.
+        edges: two autograd sequence numbers for each call: that of its first node, and that of the first node after it.
     """
 
     def __init__(self, meter: GpuMeter) -> None:
         self._meter = meter
-        self._is_inside = False
+        self._is_inside = False  # whether a compiled function is running
         self.edges = list[int]()
 
     def fused(self, function: Callable) -> Callable:
@@ -61,7 +61,7 @@ class Regions:
         return call
 
     def update(self) -> None:
-        """Switch the meter for the next operator."""
+        """Tell the meter whether to fuse the next operator. A compiled node comes after an odd number of `edges`."""
         node = None if self._is_inside else torch._C._current_autograd_node()
         is_compiled = self._is_inside or (node is not None and bisect_right(self.edges, node._sequence_nr()) % 2 == 1)
         self._meter.switch(is_compiled)

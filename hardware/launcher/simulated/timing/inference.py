@@ -25,9 +25,10 @@ class Decomposes(DispatchMode):
     supports_higher_order_operators = True
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if types or not _is_composite(func):
+        if types or not _is_composite(func):  # `types` has the tensor subclasses among the arguments
             return func(*args, **(kwargs or {}))
-        with self, torch._C._SetExcludeDispatchKeyGuard(torch.DispatchKey.ADInplaceOrView, False):  # views know bases
+        # With the key ADInplaceOrView, the views among the parts know their bases. `_op_dk` runs one key's kernel.
+        with self, torch._C._SetExcludeDispatchKeyGuard(torch.DispatchKey.ADInplaceOrView, False):
             return func._op_dk(_COMPOSITE, *args, **(kwargs or {}))
 
 
@@ -37,7 +38,7 @@ def install() -> None:
     leave = torch.inference_mode.__exit__
 
     def enter_and_decompose(block: Any) -> None:
-        require("inference mode in a simulated script")
+        require("inference mode in a simulated script")  # refuses a torch that lacks the private names used here
         enter(block)
         block._decomposes = Decomposes().__enter__() if block.mode and in_main_thread() else None
 

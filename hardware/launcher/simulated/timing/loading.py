@@ -1,8 +1,8 @@
 """Let the workers of a DataLoader take virtual time, each on a core of its own.
 
-A worker is forked from its rank, with a copy of the rank's clock, which its operators and sleeps advance. It sends the
-seconds of each batch along with it. The rank knows when it asked for the batch and when the worker was free, and waits
-until the batch is ready.
+A worker is forked from its rank, with a copy of the rank's clock. The worker's operators and sleeps advance that copy,
+and it sends each batch with the seconds that it took (`_time_fetcher`). The rank knows when it asked for the batch
+(`_record_request`) and when the worker was free, and sleeps until the batch is ready (`_wait_for_batch`).
 """
 # mypy: disable-error-code="attr-defined"
 
@@ -22,7 +22,7 @@ from harness.environment.dispatch_mode import DispatchMode
 from harness.environment.patching import patch
 
 _SAMPLED = range(1, 5)  # the batches of each loop over which work outside operators is measured; the first is cold
-_DISPATCH_S = 2e-5  # what a mode takes for an operator before and after it is called, at most
+_DISPATCH_S = 2e-5  # the most that a dispatch mode takes for an operator outside its `__torch_dispatch__`
 _NOTED_S, _NOTED_SHARE = 1e-3, 0.1  # untimed work gets a note above this time, and this fraction of a step
 
 
@@ -68,7 +68,7 @@ class _Stopwatch(DispatchMode):
         try:
             return func(*args, **(kwargs or {}))
         finally:
-            self._began_s += time.thread_time() - began_s + _DISPATCH_S
+            self._began_s += time.thread_time() - began_s + _DISPATCH_S  # a later start leaves the operator out
 
     def seconds(self) -> float:
         """Return the seconds so far."""
@@ -113,7 +113,7 @@ class Loading:
         """Note work outside torch's operators if it would matter. Only rank 0 does, since ranks' figures differ."""
         if not self._untimed_s or self._engine.current.rank or self._engine.current.measure is not None:
             return
-        batch_s = sorted(self._untimed_s)[len(self._untimed_s) // 2]
+        batch_s = sorted(self._untimed_s)[len(self._untimed_s) // 2]  # the median
         if batch_s > max(_NOTED_S, _NOTED_SHARE * self._engine.current.local_s / self._num_batches):
             note(
                 "loading was not fully timed: Python, NumPy or PIL code of the DataLoader costs no virtual time, but "
@@ -126,7 +126,7 @@ class Loading:
         fetch = fetcher.fetch
         batch_number = -1
         is_worker = os.getpid() != self._pid
-        if is_worker and not self._is_starting:
+        if is_worker and not self._is_starting:  # the main thread's `_start_workers` has not forked this process
             return fetcher
         if is_worker:
             worker_clock = WorkerClock()
@@ -177,7 +177,7 @@ class Loading:
             self._workers[loop][worker_id].asked_s.append(self._engine.now_s())
 
     def _wait_for_batch(self, process: Callable, loop: Any, data: Any, worker_id: int) -> Any:
-        """Sleep until a batch is ready. Its worker began it when it had the request and had ended its last batch."""
+        """Sleep until a batch is ready. Its worker began it once it had the request and had finished its last batch."""
         worker = self._workers[loop][worker_id]
         asked_s = worker.asked_s.popleft()
         if isinstance(data, Timed) and in_main_thread():

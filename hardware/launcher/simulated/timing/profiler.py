@@ -1,4 +1,4 @@
-"""Let `torch.profiler` show the virtual time of operators and labels. Torch's own recorder reads this machine's.
+"""Let `torch.profiler` show the virtual time of operators and labels. Torch's own recorder would show real time.
 
 The profile has no collectives, memory, flops or stacks. The run's timeline has the collectives and the streams.
 """
@@ -35,17 +35,13 @@ class _Span:
 
 
 class Profiler:
-    """Records for `torch.profiler` what a meter charges.
-
-    Args:
-        meter: the mode that charges the rank's operators.
-    """
+    """Records for `torch.profiler` what `meter` charges. The meter is the dispatch mode that times operators."""
 
     def __init__(self, device: RankHost, meter: Any) -> None:
         self._device = device
         self._meter = meter
         self._spans = list[_Span]()
-        self._labels = list[_Span]()
+        self._labels = list[_Span]()  # the stack of open labels (`record_function`); they are in `_spans` too
 
     def install(self) -> None:
         """Take the place of torch's recorder, permanently."""
@@ -78,6 +74,7 @@ class Profiler:
         return self._spans
 
     def _listen(self, records: bool) -> None:
+        """Begin or stop recording. To record, `_record` shadows the meter's own `__torch_dispatch__`."""
         vars(self._meter).pop("__torch_dispatch__", None)
         if records:
             self._meter.__torch_dispatch__ = MethodType(self._record, self._meter)
@@ -87,7 +84,7 @@ class Profiler:
         begin_s = engine.now_s()
         issued_s = self._device.issued_s
         output = type(meter).__torch_dispatch__(meter, func, types, args, kwargs)
-        if func is BEGIN_PHASE:
+        if func is BEGIN_PHASE:  # a label begins; any other operator of the profiler ends one
             self._labels.append(_Span(args[0], begin_s, begin_s))
             self._spans.append(self._labels[-1])
         elif func.namespace == "profiler":

@@ -16,7 +16,7 @@ _aten = torch.ops.aten
 
 @dataclass(frozen=True)
 class Attention:
-    """One call. Tensors have the shape (batch, heads, length, features), and key and value may have fewer heads.
+    """One call of attention. Tensors are (batch, heads, length, features), and key and value may have fewer heads.
 
     Args:
         bias: what is added to the scores.
@@ -43,14 +43,14 @@ class Attention:
                 query, key, value, 0.0, self.is_causal, attn_mask=self._expand_bias(), scale=self.scale
             )
         output = query.new_empty(len(query), query.size(2), query.size(1), value.size(3)).transpose(1, 2)
-        sums = query.new_empty(query.shape[:3], dtype=torch.float32)
+        sums = query.new_empty(query.shape[:3], dtype=torch.float32)  # the log-sum-exp: (batch, heads, queries)
         for sample, (scores, factors) in enumerate(self._iterate_scores(key)):
             sums[sample] = scores.logsumexp(-1).nan_to_num(neginf=0.0)  # a query that sees nothing gets zeros
             output[sample] = ((scores - sums[sample, ..., None]).exp() * factors) @ value[sample].float()
         return output, sums
 
     def backward(self, grad: Tensor, output: Tensor, sums: Tensor, for_bias: bool = False) -> tuple[Tensor, ...]:
-        """Return the gradients of query, key and value, and that of the bias if it is wanted."""
+        """Return the gradients of query, key, value and, with `for_bias`, the bias. `sums` is from `forward`."""
         query = self.query
         key, value = self._repeat_heads()
         sums = sums.flatten(2)[..., : query.size(2)]
@@ -63,11 +63,11 @@ class Attention:
             grads = [torch.empty_like(tensor) for tensor in (query, key, value)]
             grads += [query.new_empty(*query.shape[:3], key.size(2))] if for_bias else []
             for sample, (scores, factors) in enumerate(self._iterate_scores(key)):
-                weights = (scores - sums[sample, ..., None]).exp()
+                weights = (scores - sums[sample, ..., None]).exp()  # the softmax
                 grad_output = grad[sample].float()
                 row_dots = (grad_output * output[sample]).sum(-1, keepdim=True)
                 grad_scores = weights * ((grad_output @ value[sample].float().mT) * factors - row_dots)
-                if self.softcap:
+                if self.softcap:  # the derivative of tanh
                     grad_scores *= 1 - (self._compute_scores(query[sample], key[sample]) / self.softcap) ** 2
                 grads[0][sample] = self._scale() * grad_scores @ key[sample].float()
                 grads[1][sample] = self._scale() * grad_scores.mT @ query[sample].float()
@@ -75,12 +75,15 @@ class Attention:
                 if for_bias:
                     grads[3][sample] = grad_scores
         grad_key, grad_value = (per_head.unflatten(1, (self.key.size(1), -1)).sum(2) for per_head in grads[1:3])
-        grad_key = torch.empty_like(self.key).copy_(grad_key)
+        grad_key = torch.empty_like(self.key).copy_(grad_key)  # summed over the repeated heads, with the key's strides
         grad_value = torch.empty_like(self.value).copy_(grad_value)
         return grads[0], grad_key, grad_value, *grads[3:]
 
     def within(self, before: int, after: int) -> "Attention":
-        """Return the call with FlashAttention's window: the last query is at the last key; -1 is no limit."""
+        """Return the call with FlashAttention's window, in which a query sees only some keys before and after it.
+
+        A limit of -1 means all keys. The last query is at the position of the last key.
+        """
         num_queries = self.query.size(2)
         num_keys = self.key.size(2)
         is_plain_causal = after == 0 and num_queries == num_keys

@@ -30,7 +30,7 @@ def batch_norm_gather_stats(
     eps: float,
     counts: Tensor,
 ) -> tuple[Tensor, Tensor]:
-    """Return the mean and the inverse standard deviation of all ranks' batches, from those of each batch."""
+    """Combine the ranks' means and inverse standard deviations (`inverse`) into those of all their batches."""
     counts = counts.to(mean.dtype).view(-1, 1)
     total = counts.sum()
     joint_mean = (mean * counts).sum(0) / total
@@ -45,7 +45,7 @@ def batch_norm_gather_stats(
 def batch_norm_apply(
     batch: Tensor, weight: Tensor | None, bias: Tensor | None, mean: Tensor, inverse: Tensor, eps: float
 ) -> Tensor:
-    """Normalise a batch."""
+    """Normalise a batch. `inverse` is the inverse standard deviation of each channel, which already includes `eps`."""
     output = (batch - _per_channel(mean, batch)) * _per_channel(inverse, batch)
     if weight is not None:
         output = output * _per_channel(weight, batch)
@@ -64,7 +64,7 @@ def batch_norm_backward_reduce(
     for_weight: bool,
     for_bias: bool,
 ) -> tuple[Tensor, Tensor, Tensor, Tensor]:
-    """Return this rank's sums of `grad` and of `grad` x the centred batch, and the gradients of weight and bias."""
+    """Return this rank's sums of `grad` and of `grad * centred`, and the gradients of weight and bias."""
     total = grad.sum(_all_but_channels(batch), dtype=mean.dtype)
     centred = batch - _per_channel(mean, batch)
     weighted = (grad * centred).sum(_all_but_channels(batch), dtype=mean.dtype)
@@ -82,7 +82,7 @@ def batch_norm_backward(
     weighted: Tensor,
     counts: Tensor,
 ) -> Tensor:
-    """Return the gradient of the batch, given all ranks' sums."""
+    """Return the gradient of the batch. `total` and `weighted` add up `batch_norm_backward_reduce` over all ranks."""
     count = counts.sum()
     centred = batch - _per_channel(mean, batch)
     slope = _per_channel(inverse**2 * weighted / count, batch)
@@ -105,14 +105,14 @@ def rms_norm(batch: Tensor, shape: list[int], weight: Tensor | None, eps: float 
 
 
 def rms_norm_backward(
-    grad: Tensor, batch: Tensor, shape: list[int], inverse: Tensor, weight: Tensor | None, wanted: list[bool]
+    grad: Tensor, batch: Tensor, shape: list[int], inverse: Tensor, weight: Tensor | None, needs_grad: list[bool]
 ) -> tuple[Tensor | None, Tensor | None]:
-    """Return the gradients of the batch and of the weight."""
+    """Return the gradients of the batch and of the weight. `needs_grad` has a flag for each of the two."""
     grad = _widen(grad)
     normalised = _widen(batch) * inverse
     scaled = grad if weight is None else grad * weight
     projection = (scaled * normalised).mean(list(range(-len(shape), 0)), keepdim=True)
-    grad_batch = ((scaled - normalised * projection) * inverse).to(batch.dtype).contiguous() if wanted[0] else None
-    if weight is None or not wanted[1]:
+    grad_batch = ((scaled - normalised * projection) * inverse).to(batch.dtype).contiguous() if needs_grad[0] else None
+    if weight is None or not needs_grad[1]:
         return grad_batch, None
     return grad_batch, (grad * normalised).sum_to_size(weight.shape).to(weight.dtype)

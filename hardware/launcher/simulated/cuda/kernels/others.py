@@ -8,10 +8,10 @@ from torch import Tensor
 
 
 def _add_out_dtype(product: Callable[..., Tensor]) -> Callable[..., Tensor]:
-    """Return a matmul whose last argument is the dtype of its result: that of its inputs, or float32 for halves."""
+    """Return a matmul whose last argument is its result's dtype: that of the inputs, or float32 if they are 16-bit."""
 
     def kernel(*arguments: Any, out: Tensor | None = None, **scales: Any) -> Tensor:
-        *tensors, dtype = arguments
+        *tensors, dtype = arguments  # the last two tensors are the factors; `scales` are `alpha` and `beta`
         input_dtype = tensors[-1].dtype
         if tensors[-2].dtype != input_dtype:
             raise RuntimeError("input dtypes must be the same")
@@ -24,12 +24,12 @@ def _add_out_dtype(product: Callable[..., Tensor]) -> Callable[..., Tensor]:
 
 
 def histogram(values: Tensor, bins: int = 100, low: float = 0, high: float = 0) -> Tensor:
-    """Count values in equal bins; integers too."""
+    """Count values in bins of equal width, like `torch.histc`, which takes no integers on the CPU."""
     host = values.cpu() if values.is_floating_point() else values.cpu().double()
     return torch.histc(host, bins, low, high).to(values.device, values.dtype)
 
 
-KERNELS: dict[str, Callable[..., Any]] = {
+KERNELS: dict[str, Callable[..., Any]] = {  # by the name of the aten operator, with its overload
     **{
         f"{name}.{overload}": _add_out_dtype(getattr(torch, name))
         for name in ("mm", "bmm", "addmm", "baddbmm")

@@ -22,53 +22,53 @@ def options(
     dropout: float = 0.0,
     slopes: Tensor | None = None,
 ) -> flash.Options:
-    """Return the options of the operators for those of a function."""
+    """Convert the arguments of a flash_attn function to the options of our operators. A causal window ends at 0."""
     return flash.Options(version, scale, int(window[0]), 0 if causal else int(window[1]), softcap, dropout, slopes)
 
 
 def refuse_given(instead: str, **arguments: Any) -> None:
-    """Refuse the first of these arguments that is neither None nor 0."""
+    """Refuse the first of these unsupported arguments that is neither None nor 0. `instead` says what to do."""
     for name, value in arguments.items():
         if isinstance(value, Tensor) or value:
             refused(f"flash_attn's argument {name}", instead)()
 
 
 def attend(
-    tensors: Sequence[Tensor], chosen: flash.Options, starts: Tensor | None = None, key_starts: Tensor | None = None,
+    tensors: Sequence[Tensor], settings: flash.Options, starts: Tensor | None = None, key_starts: Tensor | None = None,
     key_lengths: Tensor | None = None,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
-    """Return the output and the log-sum-exp of attention over query, key and value."""
+    """Return the output and the log-sum-exp of attention. `starts` are the offsets of sequences, if they are packed."""
     query, key, value = tensors
-    _check_tensors(query, key, value, chosen.version, 4 if starts is None else 3)
+    _check_tensors(query, key, value, settings.version, dims=4 if starts is None else 3)
     _check_integers(cu_seqlens_q=starts, cu_seqlens_k=key_starts, seqused_k=key_lengths)
-    return _Function.apply(query, key, value, starts, key_starts, key_lengths, chosen)
+    return _Function.apply(query, key, value, starts, key_starts, key_lengths, settings)
 
 
 def attend_to_cache(
     query: Tensor, keys: Tensor, values: Tensor, key: Tensor | None, value: Tensor | None, lengths: Tensor | int | None,
-    entries: Tensor | None, pages: Tensor | None, chosen: flash.Options,
+    entries: Tensor | None, pages: Tensor | None, settings: flash.Options,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
-    """Append key and value to a cache, and return the output and the log-sum-exp of attention over it.
+    """Append `key` and `value` to the cache `keys`, `values`. Return the output and log-sum-exp of attention over it.
 
     Args:
         entries: the entry of the cache for each sample.
         pages: the entries of a paged cache for each sample.
     """
-    _check_tensors(query, keys, values, chosen.version, 4)
+    _check_tensors(query, keys, values, settings.version, dims=4)
     if isinstance(lengths, int):
         lengths = torch.full((len(query),), lengths, dtype=torch.int32, device=query.device)
     _check_integers(cache_seqlens=lengths, cache_batch_idx=entries, block_table=pages)
     if entries is not None:
         pages = entries[:, None] if pages is None else pages[entries]
     with torch.no_grad():
-        return flash.CACHED(query, keys, values, key, value, lengths, pages, *chosen)
+        return flash.CACHED(query, keys, values, key, value, lengths, pages, *settings)
 
 
 def _check_tensors(query: Tensor, key: Tensor, value: Tensor, version: int, dims: int) -> None:
-    """Raise the package's errors for tensors that its kernels do not take."""
+    """Raise flash_attn's errors for tensors that its kernels do not take. Otherwise note that a stand-in ran."""
     if version == 3 and query.dtype == torch.float8_e4m3fn:
         refused("FlashAttention-3 in float8", "pass bfloat16")()
-    rules = {
+    rules = {  # the message of each error, and the condition that avoids it
         "FlashAttention only support fp16 and bf16 data type": query.dtype in (torch.float16, torch.bfloat16),
         "query, key and value must have the same dtype": query.dtype == key.dtype == value.dtype,
         "query, key and value must be on CUDA": query.is_cuda and key.is_cuda and value.is_cuda,

@@ -81,6 +81,6 @@ def flash_attn_varlen_kvpacked_func(
 
 
 def _select_results(output: Tensor, sums: Tensor, dropout: float, with_probs: bool) -> Tensor | tuple[Tensor, ...]:
-    """Return the results. Without dropout the package, too, returns an empty tensor for the probabilities."""
+    """Return the output. `with_probs` adds the log-sum-exp and, like flash_attn without dropout, an empty tensor."""
     refuse_given("leave it out, or set dropout_p=0", return_attn_probs=with_probs and dropout)
     return (output, sums, output.new_empty(0)) if with_probs else output

@@ -8,7 +8,7 @@ from torch import Tensor
 from hardware.launcher.simulated.cuda.stand_ins.attention import attend, attend_to_cache, options, refuse_given
 
 __all__ = ["flash_attn_func", "flash_attn_qkvpacked_func", "flash_attn_varlen_func", "flash_attn_with_kvcache"]
-_FLEX = "use torch's flex_attention"
+_FLEX = "use torch's flex_attention"  # the advice for arguments that the stand-in refuses
 
 
 def flash_attn_func(
@@ -32,9 +32,9 @@ def flash_attn_qkvpacked_func(
 ) -> Tensor | tuple[Tensor, ...]:
     """Return attention with query, key and value stacked before the heads, or concatenated along them."""
     refuse_given(_FLEX, attention_chunk=attention_chunk)
-    if qkv.dim() == 5:
+    if qkv.dim() == 5:  # (batch, length, 3, heads, features)
         tensors = qkv.unbind(2)
-    else:
+    else:  # key and value each have half of the heads after those of the query
         assert num_heads_q is not None, "qkv with 4 dimensions needs num_heads_q"
         tensors = qkv.split([num_heads_q, *[(qkv.size(2) - num_heads_q) // 2] * 2], 2)
     results = attend(tensors, options(3, softmax_scale, causal, window_size, softcap))

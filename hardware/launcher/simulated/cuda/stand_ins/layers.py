@@ -19,7 +19,7 @@ def apply_rotary_emb(
     """Rotate the first features of x, (batch, length, heads, features), by the angles of their positions."""
     note("flash_attn's apply_rotary_emb was replaced by a stand-in, timed as one pass over its tensors")
     positions: Tensor | slice
-    if cu_seqlens is not None:
+    if cu_seqlens is not None:  # x is (tokens, heads, features), and holds sequences that start at these offsets
         tokens = torch.arange(len(x), device=x.device)
         sequence = torch.bucketize(tokens, cu_seqlens[1:-1], right=True)
         offsets = seqlen_offsets if isinstance(seqlen_offsets, int) else seqlen_offsets[sequence]
@@ -27,7 +27,7 @@ def apply_rotary_emb(
     elif isinstance(seqlen_offsets, int):
         assert seqlen_offsets + x.size(1) <= len(cos), "seqlen_ro must be >= seqlen"
         positions = slice(seqlen_offsets, seqlen_offsets + x.size(1))
-    else:
+    else:  # each sample has its own offset
         positions = seqlen_offsets[:, None] + torch.arange(x.size(1), device=x.device)
     output = _Rotary.apply(x, cos[positions].unsqueeze(-2), sin[positions].unsqueeze(-2), interleaved)
     if inplace:
@@ -40,7 +40,7 @@ class _Rotary(torch.autograd.Function):
     def forward(ctx: Any, x: Tensor, cos: Tensor, sin: Tensor, interleaved: bool) -> Tensor:
         ctx.save_for_backward(cos, sin)
         ctx.interleaved = interleaved
-        return ROTARY(x, cos, sin, interleaved, False)
+        return ROTARY(x, cos, sin, interleaved, False)  # the last argument is `inverse`
 
     @staticmethod
     def backward(ctx: Any, grad: Tensor) -> tuple[Tensor | None, ...]:

@@ -14,12 +14,13 @@ from typing import Any, NoReturn
 _HOST = "TWINCLOCK_SIMULATED_GPUS"  # the environment variable in which a rank describes its host, as JSON
 _DRIVER = "580.00"  # the first driver of CUDA 13
 _NOT_KNOWN = "[N/A]"
+# Fields that begin with one of these may be queried, and have the value `_NOT_KNOWN`.
 _SENSORS = ("utilization.", "temperature.", "power.", "clocks", "fan.", "pstate", "pci", "ecc.", "mig.", "serial")
 _ALIASES = {"gpu_name": "name", "gpu_uuid": "uuid"}
 
 
 def install(cache: Path, description: str) -> None:
-    """Put the program on this process's PATH, for the host that a driver has described."""
+    """Write a script that runs this file into `cache`, and put it on PATH. `description` is the host's, as JSON."""
     text = f'#!/bin/sh\nexec {shlex.join([sys.executable, "-I", "-S", __file__])} "$@"\n'
     program = cache / f"programs-{zlib.crc32(text.encode()):08x}" / "nvidia-smi"
     with suppress(OSError):  # scripts that do not call it need no folder that can be written
@@ -39,7 +40,7 @@ class _Parser(argparse.ArgumentParser):
 
 def _describe_gpus(host: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the fields of each GPU. Its memory is in MiB, and what all ranks have reserved counts as used."""
-    counters = Path(host["counters"]).read_bytes()
+    counters = Path(host["counters"]).read_bytes()  # from `offset` on, the used bytes of each GPU as an int64
     total = host["memory_bytes"] >> 20
     used = [used_bytes >> 20 for used_bytes in struct.unpack_from(f"{len(host['uuids'])}q", counters, host["offset"])]
     common = {"name": host["name"], "compute_cap": host["capability"], "driver_version": _DRIVER, "count": len(used)}

@@ -19,15 +19,15 @@ from harness.errors import UserError
 
 SWITCH = "TWINCLOCK_FLASH_ATTN"  # an environment variable; 0 leaves flash_attn and the Hub's kernels as they are
 _VERSIONS = {"flash_attn": "2.8.3", "flash_attn_3": "3.0.0"}
-_TOP_LEVEL = {"flash_attn": "flash_attn", "flash_attn_3": "flash_attn_3\nflash_attn_interface"}
-_ON_THE_HUB = re.compile(r"[^/]+/(?:vllm-)?flash-att(?:n|ention)-?([23]?)")
+_TOP_LEVEL = {"flash_attn": "flash_attn", "flash_attn_3": "flash_attn_3\nflash_attn_interface"}  # top_level.txt
+_ON_THE_HUB = re.compile(r"[^/]+/(?:vllm-)?flash-att(?:n|ention)-?([23]?)")  # a repository; the group is its version
 
 
 def _get_attributes(module: ModuleType, *names: str) -> dict[str, Any]:
     return {name: getattr(module, name) for name in names or module.__all__}
 
 
-_MODULES: dict[str, dict[str, Any]] = {
+_MODULES: dict[str, dict[str, Any]] = {  # the attributes of each module that a script can import
     "flash_attn": _get_attributes(flash_2) | {"__version__": _VERSIONS["flash_attn"]},
     "flash_attn.flash_attn_interface": _get_attributes(flash_2),
     "flash_attn.bert_padding": _get_attributes(padding),
@@ -54,7 +54,7 @@ def install() -> None:
 
 
 class _Finder(DistributionFinder):
-    """Finds and loads the modules, and their distributions, from which libraries read versions."""
+    """Finds and loads the modules of `_MODULES`. It also finds their distributions, where libraries read versions."""
 
     def find_spec(self, name: str, *_: Any) -> ModuleSpec | None:
         if name not in _MODULES or _is_beside_script(name.partition(".")[0]):
@@ -62,7 +62,7 @@ class _Finder(DistributionFinder):
         return ModuleSpec(name, self, origin="a stand-in of Twinclock", is_package=True)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
-        return None
+        return None  # Python then creates an ordinary module
 
     def exec_module(self, module: ModuleType) -> None:
         vars(module).update(_MODULES[module.__name__])

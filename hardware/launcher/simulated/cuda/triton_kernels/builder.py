@@ -25,9 +25,9 @@ from harness.environment.patching import patch
 
 ELEMENTWISE = "elementwise"  # the key of flops outside matmuls
 _RATES = {"fp64": "float64", "fp32": "float32", "fp16": "float16", "bf16": "bfloat16"}  # all others are float8
-_MOST_POLLS = 10_000
+_MOST_POLLS = 10_000  # a program that touches one address more often in a row is taken to wait for another program
 _INSTEAD = "use other operations of triton.language, or torch's operators"
-_stored_as = interpreter._get_np_dtype
+_stored_as = interpreter._get_np_dtype  # gives the NumPy dtype in memory; `_get_held_dtype` gives that for computing
 
 
 def _get_held_dtype(dtype: Any) -> np.dtype:
@@ -71,15 +71,15 @@ class Builder(InterpreterBuilder):
         patch(interpreter, "interpreter_builder", self)
         patch(interpreter.interpreter_semantic, "builder", self)
         patch(interpreter, "_get_np_dtype", _get_held_dtype)
-        patch(TensorHandle, "__post_init__", _round)
+        patch(TensorHandle, "__post_init__", _round)  # so the result of every operation is rounded
 
     def begin(self, traffic: Traffic) -> None:
         """Begin to count a launch."""
         self.traffic, self.flops, self.reads_integers = traffic, Counter[str](), False
-        self._polled = 0
-        self._num_polls = 0
+        self._polled = 0  # a hash of the program and the address of the last access; 0 if it had several addresses
+        self._num_polls = 0  # how often in a row that access was repeated
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> Any:  # reached only for operations that the interpreter lacks
         refused(f"Triton's operation {name.removeprefix('create_')}", _INSTEAD)()
 
     def get_bf16(self, value: float) -> TensorHandle:
@@ -149,7 +149,7 @@ class Builder(InterpreterBuilder):
         stored = _stored_as(dtype)
         region, active = self._touch(pointers, mask, writes=False)
         fallback = np.zeros(pointers.data.shape, stored) if other is None else _to_bits(other).view(stored)
-        if region.state == values.UNWRITTEN:
+        if region.state == values.UNWRITTEN:  # a large fake tensor, whose memory holds no values
             made_up = values.stand_in(torch.float32 if dtype.is_floating() else torch.int64)
             fallback_values = _from_bits(fallback, dtype).data
             return TensorHandle(np.where(active, made_up, fallback_values).astype(fallback_values.dtype), dtype)
@@ -177,7 +177,7 @@ class Builder(InterpreterBuilder):
         self._touch(pointers, mask, writes=True)
         if not self.traffic.has_values:
             return old
-        if (name := value.dtype.scalar.name) not in NARROW:
+        if (name := value.dtype.scalar.name) not in NARROW:  # it is neither bfloat16 nor float8
             return super().create_atomic_rmw(operation, pointers, value, mask, *arguments)
         if operation != interpreter._ir.ATOMIC_OP.FADD:
             refused(f"an atomic operation on {name} other than tl.atomic_add", "use float32")()
@@ -204,7 +204,7 @@ class Builder(InterpreterBuilder):
     def _touch(
         self, pointers: TensorHandle, mask: TensorHandle | np.ndarray, writes: bool
     ) -> tuple[Region, np.ndarray]:
-        """Count an access, and refuse a loop that waits for a value: no other program runs meanwhile."""
+        """Count an access, and return its region and mask. Refuse a polling loop: no other program runs meanwhile."""
         active = mask.data if isinstance(mask, TensorHandle) else mask  # a tensor descriptor's mask is an array
         access = hash((self.grid_idx, pointers.data.item())) if pointers.data.size == 1 else 0
         self._num_polls = self._num_polls + 1 if access and access == self._polled else 0

@@ -4,12 +4,12 @@ import numpy as np
 import torch
 
 NARROW = {"bf16": torch.bfloat16, "fp8e4nv": torch.float8_e4m3fn, "fp8e5": torch.float8_e5m2}  # by Triton's names
-_BITS = {1: torch.uint8, 2: torch.int16, 4: torch.int32}
+_BITS = {1: torch.uint8, 2: torch.int16, 4: torch.int32}  # the integer type with this many bytes
 _TYPES = NARROW | {"fp16": torch.float16, "fp32": torch.float32}
 
 
 def _narrow(values: np.ndarray, name: str) -> torch.Tensor:
-    """Round to the nearest even value. As on a GPU, float8 saturates."""
+    """Round to the type that Triton calls `name`, with ties to even. As on a GPU, float8 saturates."""
     dtype = _TYPES[name]
     wide = torch.from_numpy(np.array(values, np.float32))
     return (wide.clamp(-torch.finfo(dtype).max, torch.finfo(dtype).max) if dtype.itemsize == 1 else wide).to(dtype)
@@ -21,7 +21,7 @@ def rounded(values: np.ndarray, name: str) -> np.ndarray:
 
 
 def truncated(values: np.ndarray, name: str) -> np.ndarray:
-    """Return the next values of a type towards zero."""
+    """Round towards zero. Where the nearest value is further from zero, subtracting 1 from its bits steps back."""
     return from_bits(to_bits(values, name) - (np.abs(rounded(values, name)) > np.abs(values)), name)
 
 

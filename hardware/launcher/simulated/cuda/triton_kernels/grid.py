@@ -26,8 +26,8 @@ from hardware.launcher.simulated.timing.notes import note
 from hardware.simulated.costs.compute import Roofline
 from harness.environment.torch_private import FakeTensor, _disable_current_modes
 
-_FEWEST = 8  # the programs of a sample if they all do the same work
-_MOST = 64  # the programs of any other sample
+_FEWEST = 8  # the number of programs in a sample if they all do the same work
+_MOST = 64  # the number of programs in any other sample
 _STEPS = (0.6180339887, 0.4142135624, 0.7320508076)  # irrational, so that samples are even and follow no period
 _builder = Builder()
 _builder.install()
@@ -42,24 +42,24 @@ class _Sampled:
     written_bytes: Sequence[int]
 
 
-_sampled: dict[tuple, _Sampled] = {}
+_sampled: dict[tuple, _Sampled] = {}  # earlier launches with fake tensors, so that an equal one need not run
 
 
-def call(function: Any, given: tuple, named: Mapping[str, Any]) -> Any:
+def call(function: Any, args: tuple, kwargs: Mapping[str, Any]) -> Any:
     """Call a Triton function from a kernel."""
     if _builder.grid_idx is None:
         raise RuntimeError("Cannot call @triton.jit'd outside of the scope of a kernel")
-    return source.rewritten(function.fn)(*given, **named)
+    return source.rewritten(function.fn)(*args, **kwargs)
 
 
-def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[str, Any]) -> None:
-    """Run a kernel, and charge it."""
+def launch(costs: Costs, kernel: Any, grid: Any, args: tuple, kwargs: Mapping[str, Any]) -> None:
+    """Run `kernel[grid](*args, **kwargs)`, and charge its time to the simulated GPU."""
     for hook in kernel.pre_run_hooks:
-        hook(*given, **named)
+        hook(*args, **kwargs)
     signature = inspect.signature(kernel.fn)
-    bound = signature.bind(*given, **{name: named[name] for name in named if name in signature.parameters})
+    bound = signature.bind(*args, **{name: kwargs[name] for name in kwargs if name in signature.parameters})
     bound.apply_defaults()
-    sizes = (*map(int, grid(bound.arguments) if callable(grid) else grid), 1, 1)[:3]
+    sizes = (*map(int, grid(bound.arguments) if callable(grid) else grid), 1, 1)[:3]  # the grid, padded to three axes
     tensors = list(_find_tensors(tuple(bound.arguments.values())))
     _check_tensors(tensors, takes_cpu=isinstance(kernel, interpreter.InterpretedFunction))
     note(f"Triton's kernel {kernel.fn.__name__} was interpreted, and timed by its bytes and flops at full rates")
@@ -91,7 +91,7 @@ def _check_tensors(tensors: Sequence[torch.Tensor], takes_cpu: bool) -> None:
 def _run_programs(
     roofline: Roofline, function: Any, bound: inspect.BoundArguments, sizes: tuple, traffic: Traffic
 ) -> float:
-    """Run the programs that are needed, and return the seconds of all."""
+    """Run all programs of a grid, or a sample if there are no values, and return the seconds of the whole launch."""
     key = None if traffic.has_values else (function, sizes, _make_key(tuple(bound.arguments.values()), traffic))
     if key is not None and key in _sampled:
         for region, written_bytes in zip(traffic.regions, _sampled[key].written_bytes, strict=True):
@@ -110,14 +110,14 @@ def _run_programs(
             _builder.set_grid_idx(*index)
             program(**arguments)
             count += 1
-        run_s = _time_launch_s(roofline, prod(sizes), prod(sizes) / count)
+        run_s = _time_launch_s(roofline, prod(sizes), scale=prod(sizes) / count)
         if not runs_all:  # the first or the last program may store a result that no other does
             for index in ((0, 0, 0), tuple(size - 1 for size in sizes)):
                 _builder.set_grid_idx(*index)
                 program(**arguments)
     finally:
         _builder.grid_idx = None
-    if key is not None and not _builder.reads_integers:
+    if key is not None and not _builder.reads_integers:  # loaded integers may change the work, and the key lacks them
         _sampled[key] = _Sampled(run_s, [region.written_bytes for region in traffic.regions])
     traffic.mark_results()
     return run_s
@@ -151,17 +151,17 @@ def _convert_argument(value: Any, annotation: Any) -> Any:
 
 
 def _sample_programs(sizes: tuple[int, ...]) -> Iterator[tuple[int, ...]]:
-    """Yield the indices of programs that are spread over a grid."""
-    done = 0
-    amounts = set[float]()
+    """Yield the indices of programs that are spread over a grid. The caller runs each before it asks for the next."""
+    previous_total = 0
+    amounts = set[float]()  # the different amounts of work, in flops plus bytes, that single programs have done
     for number in range(_MOST):
         if number == _FEWEST and len(amounts) == 1:
             return
         yield tuple(int((0.5 + number * step) % 1 * size) for step, size in zip(_STEPS, sizes, strict=True))
         moved_bytes = sum(region.read_bytes + region.written_bytes for region in _builder.traffic.regions)
         total = _builder.flops.total() + moved_bytes
-        amounts.add(total - done)
-        done = total
+        amounts.add(total - previous_total)
+        previous_total = total
 
 
 def _time_launch_s(roofline: Roofline, num_programs: int, scale: float) -> float:

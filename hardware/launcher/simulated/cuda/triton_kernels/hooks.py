@@ -13,8 +13,8 @@ from hardware.launcher.simulated.timing.notes import note
 from harness.environment.after_import import after_import
 from harness.environment.patching import patch
 
-_VERSIONS = ("3.7", "3.8")  # whose interpreters were tried
-_SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # of a block, by capability; else 99
+_VERSIONS = ("3.7", "3.8")  # the versions of triton whose interpreters were tried
+_SHARED_KIB = {(7, 0): 96, (7, 5): 64, (8, 0): 163, (9, 0): 227, (10, 0): 227}  # a block's shared memory by capability
 _CLEARED_BYTES = 2**28  # what `do_bench` writes before each call, to clear the cache
 
 
@@ -34,7 +34,7 @@ def _patch_triton(costs: Costs, triton: Any) -> None:
             _import_grid(triton).launch(costs, kernel, grid, arguments, kwargs)
         return _Compiled()
 
-    def bind(function: Any, owner: object, kind: type | None = None) -> Any:
+    def bind(function: Any, owner: object, kind: type | None = None) -> Any:  # makes `x.sum()` pass the tensor x
         return MethodType(function, owner) if isinstance(owner, triton.language.core.base_value) else function
 
     def replace_in(kind: Any) -> None:
@@ -47,7 +47,7 @@ def _patch_triton(costs: Costs, triton: Any) -> None:
     after_import("triton.backends.nvidia.driver", _replace_driver)
     tuner = triton.runtime.Autotuner
     patch(tuner, "_bench", _report_equal_times, may_be_missing=True)
-    patch(tuner, "check_disk_cache", lambda tuner, key, configs, bench: bench(), may_be_missing=True)
+    patch(tuner, "check_disk_cache", lambda tuner, key, configs, bench: bench(), may_be_missing=True)  # use no cache
     patch(triton.testing, "do_bench", partial(_bench, costs, triton.testing._summarize_statistics))
 
 
@@ -83,7 +83,7 @@ def _replace_driver(module: Any) -> None:
 
 def _report_equal_times(*arguments: Any, **kwargs: Any) -> list[float]:
     note("triton.autotune measured nothing, and took the first configuration that it had not pruned")
-    return [0.0] * 3
+    return [0.0] * 3  # the autotuner expects three quantiles
 
 
 def _bench(
@@ -91,7 +91,7 @@ def _bench(
     grad_to_none: Sequence[torch.Tensor] | None = None, quantiles: Sequence[float] | None = None,
     return_mode: str = "mean",
 ) -> float | list[float]:  # fmt: skip
-    """Return the virtual milliseconds of a function's second call. Thousands of equal calls would add nothing."""
+    """Replace `do_bench`: return the virtual milliseconds of `fn`'s second call. More calls would take the same."""
     start = torch.cuda.Event(enable_timing=True)
     end = torch.cuda.Event(enable_timing=True)
     fn()

@@ -8,7 +8,7 @@ import torch
 
 from hardware.launcher.simulated.cuda.refusals import refused
 
-_SAME = (
+_SAME = (  # the functions that have the same name in libdevice and in torch
     "abs acos acosh asin asinh atan atan2 atanh ceil copysign cos cosh erf erfc erfinv exp exp2 expm1 floor fmod hypot "
     "isinf isnan ldexp lgamma log log10 log1p log2 pow rsqrt signbit sin sinh sqrt tan tanh trunc"
 )
@@ -36,7 +36,7 @@ _FUNCTIONS: dict[str, Callable[..., torch.Tensor]] = {
 def computed(symbol: str, arguments: Sequence[np.ndarray]) -> np.ndarray:
     """Return the values of a function, given its symbol, such as `__nv_tanhf` or `__nv_fdiv_rn`."""
     name = re.sub(r"^__nv_(fast_)?", "", symbol)
-    untyped = name, name[:-1] if name.endswith(("f", "d")) else name  # a letter behind or before it names the type
+    untyped = name, name[:-1] if name.endswith(("f", "d")) else name  # a last or first f or d may mean float or double
     unprefixed = [spelling[1:] for spelling in untyped if spelling.startswith(("f", "d"))]
     for candidate in (*untyped, *unprefixed):
         if candidate in _FUNCTIONS:

@@ -25,6 +25,7 @@ def patch_language() -> None:
     if pointer := getattr(tl.core, "_block_ptr", None):  # since triton 3.8, whose interpreter leaves this method out
         advance = pointer.advance
         patch(pointer, "advance", lambda block, offsets, _semantic=None: advance(block, offsets, _semantic=semantic))
+    # `_patch_lang` patches the modules that it finds among a function's globals, so we pass a dummy function.
     interpreter._patch_lang(FunctionType((lambda: None).__code__, {"tl": tl, "core": tl.core}))
     patch(cuda, "gdc_wait", lambda: None)  # kernels run one after the other
     patch(cuda, "gdc_launch_dependents", lambda: None)
@@ -36,25 +37,25 @@ def patch_language() -> None:
 
 
 def _bind_to_interpreter(target: Any) -> Any:
-    """Return what a name in a kernel stands for: a function of the language needs the interpreter."""
+    """Return a function of Triton's language in the form that the interpreter can run, and anything else as it is."""
     if not isinstance(target, FunctionType):
         return target
-    if target.__module__ == libdevice.__name__:  # an empty function, for which the compiler takes the GPU's
+    if target.__module__ == libdevice.__name__:  # these are empty; the compiler takes CUDA's function of that name
         return _bind_to_interpreter(getattr(cuda.libdevice, target.__name__, None))
-    if target.__module__ == f"{cuda.__name__}.gdc":
+    if target.__module__ == f"{cuda.__name__}.gdc":  # `patch_language` has replaced these by functions that do nothing
         return getattr(cuda, target.__name__)
     return partial(target, _semantic=semantic) if tl.core.is_builtin(target) else target
 
 
 @cache
 def rewritten(function: FunctionType) -> Callable[..., Any]:
-    """Return the function to call for one that `triton.jit` has decorated."""
+    """Compile a kernel's source again, without decorators and annotations, and with the changes of `_Rewriter`."""
     lines, first_line = inspect.getsourcelines(function)
     tree = ast.parse(textwrap.dedent("".join(lines)))
     definition: Any = tree.body[0]
     definition.decorator_list = []
     definition.returns = None
-    definition.args.defaults = []
+    definition.args.defaults = []  # their values are copied below
     for argument in definition.args.args:
         argument.annotation = None
     tree = ast.increment_lineno(ast.fix_missing_locations(_Rewriter().visit(tree)), first_line - 1)
@@ -67,7 +68,7 @@ def rewritten(function: FunctionType) -> Callable[..., Any]:
 
 
 def _make_helper_call(name: str, *arguments: ast.expr) -> ast.Call:
-    return ast.Call(ast.Name(f"_twinclock_{name}", ast.Load()), list(arguments), [])
+    return ast.Call(ast.Name(f"_twinclock_{name}", ast.Load()), list(arguments), [])  # `_BUILTINS` defines the name
 
 
 class _Rewriter(ast.NodeTransformer):
@@ -92,7 +93,7 @@ class _Rewriter(ast.NodeTransformer):
 
 
 def _apply_logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
-    """Return `and` or `or` of some operands. Only a constant keeps the later ones from being evaluated."""
+    """Return `and` or `or` of operands that are passed as lambdas. Only a constant short-circuits, never a tensor."""
     tensors = []
     for operand in operands:
         if isinstance(value := operand(), tl.tensor):
@@ -104,6 +105,7 @@ def _apply_logical(is_or: bool, *operands: Callable[[], Any]) -> Any:
 
 
 def _make_range(arg1: Any, arg2: Any = None, step: Any = None, *hints: Any, **named_hints: Any) -> Iterator[Any]:
+    """Replace `range` and `tl.range`, whose parameters these are: yield each index as a scalar tensor."""
     start, stop = (0, arg1) if arg2 is None else (arg1, arg2)
     bounds = start, stop, 1 if step is None else step
     dtype = reduce(semantic.integer_promote_impl, (semantic.to_tensor(bound).dtype for bound in bounds))

@@ -40,7 +40,7 @@ class Region:
         return values.TRUE if self.tensor is None else values.state(self.tensor)
 
     def moved_bytes(self, scale: float) -> float:
-        """Return the bytes that pass the cache if a kernel does `scale` times as much: each byte once each way."""
+        """Return the bytes to and from memory for `scale` times the counted work. A byte counts once each way."""
         distinct = max(self.given_bytes, self.highest - self.lowest)
         return min(scale * self.read_bytes, distinct) + min(scale * self.written_bytes, distinct)
 
@@ -49,7 +49,7 @@ class Traffic:
     """The memory of one launch.
 
     Attributes:
-        regions: the storages of its arguments, and last all other memory.
+        regions: the storages of its arguments. The last region stands for all other memory.
         has_values: whether loads and stores happen; they do not if an argument is a large fake tensor.
         makes_pointers: whether the kernel has made pointers of integers, which may lead to any tensor.
     """
@@ -87,7 +87,7 @@ class Traffic:
     def _touch_inside(
         self, addresses: np.ndarray, mask: np.ndarray, size: int, writes: bool
     ) -> tuple[Region, np.ndarray]:
-        """Count an access that spans several storages, or leaves them, which would crash this process."""
+        """Count an access that no single storage holds. Stray addresses are masked, since they would crash the rank."""
         parts = [mask & (region.begin <= addresses) & (addresses + size <= region.end) for region in self.regions[:-1]]
         inside = np.logical_or.reduce([np.zeros_like(mask), *parts])
         if self.has_values and (inside != mask).any():
@@ -101,7 +101,7 @@ class Traffic:
         return max(touched, key=lambda region: region.state, default=self.regions[-1]), inside
 
     def mark_results(self) -> None:
-        """Mark the tensors that the kernel has written as fake tensors, if it has read any."""
+        """If the kernel has been given fake tensors to read, mark those that it has written as fake too."""
         is_made_up = any(region.read_bytes and region.state != values.TRUE for region in self.regions)
         for region in self.regions:
             if region.tensor is not None and region.written_bytes:
