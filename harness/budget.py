@@ -12,7 +12,7 @@ USUAL_OBSERVATIONS = 40
 LONGEST_EPOCHS = 1000  # the most epochs of a run whose only limit is its target
 MOST_SAMPLES = 2**30 - 2**20  # the most samples of a run limited only by seconds; a world's counters hold no more
 TINY_STEP_FRAC = 0.25  # a last step is left out if it has less than this fraction of a step's samples
-DROPPED_FRAC = 0.01  # and less than this fraction of the budget
+DROPPED_FRAC = 0.01  # such a step must also have less than this fraction of the budget
 PER_DOUBLING = 4  # a run that may end early records `budget.observations` rows over this many doublings of its samples
 
 
@@ -97,8 +97,8 @@ class Budget(Component):
     def milestones(self, samples: int, step_samples: int) -> list[int]:
         """Return the sample counts of the evaluation points of a run that has at most `samples` samples.
 
-        The end of a run that may end early is not known, so its rows are evenly spaced in the logarithm of the samples,
-        unless `patience` counts them.
+        If a run may end early, its end is not known, so the points are evenly spaced in the logarithm of the samples.
+        With `patience`, which counts evaluations, they stay evenly spaced in samples.
 
         >>> Budget(1.0, 4).milestones(1000, 10), Budget(1.0, 4, until_target=True).milestones(100, 10)
         ([250, 500, 750, 1000], [10, 20, 40, 80, 100])
@@ -113,7 +113,7 @@ class Budget(Component):
 
 
 def drop_tiny_last_step(samples: int, step_samples: int) -> int:
-    """Return a budget of samples without a last step that has very few, unless they are a notable part of the budget.
+    """Return a budget of samples without its last step, if that step is tiny and a negligible part of the budget.
 
     Such a step would move the model as far as any other, along a far noisier gradient, and so spoil the final model.
 

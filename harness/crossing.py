@@ -62,8 +62,8 @@ def find_crossing(samples: Sequence[float], gaps: Sequence[float]) -> Crossing |
     crossing = None
     for last in range(1, len(gaps)):
         if crossing is None:
-            is_due = gaps[last] <= 0
-        else:
+            is_due = gaps[last] <= 0  # only an evaluation that meets the target can give the fit a crossing
+        else:  # fit again when the crossing could be decided, or when the curve ends
             is_due = counts[last] >= DECIDING_GROWTH * crossing.samples or last == len(gaps) - 1
         if not is_due:
             continue
@@ -74,16 +74,16 @@ def find_crossing(samples: Sequence[float], gaps: Sequence[float]) -> Crossing |
 
 
 def _find_crossing_of_fit(samples: Sequence[float], gaps: Sequence[float]) -> Crossing | None:
-    """Return the crossing of the fit of all these evaluations, of which the first misses the target."""
+    """Fit all these evaluations, and return the crossing of the fit, or None. The first one must miss the target."""
     from scipy.optimize import isotonic_regression  # noqa: PLC0415 - workers and most commands need not wait for SciPy
 
     fit = isotonic_regression(gaps, increasing=False)
     if fit.x[-1] > 0:
         return None
     fitted = fit.x.tolist()
-    edges = fit.blocks.tolist()
+    edges = fit.blocks.tolist()  # the index at which each block starts, and the end of the last block
     block = next(block for block, start in enumerate(edges) if fitted[start] <= 0)
-    start, middle, end = edges[block - 1 : block + 2]
+    start, middle, end = edges[block - 1 : block + 2]  # the block start:middle misses the target, middle:end meets it
     # SciPy also pools equal values, as on a plateau. They are monotone already, so only the one at the edge counts.
     if len(set(gaps[start:middle])) == 1:
         start = middle - 1
@@ -93,7 +93,7 @@ def _find_crossing_of_fit(samples: Sequence[float], gaps: Sequence[float]) -> Cr
     after = fmean(samples[middle:end])
     crossing_samples = before + (after - before) * fitted[start] / (fitted[start] - fitted[middle])
 
-    # The centre of a long plateau lies far from its end, but no crossing lies where all evaluations agree.
+    # The centre of a long plateau lies far from its end. So confine the crossing to where the evaluations disagree.
     first_met = next(number for number, gap in enumerate(gaps) if gap <= 0)
     last_missed = max(number for number, gap in enumerate(gaps) if gap > 0)
     latest = min(last_missed + 1, len(gaps) - 1)
@@ -108,15 +108,15 @@ def _find_crossing_of_fit(samples: Sequence[float], gaps: Sequence[float]) -> Cr
 def _measure_noise(
     samples: Sequence[float], gaps: Sequence[float], fitted: Sequence[float], reached: int
 ) -> tuple[float, float]:
-    """Return the samples in which the fit falls by one standard deviation of the evaluations, and that deviation.
+    """Return `noise_samples`, over which the fit falls by one standard deviation of the evaluations, and `deviation`.
 
     Args:
-        reached: the index at which the fit meets the target. The curve counts from half of its samples on.
+        reached: the index at which the fit meets the target. The curve before half of that sample count is ignored.
     """
     first = max(0, bisect_left(samples, samples[reached] / 2) - 1)
     distance = math.dist(gaps[first:], fitted[first:])
     if distance <= ROUNDING * gaps[0]:
         return 0.0, 0.0
-    freedom = max(1, len(fitted[first:]) - len(set(fitted[first:])))
+    freedom = max(1, len(fitted[first:]) - len(set(fitted[first:])))  # degrees of freedom: evaluations minus blocks
     deviation = distance / math.sqrt(freedom)
     return deviation * (samples[-1] - samples[first]) / (fitted[first] - fitted[-1]), deviation

@@ -20,13 +20,13 @@ _SITE_NAMES = ("site-packages", "dist-packages")
 
 
 def find_installed(folder: str) -> Iterator[str]:
-    """Yield the beginnings of the paths of all installed files in a folder of `sys.path`."""
+    """Yield path prefixes that together cover all installed files in a folder of `sys.path`."""
     if os.path.basename(folder) in _SITE_NAMES:
         yield os.path.join(folder, "")
         return
     for record in Path(folder).glob("*.dist-info/RECORD"):
         with suppress(OSError):
-            names = re.findall(r"^\w[^/,\n]*/?", record.read_text("utf-8", "replace"), re.M)
+            names = re.findall(r"^\w[^/,\n]*/?", record.read_text("utf-8", "replace"), re.M)  # top-level entries
             yield from (os.path.join(folder, name) for name in sorted(set(names) - {"__pycache__/"}))
 
 
@@ -45,6 +45,6 @@ def shorten_path(path: str) -> str:
 _SEARCHED = (*site.getsitepackages(), site.getusersitepackages(), *sys.path)
 _FOUND = {folder: tuple(find_installed(folder)) for folder in dict.fromkeys(map(os.path.abspath, _SEARCHED))}
 FOLDERS = tuple(folder for folder, installed in _FOUND.items() if installed)  # the folders with installed packages
-INSTALLED = tuple(chain.from_iterable(_FOUND.values()))  # how their files' paths begin
+INSTALLED = tuple(chain.from_iterable(_FOUND.values()))  # the path prefixes of all installed files
 STANDARD = os.path.join(sysconfig.get_path("stdlib"), "")
-LIBRARIES = (*INSTALLED, STANDARD, "<")  # how the paths of all libraries' files begin; "<" is code without a file
+LIBRARIES = (*INSTALLED, STANDARD, "<")  # the path prefixes of all libraries; "<" matches code without a file

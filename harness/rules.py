@@ -88,8 +88,8 @@ def optional(default: Any, earlier: Any = dataclasses.MISSING) -> Any:
     Unlike a plain default it leaves no class attribute, so a subclass may have a required field of the same name.
 
     Args:
-        earlier: the value that reproduces versions without this setting, if the default does not. Their runs may resume
-            with it.
+        earlier: the value that behaves like the versions before this setting, if the default does not. A run of such
+            a version may resume with this value.
     """
     metadata = {"default": default, "earlier": earlier}
     return dataclasses.field(default_factory=lambda: copy(default), kw_only=True, hash=False, metadata=metadata)
@@ -104,8 +104,8 @@ def advisory() -> Any:
 def reading_option(earlier: Any) -> Any:
     """Declare a keyword setting of how a problem reads its files. Stored runs and files that lack it get `earlier`.
 
-    Only its effect, which `data_version` must state, is part of a run's identity. So runs on files that it does not
-    affect stay comparable with those of versions without the setting, if `Problem._inert_settings` names it.
+    The value is not part of a run's identity. Its effect on the data is, and `data_version` must state that effect. If
+    `Problem._inert_settings` names the setting, runs on unaffected files stay comparable with those of older versions.
     """
     metadata = {"default": earlier, "earlier": earlier, "is_advisory": True, "is_reading_option": True}
     return dataclasses.field(default_factory=lambda: earlier, kw_only=True, metadata=metadata)
@@ -188,7 +188,7 @@ def check(value: Any, hint: Any, field: str, words: str = "must be {}") -> None:
             check(item, parts[1], f"{field}.{key}")
     elif kind in (Union, UnionType) and value is not None:
         for part in parts:
-            if part is not NoneType and len(parts) == 2:
+            if part is not NoneType and len(parts) == 2:  # of all unions, only `X | None` is checked
                 check(value, part, field, "must be {}, or null")
 
 

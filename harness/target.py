@@ -1,9 +1,9 @@
 """The target of a run, and when the run reached it.
 
-`crossing.py` finds the crossing on the curve of the run's probes. They are evaluations at sample counts that depend on
-neither the budget nor `budget.observations`. For a run without probes, or for a target other than the run's own, the
-history's rows count. No crossing counts if the run collapses later: it blows up, or ends half of the way back to its
-initial model.
+The *crossing* is the point at which the metric reaches the target. `crossing.py` finds it on the curve of the run's
+*probes*, which are evaluations at sample counts that depend on neither the budget nor `budget.observations`. For a run
+without probes, or for a target other than the run's own, the curve is made of the *rows* of the run's history.
+No crossing counts if the run collapses later: it blows up, or ends half of the way back to its initial model.
 """
 
 import math
@@ -20,12 +20,12 @@ from harness.rules import Component
 LOSS = "train/loss"
 EXCHANGE = "time/exchange_s"  # a row has this key if its model is an average that the workers would still have to form
 ROUGH = 0.2  # a crossing is rough if the evaluations around it are further apart than this fraction of its samples
-NOISY = 0.35  # a target lies in the noise if that may have moved its crossing by this fraction of the samples
-CLEAR = 0.1  # a clearer target is crossed with at most this much noise
-CLEAR_DEVIATIONS = 4  # and it is this many standard deviations easier, so that it is clear with other seeds too
+NOISY = 0.35  # a target lies in the noise if noise may have moved its crossing by this fraction of the samples
+CLEAR = 0.1  # for such a target a *clearer* one is proposed, whose crossing has at most this much noise
+CLEAR_DEVIATIONS = 4  # that one is easier by at least this many standard deviations, to be clear with other seeds too
 COLLAPSED = 0.5  # a run has collapsed if most of its last evaluations miss the target by this part of the initial gap
 BLOWN_UP = 0.25  # a run has blown up if its last training loss exceeds the initial one by this fraction of it
-BLEW_UP = "run/blew_up"
+BLEW_UP = "run/blew_up"  # this and the following are keys of a run's summary; see docs/reference/metrics.md
 GIVEN_UP = "run/given_up"
 STOPPED = "run/stopped"
 DECIDED = "target/decided"
@@ -33,7 +33,7 @@ NOISE = "target/noise_frac"
 CLEARER = "target/clearer_value"
 BASELINE_NOISE = "speedup/baseline_noise_frac"
 BASELINE_CLEARER = "speedup/baseline_clearer_value"
-EARLIER_RULE = "target/earlier_rule"
+EARLIER_RULE = "target/earlier_rule"  # true if the time to the target comes from the rule of an earlier release
 CROSSING_KEYS: tuple[str, ...] = ("target/time_s", "target/samples_per_s", "target/exchange_s", "target/sent_bytes")
 CROSSING_KEYS += (DECIDED, NOISE, CLEARER, EARLIER_RULE)
 CROSSING_KEYS += ("target/uncertainty_frac", "stat/epochs_to_target", "stat/steps_to_target")
@@ -120,7 +120,7 @@ class Target(Component):
         """Return when the target was reached (docs/reference/metrics.md); nothing if there is no target.
 
         Args:
-            rows: the history. Of its later rows, only those after the last probe count for the crossing.
+            rows: the history. For the crossing, only its first row and the rows after the last probe count.
             probes: the probes that the run made for this target. Pass probes for another target as part of `rows`.
         """
         if self.level is None:
@@ -152,7 +152,7 @@ class Target(Component):
         after = curve[number]
         before = curve[max(0, number - 1)]
         is_one_update = after.get("progress/update", math.inf) - before.get("progress/update", 0) <= 1
-        # The first probe of minibatches follows one step, whatever updates a server has counted since.
+        # With minibatches (fewer updates than samples), the first probe follows one step, whatever a server counts.
         is_one_update |= has_probes and number == 1 and after["progress/update"] < after["progress/sample"]
         fraction = crossing.position - (number - 1)
         if is_one_update and self.gap(before) == self.gap(curve[0]):
@@ -162,7 +162,7 @@ class Target(Component):
         entries[DECIDED] = crossing.is_decided
         if "progress/sent_bytes" in after:
             entries["target/sent_bytes"] = at["progress/sent_bytes"]
-        # If the replicas are equal after the crossing, the interpolated time has a fraction of their exchange already.
+        # Add the time to average the replicas. If they are equal in `after`, `at` has `fraction` of that time already.
         if exchange_s := after.get(EXCHANGE, (1 - fraction) * before.get(EXCHANGE, 0.0)):
             entries["target/exchange_s"] = exchange_s
         time_s = entries["target/time_s"] = at["time/run_s"] + exchange_s
@@ -174,11 +174,11 @@ class Target(Component):
         return entries
 
     def _find_clearer_level(self, curve: Sequence[_Row], crossing: Crossing) -> float | None:
-        """Return the nearest round and easier level that a noisy curve crosses clearly; None if it has none."""
+        """Return the nearest easier level that is a round number and has a clear crossing; None if there is none."""
         assert self.level is not None
         distance = CLEAR_DEVIATIONS * crossing.deviation
         while 0 < distance < self.gap(curve[0]):
-            decimals = -math.floor(math.log10(distance))
+            decimals = -math.floor(math.log10(distance))  # round to the first significant digit of the distance
             units = (self.level - distance if self.rises else self.level + distance) * 10**decimals
             level = round((math.floor(units) if self.rises else math.ceil(units)) / 10**decimals, decimals)
             easier = replace(self, value=level)._find_crossing(curve)
@@ -227,13 +227,13 @@ def has_blown_up(summary: _Row, rows: Sequence[_Row]) -> bool:
 
 
 def drop_crossing(summary: _Row) -> dict[str, Any]:
-    """Return the summary of a run that has reached its target, as that of a run that did not hold it."""
+    """Return a run's summary without its crossing, and marked as a run that has met its target but lost it again."""
     uncrossed = {key: value for key, value in summary.items() if key not in CROSSING_KEYS}
     return uncrossed | {"target/reached": False, "target/lost": True}
 
 
 def has_ended_too_soon(summary: _Row) -> bool:
-    """Return whether the time to the target is noisy and not yet decided, or is that of an earlier release's rule."""
+    """Return whether a run's crossing is noisy and still undecided, or was found by the rule of an earlier release."""
     is_undecided = summary.get(DECIDED) is False and summary.get(NOISE)
     return bool(summary.get(EARLIER_RULE) or is_undecided)
 

@@ -97,7 +97,7 @@ def write_option(algorithm: Any, objects_dir: Path, config_dir: str | Path | Non
 
 
 def load_classes(path: Path, module: str) -> dict[str, type]:
-    """Load pickled classes as those of a module, so that `_target_` and the pickles for workers can name them."""
+    """Load pickled classes and assign them to `module`, so that `_target_` and pickles for workers can name them."""
     by_name, annotations = loaded(str(path))
     for cls, hints in annotations.items():
         cls.__annotations__ = hints
@@ -139,7 +139,7 @@ def _is_importable(cls: type) -> bool:
 
 
 def _describe_option(algorithm: Any, classes: _Classes) -> dict[str, Any]:
-    """Return the YAML of an option. A setting has the instance's value, the class's default, or else the usual one."""
+    """Return an option's YAML. A setting has the instance's value, the class's default, or else the usual option's."""
     cls = find_class(algorithm)
     usual_option = _read_usual_option(cls)
     by_name = {field.name: field for field in fields(cls)}
@@ -153,7 +153,7 @@ def _describe_option(algorithm: Any, classes: _Classes) -> dict[str, Any]:
         if group and (value is MISSING or value == default):  # "algorithm/optimizer=adam" can then replace the part
             groups.append({group: option if value is MISSING or _is_option(value, group, option) else None})
         else:
-            settings[key] = usual_option.get(key, "???") if value is MISSING else described
+            settings[key] = usual_option.get(key, "???") if value is MISSING else described  # ???: the user must set it
     return {"defaults": [*groups, "_self_"], **settings}
 
 
@@ -185,7 +185,7 @@ def _find_group(cls: type, name: str, usual_option: dict[str, Any]) -> tuple[str
 
 
 def _is_option(part: Any, group: str, option: str) -> bool:
-    """Return whether a part is what an option of a group in a defaults list builds."""
+    """Return whether a part, such as an optimizer, equals the one that this option of this group would build."""
     file = CONF / "algorithm" / group.partition("@")[0] / f"{option}.yaml"
     with suppress(UserError, OSError):  # the option may need other files
         return bool(build(OmegaConf.create(plain(file)), "algorithm.part") == part)
@@ -214,7 +214,7 @@ def _describe_value(value: Any, classes: _Classes, setting: str) -> Any:
 
 
 def _link_entries(source: Path, folder: Path) -> None:
-    """Give a folder a link to each entry of another one, except those that it has itself or that enclose it."""
+    """Link each entry of `source` into `folder`, unless `folder` already has that name or lies inside the entry."""
     for entry in source.glob("[!.]*"):
         if entry.name != "__pycache__" and not folder.resolve().is_relative_to(entry.resolve()):
             with suppress(FileExistsError):

@@ -86,7 +86,7 @@ class Comparison:
         self._runs = runs
         self._skipped = skipped
         self._metrics = metrics
-        self._kept_alive = keeps_alive
+        self._kept_alive = keeps_alive  # objects whose temporary folders are deleted once nothing refers to them
 
     @cached_property
     @advise_python_caller()

@@ -26,7 +26,7 @@ from harness.records.manifest import folder_stamps
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import BEGIN
 
-_idle: dict[str, "_Server | None"] = {}  # the idle fork server, by the stamp of the last finished run's surroundings
+_idle: dict[str, "_Server | None"] = {}  # the idle server by the stamp of its surroundings; None if it is yet to start
 
 
 def surroundings(path: list[str]) -> str:
@@ -59,9 +59,9 @@ def forked(stamp: str, request: str, environment: dict[str, str]) -> Iterator["F
     """Yield a forked process that runs `request`; None if the caller has to start a new process itself."""
     try:
         server = _idle.pop(stamp) or _Server(request, environment)
-    except KeyError:
+    except KeyError:  # no run with this stamp has finished, or another run is using its server
         server = None
-    stop()
+    stop()  # any other idle server has outdated surroundings
     if server is None:
         yield None
         return

@@ -45,7 +45,7 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
         if name == "loss" and isinstance(argument, str):  # "model", or a dotted name
             settings.append(f"problem.loss={argument}")
             continue
-        reader = "iterated" if isgeneratorfunction(argument) else "loaded"
+        reader = "iterated" if isgeneratorfunction(argument) else "loaded"  # the function below that loads the file
         path = QuotedString(str(write_object(name, argument, folder)).replace("${", r"\${"), Quote.single).with_quotes()
         settings.append(f"++problem.{name}={{_target_:{__name__}.{reader},path:{path}}}")
     return settings

@@ -40,9 +40,9 @@ def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:
 def protect_classes() -> Iterator[None]:
     """Let a block unpickle objects of a notebook's or a script's classes without changing any class that exists.
 
-    cloudpickle finds such a class again by an id, and would replace its methods by copies that have the globals of the
-    time of pickling. Here an object gets the class as it is now. A class that this process lacks is made for this block
-    alone, since another run may have stored other globals under the same id.
+    cloudpickle recognises such a class by an id, and would replace its methods by copies whose globals date from the
+    time of pickling. In this block an object gets the class as it is now. A class that this process lacks is created,
+    and forgotten after the block, since another run may have stored other globals under the same id.
     """
     by_id = internals._DYNAMIC_CLASS_TRACKER_BY_ID
     existing = dict(by_id)

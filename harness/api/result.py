@@ -55,14 +55,14 @@ class Result:
         self.history = record.rows()
         self.config: dict[str, Any] = record.manifest().get("config", {})
         self._config_dir = config_dir and str(Path(config_dir).absolute())
-        self._kept_alive = keeps_alive
+        self._kept_alive = keeps_alive  # an object whose temporary folder is deleted once nothing refers to it
 
     @cached_property
     def model(self) -> nn.Module:
         """The trained model, on the CPU and in eval mode. Building it runs the code that the run's settings name.
 
-        A run that has not finished gives the model of its last finite checkpoint. A warning says if the training
-        set differs in this process. It is loaded for that only if it is an object, or took the run under two seconds.
+        A run that has not finished gives the model of its last finite checkpoint. You get a warning if the training
+        set differs in this process. That check is made only if the set is an object, or loaded in under two seconds.
 
         Raises:
             UserError: if the run has left no weights, or its problem cannot be built here.

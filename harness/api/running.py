@@ -91,7 +91,7 @@ def run(
 def make_arguments(
     function: str, settings: Sequence[str], objects: Mapping[str, Any], config_dir: str | Path | None, algorithm: Any
 ) -> tuple[list[str], _Temporary | None]:
-    """Return the command line of a call, and with `tracking=none` the folder that has to live as long as its result.
+    """Return a call's command line, and with `tracking=none` a temporary folder that its result must keep alive.
 
     Args:
         function: the name of the called function, for errors.
@@ -156,7 +156,7 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
     with TemporaryDirectory(prefix="twinclock-") as folder:
         file = Path(folder, "answer.json")
         path = [os.path.abspath(directory) for directory in sys.path]
-        stamp = forking.surroundings(path) if task == "run" else ""
+        stamp = forking.surroundings(path) if task == "run" else ""  # without a stamp, the process is never forked
         request = {"task": task, "arguments": arguments, "path": path, "answer": str(file)}
         with _start_process(json.dumps(request), stamp) as process:
             status, output = _wait_for_process(process, quiet)

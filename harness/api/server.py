@@ -26,7 +26,7 @@ def serve(descriptor: int) -> NoReturn:
             sys.argv[1] = connection.recv()
             # Ignore Python's warning about forking with threads, which are only numpy's idle ones.
             with as_socket(connection) as unix_socket, warnings.catch_warnings(action="ignore"):
-                streams = socket.recv_fds(unix_socket, 1, 2)[1]
+                streams = socket.recv_fds(unix_socket, 1, 2)[1]  # the file descriptors of the run's input and output
                 pid = os.fork()
             if pid == 0:
                 connection.close()

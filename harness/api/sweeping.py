@@ -17,7 +17,7 @@ from harness.records.record import Record, has_run
 
 @dataclass(frozen=True)
 class _KeptFolder:
-    """A sweep's folder, with the temporary folder around it. A comparison keeps its arguments alive, and so both."""
+    """A sweep's folder as a path-like object. A comparison holds on to it, which keeps the temporary folder alive."""
 
     path: Path
     temporary: object

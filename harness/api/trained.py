@@ -27,7 +27,7 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
     No random generator, class or model of the caller's is changed.
 
     Args:
-        manifest: the run's manifest, if the caller is to be warned of other data than the run's.
+        manifest: the run's manifest. With it, the caller is warned if this process has other samples than the run had.
     """
     checkpoint = checkpoint_at(folder)
     if checkpoint is None and not file_in(folder).exists():

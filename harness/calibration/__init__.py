@@ -12,6 +12,7 @@ rounds.py          one round of all measurements that are repeated, and the orde
 deadlines.py       gives each measurement a deadline, in the process of measuring_process.py
 memory.py          caches, sockets and locks, on two cores at a time, with the compiled loops of probes.py
 core.py            matmuls, memory and native kernels, on one core
+sharing.py         contention for cache lines between two native kernels that share a model
 bandwidth.py       the bandwidth of caches, and of all cores together
 operators.py       the extra cost of single torch operators, from the calls of operator_calls.py
 steps.py           the cost of any operator, of a batch and of torch's libraries, from the loops of step_kinds.py

@@ -35,9 +35,9 @@ def _measure_cache(cpu: int, size: int, name: str) -> Iterator[Constant]:
     seconds: list[float] = []
     length = size // 16  # float32 input and output together fill half of the cache
     probes.on_cores([cpu], [lambda: seconds.extend((_time_negation(length), _time_negation(1)))])
-    moved_s = max(seconds[0] - seconds[1], 1e-9)
+    moved_s = max(seconds[0] - seconds[1], 1e-9)  # the time for one element is the overhead of the call
     how = f"torch.neg of a tensor that fills half of the {name} level cache"
-    yield Constant(f"cached_bytes_per_s.{size}", 8 * length / moved_s, how)
+    yield Constant(f"cached_bytes_per_s.{size}", 8 * length / moved_s, how)  # 4 bytes are read and 4 written
 
 
 def _time_negation(length: int) -> float:

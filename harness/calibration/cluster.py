@@ -31,13 +31,13 @@ class Cluster(NamedTuple):
     """The results of a calibration.
 
     Args:
-        constants: those of the link, by name.
+        constants: the constants of the link, by name.
         error: the relative error of the simulated time of a collective that the fit has not seen.
     """
 
     constants: dict[str, Constant]
     error: float
-    paths: list[Path]
+    paths: list[Path]  # the hardware files that were written
 
 
 def assist_calibration(world: World) -> int:
@@ -53,7 +53,7 @@ def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress)
     Raises:
         TwinclockError: if the ranks are not on two equal hosts, or a measurement fails.
     """
-    store_of(world)  # rank 1 now waits, however long this one prepares
+    store_of(world)  # once this rank has connected to the store, rank 1 waits however long the preparations take
     cluster_files.check_name(folder, name)
     hardware = twins.option("hardware/torchrun")
     hosts = _check_hosts(world, hardware.timeout_s)

@@ -59,7 +59,7 @@ def _format_cluster(
 ) -> list[str]:
     constants = [replace(constant, how="measured", misfit=None) for constant in link_constants]
     for constant in host_constants:
-        if constant.name.startswith("network."):
+        if constant.name.startswith("network."):  # the network that one host has measured is the one inside a host
             constants.append(Constant(constant.name.replace(".", ".inside_"), constant.value, "measured"))
     return [
         f"# Hosts with {origin}",
@@ -80,7 +80,7 @@ def _format_cluster(
 
 
 def _format_core(origin: str, host_constants: Sequence[Constant]) -> list[str]:
-    # `host_bytes_per_s` would be shared by the workers of all hosts.
+    # `host_bytes_per_s` is left out, since the workers of all hosts would have to share it.
     core_constants = [constant for constant in host_constants if constant.name != "host_bytes_per_s"]
     rate = next(constant.value for constant in host_constants if constant.name == "flops_per_s.float32")
     for dtype in ("float16", "bfloat16"):

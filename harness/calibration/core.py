@@ -19,10 +19,10 @@ from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.built_in.synthetic import sparse_rows
 
 SAMPLES, FEATURES, NONZEROS = 200_000, 47_236, 75.0  # rows of 120 MB, a model of 189 KB
-FEWER = 40_000  # the number of samples for models that are larger than a cache
+FEWER = 40_000  # the number of samples in `forgotten_s`, whose models may be larger than a cache
 CHUNK = 8192  # samples per kernel call, as in a usual run
-TRIALS = 3
-REPETITIONS = 15
+TRIALS = 3  # the repetitions of the peak speeds, and the timed passes of a kernel after its warm-up pass
+REPETITIONS = 15  # the repetitions of the kernel's constants
 SIDE = 1024  # rows and columns of the matrices whose matmul is timed
 LITTLE = 8  # the elements of the smallest operator
 LITTLES = 2000  # the number of its calls that are timed
@@ -76,7 +76,7 @@ def _measure_operators() -> Iterator[Constant]:
 
 
 def _make_kernel_cases() -> tuple[SparseLinearKernel, dict[str, tuple[torch.Tensor, Access]]]:
-    """Return a kernel, and the sample orders and locks to time it with."""
+    """Return a kernel, and the cases in which to time it: by name, an order of the samples and a kind of locking."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
     kernel = SparseLinearKernel(rows.to(torch.float32), labels.float(), LOGISTIC)
     spin = Access("global_spin", lock_words("global_spin", FEATURES))
@@ -102,7 +102,7 @@ def throughput_together(cpus: Sequence[int]) -> float:
     """Return the throughput of a core's two hardware threads together, relative to one thread alone."""
     kernel, cases = _make_kernel_cases()
     order = cases["random"][0]
-    times = np.zeros((3, TRIALS + 1))
+    times = np.zeros((3, TRIALS + 1))  # rows: one thread alone, then the two at once; the first column is a warm-up
     probes.on_cores(cpus[:1], [partial(_time_passes, kernel, order, times[0])])
     probes.on_cores(cpus, [partial(_time_passes, kernel, order, row) for row in times[1:]])
     alone_s, *together_s = np.quantile(times[:, 1:], LOW, axis=1)
@@ -118,15 +118,15 @@ def forgotten_s(cpu: int, cache_bytes: int, line_bytes: int) -> float:
     order = torch.from_numpy(np.random.default_rng(0).permutation(FEWER).astype(np.int32))
     seconds = []
     misses = []
-    for num_features in (cache_bytes // 8 // 4, 2 * cache_bytes // 4):
+    for num_features in (cache_bytes // 8 // 4, 2 * cache_bytes // 4):  # a weight has 4 bytes
         kernel = uniform_kernel(FEWER, num_features)
         times = np.zeros(TRIALS + 1)
-        cache = CoreCache(cache_bytes, line_bytes)
+        cache = CoreCache(cache_bytes, line_bytes)  # the simulator's model of the cache counts the misses
         probes.on_cores([cpu], [partial(_time_passes, kernel, order, times)])
         seconds.append(float(np.quantile(times[1:], LOW)))
         model = torch.zeros(num_features)
         passes = [int(cache.misses(model, kernel, order).sum()) for _ in range(2)]
-        misses.append(passes[-1])
+        misses.append(passes[-1])  # the first pass has only filled the cache
     return (seconds[1] - seconds[0]) / (misses[1] - misses[0])
 
 

@@ -21,12 +21,11 @@ from harness.errors import UserError, WorkerFailed, require
 VARIABLE = "TWINCLOCK_CALIBRATION_PATIENCE"  # this environment variable multiplies all deadlines
 FIRST_S = 90.0  # the longest measurement takes about 10 s
 FIT_S = 600.0  # the longest fit takes about 30 s with two cores; it simulates more workers if there are more
-# the limit and the usual time for importing torch, which shows how slow this machine is
-START_S = 300.0
-USUAL_START_S = 8.0
-LEAST_S = 20.0
+START_S = 300.0  # the deadline for each step of starting the process, such as importing torch
+USUAL_START_S = 8.0  # the usual time of that import; if it takes longer, all deadlines grow by the same factor
+LEAST_S = 20.0  # the shortest deadline
 MARGIN = 5.0
-LOOK_S = 0.25
+LOOK_S = 0.25  # the interval at which a deadline is checked
 MODULE = "harness.calibration.rounds"  # this module imports all measurements
 
 
@@ -52,10 +51,10 @@ class Deadlines:
         self._starts_workers = starts_workers
         self.say = say or partial(print, file=sys.stderr)
         self._patience = _read_patience()
-        self._slowness = 1.0
+        self._slowness = 1.0  # by what factor this machine has imported torch more slowly than usual
         self._process: MeasuringProcess | None = None
         self._longest_s: dict[str, float] = {}  # the longest time of each measurement in the current process
-        self._missed: set[str] = set()
+        self._missed: set[str] = set()  # the names of the measurements that have missed a deadline once
 
     def call(self, name: str, measure: Callable[[], Any], first_s: float | None = None) -> Any:
         """Run a measurement, and return its result. The items of a generator are returned as a list.
@@ -86,7 +85,7 @@ class Deadlines:
             if not isinstance(error, UserError):  # a thread of the failed measurement may still be spinning
                 self.close()
             raise
-        return self.call(name, measure, first_s)
+        return self.call(name, measure, first_s)  # the second attempt, in a new process
 
     def close(self) -> None:
         """End the process. A later measurement starts a new one."""
@@ -119,7 +118,7 @@ class Deadlines:
         try:
             connection.send(function)
             while not connection.poll(LOOK_S):
-                counted_s += LOOK_S / _read_load_per_cpu()
+                counted_s += LOOK_S / _read_load_per_cpu()  # time counts for less on an overloaded machine
                 if counted_s > limit_s * self._slowness * self._patience:
                     raise _NoAnswer(f"had not ended after {time.monotonic() - begin_s:.0f} s")
             result, error = connection.recv()

@@ -28,7 +28,7 @@ QUICK_ROUNDS = 2
 
 
 class Calibration:
-    """A calibration in progress. The constructor measures the machine's sizes, which takes some seconds.
+    """A calibration in progress: construct it, call `rounds.measure` a few times, and then call `write`.
 
     Args:
         deadlines: runs the measurements; None for a default that prints its notes to standard error.
@@ -36,7 +36,7 @@ class Calibration:
         earlier: a calibration to which these parts are added quickly; None to measure all parts thoroughly.
 
     Attributes:
-        rounds: measures all other constants, one round at a time.
+        rounds: measures, a round at a time, all but the machine's sizes. The constructor takes some seconds for those.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Calibration:
         transport = find_default_transport() if parts.SHARED in self._chosen | self._earlier.parts else "gloo"
         self.rounds = Rounds(topology, machine.workers_offered, self._deadlines, self._chosen, is_quick, transport)
         self._machine = machine
-        self._lost_fracs: list[float] = []
+        self._lost_fracs: list[float] = []  # the fraction of a core that other programs took, at each check
 
     def watch_other_programs(self) -> None:
         """Note how much of the cores other programs take now. Call it between measurements."""

@@ -22,10 +22,10 @@ class Exchanges:
         rank = bench.worker.rank
         num_workers = bench.worker.num_workers
         self._compute = compute
-        self._peer = rank ^ 1
+        self._peer = rank ^ 1  # the other worker of the pair
         self._is_first = rank % 2 == 0
-        self._part = torch.zeros(size_bytes // 4 // num_workers)
-        self._own, self._other = (self._part.repeat(num_workers) for _ in range(2))
+        self._part = torch.zeros(size_bytes // 4 // num_workers)  # one worker's share of a collective, in float32
+        self._own, self._other = (self._part.repeat(num_workers) for _ in range(2))  # a message, and room for another
 
     def swap(self) -> None:
         """Compute, then let each pair of workers swap a message."""

@@ -183,7 +183,7 @@ def write_stored(path: Path, machine: str, stored: Stored) -> None:
 
 
 def read_stored(path: Path) -> Stored:
-    """Read a calibration with its comments. A file of an earlier version has all parts of gloo."""
+    """Read a calibration with its comments. A file of an earlier version names no parts, and has `parts.WITH_GLOO`."""
     groups = cast(dict[str, Any], OmegaConf.to_container(OmegaConf.load(path)))
     measured = groups.pop("measured", {})
     comments = dict(_read_comments(path))
@@ -207,7 +207,7 @@ def _read_comments(path: Path) -> Iterator[tuple[str, str]]:
     for line in path.read_text().splitlines():
         setting, _, comment = line.partition("  # ")
         depth = (len(line) - len(line.lstrip())) // 2
-        keys[depth:] = [setting.partition(":")[0].strip()]
+        keys[depth:] = [setting.partition(":")[0].strip()]  # keep the parents' keys, and replace all deeper ones
         yield ".".join(keys), comment
 
 
@@ -225,14 +225,7 @@ def full_name(name: str) -> str:
 
 
 def check_folder(folder: Path, field: str = "--output") -> None:
-    """Refuse a folder that cannot be written to.
-
-    Args:
-        field: the option that names the folder.
-
-    Raises:
-        UserError: if the folder is not writable. The message names the option and the folder.
-    """
+    """Raise `UserError` if a folder cannot be written to. The message names the folder and its option, `field`."""
     write_lines(folder / ".probe", [], field).unlink()
 
 
@@ -240,7 +233,7 @@ def check_stored_path(path: Path) -> None:
     """Refuse a place at which the calibration of `hardware=sim_here` cannot be written.
 
     Raises:
-        UserError: with a fix for the place that the user has named, or for the cache.
+        UserError: if the path is a folder or is not writable. The fix depends on whether the user has named it.
     """
     if path.is_dir():
         raise UserError(f"{VARIABLE}={path} is a folder: name a file, such as {path / 'calibration.yaml'}")

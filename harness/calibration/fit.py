@@ -56,7 +56,7 @@ class Fit:
 
 
 def means(measured: np.ndarray) -> np.ndarray:
-    """Return each case's mean time. A real run also includes both the machine's slow and its fast moments."""
+    """Return each case's mean time, with stalls capped. A mean suits runs, which have both slow and fast moments."""
     return np.minimum(measured, STALLED * np.median(measured, axis=0)).mean(axis=0)
 
 
@@ -88,14 +88,14 @@ def fit(
         return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - log_times
 
     # The constants are solved in units of their typical values: for all rounds together, and for each round alone.
-    repeated = list(measured) if len(rounds) >= SPREAD_ROUNDS else []
+    repeated = list(measured) if len(rounds) >= SPREAD_ROUNDS else []  # the fits of single rounds give the spreads
     solution, *round_solutions = (
         least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(log_times,))
         for log_times in np.log([usual(measured), *repeated])
     )
     round_values = np.transpose([round_solution.x for round_solution in round_solutions])  # (constants, rounds)
     spreads: dict[str, float | None] = dict.fromkeys(names)
-    for name, values, scaled in zip(names, round_values, solution.x, strict=False):
+    for name, values, scaled in zip(names, round_values, solution.x, strict=False):  # empty without such fits
         if scaled > NOTHING:
             spreads[name] = middle_half(values) / float(scaled)
     case_errors = dict(zip(cases, np.expm1(solution.fun).tolist(), strict=True))

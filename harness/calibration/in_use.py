@@ -1,7 +1,7 @@
 """Decides which calibration of this machine a run or a sweep uses, and has it completed first.
 
-A named calibration is used as it is. The stored one gets the parts that a command needs. A sweep then works with a
-copy, and a resumed run takes the constants from its own record.
+A calibration that the user names in TWINCLOCK_CALIBRATION is used as it is. The stored one, in the cache, gets the
+parts that a command needs. A sweep then works with a copy, and a resumed run takes the constants from its own record.
 """
 
 import os
@@ -26,7 +26,7 @@ from harness.terminal.commands import typed
 from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
-UPDATED = "TWINCLOCK_CALIBRATION_UPDATED"  # whether this command has tried to update it; child processes inherit that
+UPDATED = "TWINCLOCK_CALIBRATION_UPDATED"  # set once this command has tried an update; child processes inherit it
 TRANSPORT = "protocol.transport"  # the setting of hardware that names the transport in effect
 COPY = "calibration.yaml"  # the calibration's name in the folder of a sweep
 
@@ -61,7 +61,7 @@ def _was_disturbed() -> bool:
 
 
 def open_calibration(progress: Progress) -> None:
-    """Make sure that there is a calibration from which hardware can be built. A new named one is measured whole."""
+    """Create a calibration unless there is a usable one. A named file is measured fully, the stored one stays blank."""
     if stored_calibration.is_usable():
         return
     if stored_calibration.is_named():
@@ -91,7 +91,7 @@ def prepare_calibration(needed: Set[str], progress: Progress) -> bool:
             raise UserError(f"the calibration {file} lacks parts that this run needs ({names}): {fix}")
         return False
     gathered = _gathered.get()
-    if gathered is not None:
+    if gathered is not None:  # a sweep is being planned, and `share_calibration` measures for all its jobs at once
         gathered.update(needed)
         return False
     is_first = not os.environ.get(UPDATED)
@@ -125,12 +125,12 @@ def share_calibration(directory: Path) -> Iterator[Callable[[], None]]:
         stack.enter_context(share_steps(directory))
         if copy.is_file():
             stack.enter_context(stored_calibration.use_copy(copy))
-        stack.callback(_gathered.reset, _gathered.set(needed))
+        stack.callback(_gathered.reset, _gathered.set(needed))  # until `settle`, the jobs only add their parts to it
         yield settle
 
 
 def restore_calibration_(config: DictConfig) -> bool:
-    """Replace the references to the stored calibration by the constants of the run in the current run's folder.
+    """Give a resumed run the constants that it has recorded, in place of its references to the stored calibration.
 
     A run that moves to other hardware, another algorithm, transport or number of workers may need constants that it
     has not had, so it keeps its references.
@@ -144,12 +144,12 @@ def restore_calibration_(config: DictConfig) -> bool:
     try:
         manifest = Record(invocation.directory).manifest()
         recorded = manifest["config"]["hardware"]
-        layout = [*manifest["tags"][:2], recorded["num_workers"]]
+        layout = [*manifest["tags"][:2], recorded["num_workers"]]  # the first tags name the algorithm and the hardware
     except (UserError, KeyError):  # no run has begun there
         return False
     if layout != [invocation.choices["algorithm"], invocation.choices["hardware"], config.hardware.num_workers]:
         return False
-    transport = _look_up(recorded, TRANSPORT) or "gloo"  # which runs without the setting have used
+    transport = _look_up(recorded, TRANSPORT) or "gloo"  # runs from before this setting have used gloo
     if config.hardware.get("transport", "auto") not in ("auto", transport):
         return False
     with open_dict(config):

@@ -1,7 +1,7 @@
 """Measures the link between two hosts, and fits the constants of gloo over a switch to these times.
 
-Large messages alone decide the bandwidth, since a shaper lets small ones pass in a burst. Their size follows the link's
-speed. Small messages then show the latency, and what an exchange costs a core.
+Large messages alone decide the bandwidth, since a traffic shaper lets small ones pass in a burst. A faster link gets
+larger messages. Small messages then show the latency, and what an exchange costs a core.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,12 +28,12 @@ from harness.problems.base import Problem
 
 SMALL_BYTES = 256
 LARGE_SIZES_BYTES = tuple(2**power for power in range(12, 25))
-LARGE_S = 0.02  # a large message adds at least this time to that of a small one, or else thrice that time
+LARGE_S = 0.02  # a large message takes longer than a small one by this time, and by at least thrice the small one's
 MEASURING_S = 30.0  # no further round begins after this time
 UNTIMED_TURNS = 3
 TIMED_TURNS = 10
 BESIDE_STEPS = 64  # these steps take about as long as a large message
-# Latency, bandwidth and the cost of a step all decide this case, and the fit sees no message of its size.
+# The fit leaves out this case, and is tested on it. Latency, bandwidth and steps all matter to it, and its size is new.
 UNFITTED = "medium all_reduce after a step"
 _SIZE = "large_bytes"
 _LARGE_CASES = ("large swap", "larger swap", "large all_reduce", "larger all_reduce")
@@ -67,7 +67,7 @@ class LinkLoops(Algorithm):
         for number in count():
             for case, turn in turns.items():
                 worker.measure(f"{case}, round {number}", _time_turn(worker, turn))
-            if _find_largest(worker.clock.now() - end_s) > 0:
+            if _find_largest(worker.clock.now() - end_s) > 0:  # both ranks stop in the same round
                 return
 
 
@@ -102,7 +102,7 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
     byte_cost = {BYTE: large_fit.constants[BYTE]}
     whole_fit = fit(cases, byte_cost, _GUESS)
     error = simulate(unfitted, byte_cost, whole_fit.constants)[UNFITTED] / medians_s[UNFITTED] - 1
-    bandwidth, _ = messages.describe_costs(large_fit)
+    bandwidth, _ = messages.describe_costs(large_fit)  # its latency is replaced by that of the whole fit
     return [*messages.describe_costs(whole_fit), bandwidth], error
 
 
@@ -133,7 +133,7 @@ def _list_exchanges(large_bytes: int) -> Iterator[tuple[str, str, int, int]]:
 
 
 def _choose_large_size(bench: loops.Bench) -> int:
-    """Return the least size whose time the bandwidth decides. Both ranks choose the same."""
+    """Return the smallest message size whose time depends mainly on the bandwidth. Both ranks choose the same."""
 
     def time_swap(size_bytes: int) -> float:
         return _find_largest(_time_turn(bench.worker, Exchanges(bench, lambda: None, size_bytes).swap))

@@ -3,8 +3,8 @@
 The loops take turns in short blocks, so that a temporary disturbance affects all loops equally. A time is the mean of
 all iterations and workers, interruptions included. Only loops that communicate wait for the slowest worker.
 
-A core of a shared machine changes its speed by a third within a second. So real workers time `step_probe.py`
-before and after each block, and all blocks are rescaled to the probe's mean time.
+A core of a shared machine changes its speed by a third within a second. So real workers time a tiny fixed step, the
+*probe* of `step_probe.py`, before and after each block, and all blocks are rescaled to the probe's mean time.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -41,7 +41,7 @@ class Bench:
     def __init__(self, worker: Worker, problem: Problem) -> None:
         self.worker = worker
         self._batches = worker.batches(problem, BATCH)
-        self._weights = torch.zeros(1)
+        self._weights = torch.zeros(1)  # a stand-in for the model that `observe` expects
 
     def take(self, step: Step) -> None:
         """Take a step on the next batch and count it, as an algorithm does."""
@@ -56,12 +56,12 @@ Loop = Callable[[Bench], Turn]  # prepares a loop on a worker; must be picklable
 
 @dataclass(frozen=True)
 class Length:
-    """The length of a benchmark: warm-up iterations, blocks, and the untimed and timed iterations of a block."""
+    """The length of a benchmark, for each of its loops."""
 
-    first: int
+    first: int  # the warm-up iterations before all blocks
     blocks: int
-    untimed: int
-    timed: int
+    untimed: int  # the iterations with which a block begins
+    timed: int  # the iterations that follow them
 
 
 REAL = Length(first=6, blocks=2, untimed=3, timed=10)
@@ -114,7 +114,7 @@ class Loops(Algorithm):
 def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None = None) -> dict[str, float]:
     """Return the mean seconds of an iteration of each loop on a machine's workers."""
     is_real = machine.kind == "real"
-    algorithm = Loops(1.0, BATCH, loops, length or (REAL if is_real else SIMULATED), is_real)
+    algorithm = Loops(1.0, BATCH, loops, length or (REAL if is_real else SIMULATED), is_real)  # 1.0: a learning rate
     metrics = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
     blocks = product(range(algorithm.length.blocks), loops)
     blocks_s = [metrics[f"{case}, block {block}_mean"] for block, case in blocks]

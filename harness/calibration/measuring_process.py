@@ -29,6 +29,7 @@ class MeasuringProcess:
 
     Attributes:
         connection: accepts a function without arguments, and answers with (result, error), one of which is None.
+        kill: a function that kills the process and its workers. It also runs when this object is collected.
     """
 
     def __init__(self) -> None:
@@ -38,7 +39,7 @@ class MeasuringProcess:
         code = f"{BEGIN}; sys.path += {path!r}; from {__name__} import serve; {call}"
         with child_end:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-c", code],
+                [sys.executable, "-P", "-c", code],  # -P keeps the working directory out of `sys.path`
                 env=os.environ | get_seed_environment(),
                 stdin=subprocess.DEVNULL,
                 pass_fds=[child_end.fileno()],
@@ -64,7 +65,7 @@ def temporary_folder() -> str:
 
 
 def serve(descriptor: int, parent: int) -> None:
-    """Answer the calls that come through a socket, until the parent closes it or ends."""
+    """Run the functions that arrive on the socket `descriptor`, until the process `parent` closes it or ends."""
     die_with_parent(parent)
     hide_devices()
     priority = os.sched_getparam(0).sched_priority if is_linux() else 0

@@ -1,14 +1,19 @@
 """Measures the constants of the simulator's `SharedMemory` on this machine, two cores at a time.
 
+The functions up to `mutexes` report constants. The later ones take the times, mostly with the loops of probes.py.
 Each constant is measured under the conditions that the simulator assumes: if the simulator lets misses overlap, the
 constant comes from misses that overlap in the same way. No constant is fitted to an algorithm.
 
-Two cores in step, each of whose updates reads k random lines out of n and then writes them, touch q = 1 - (1 - 1/n)^k
-of the lines in an update, d = n q / k lines for every one they ask for. By the simulator's rules a line read was last
-touched by the other core with probability 1 / (2 - q), a *miss*, and taken by it before it is written with probability
-q, a *clash*. So for each line that is asked for, updates of shared lines take longer than updates of a core's own lines
-by d / (2 - q) misses and d q clashes: two equations at two n (`HOT` and `WARM`) give the cost of both. The cost of a
-clash for an atomic addition comes from a third n in between (`MIXED`), since misses there cost the same.
+A *line* is a cache line. In an *update*, a core reads k random lines out of n, and then writes them. If two cores
+update the same lines in step, they delay each other in two ways, whose probabilities follow from the simulator's rules:
+
+    miss    a line that the core reads was last touched by the other core     probability 1 / (2 - q)
+    clash   the other core takes the line between the read and the write      probability q
+
+Here q = 1 - (1 - 1/n)^k is the fraction of all lines that an update touches. Since it may draw a line twice, there are
+d = n q / k distinct lines per requested line. So sharing adds d / (2 - q) misses and d q clashes per requested line.
+`contention` measures this delay at n = `HOT` and n = `WARM`, and solves the two equations for the two costs. A third n
+in between, `MIXED`, gives the cost of a clash for atomic additions, whose misses cost the same as plain ones.
 """
 
 import math
@@ -32,23 +37,22 @@ from harness.kernels.native import SPINS
 from harness.terminal.numbers import written
 
 TOUCHED = 64  # the number of cache lines that an update reads and then writes
-# The numbers of lines that two cores share, from always to seldom contended. All fit into a core's cache.
-HOT = 64
-MIXED = 512
-WARM = 4096
+HOT = 64  # with this many shared lines, two cores always contend
+MIXED = 512  # with this many they often contend
+WARM = 4096  # with this many they seldom contend; the lines still fit into a core's cache
 UPDATES = 128  # the number of updates in a round
-ROUNDS = 60
+ROUNDS = 60  # the number of rounds, which are timed one by one, in a measurement
 IN_A_ROW = 6  # consecutive rounds of one case, of which the first warms the caches; must divide ROUNDS
 LEAST_S = 1e-10  # the cost of a line that is too cheap to measure; less than a clock cycle
 REPETITIONS = 7  # the repetitions of every measurement except main memory's
 MEMORY_BYTES = 1 << 30  # larger than a core's own caches
-STRIDE = 127  # the tour through that memory visits one of this many cache lines; odd, so that it meets all sets
-HELD_NS = 200  # a permanently contended mutex is held about as long as by an update
+STRIDE = 127  # `from_memory` follows pointers through one of this many lines; odd, so that it meets all cache sets
+HELD_NS = 200  # how long a core holds the mutex in `contended`; about as long as an update of a kernel does
 TURNS = 200_000  # how often each core takes that mutex
 LONG_NS = 700  # a release of a mutex that takes longer has woken a thread
-QUICK = 3  # a release that takes less than this many medians has woken none
-DOZE_NS, DOZE_ROUNDS = 1_000, 240  # DOZE_NS: the longest hold of a mutex while the other core falls asleep on it
-MOST_CLAIMS = 16  # the most invalidations that a core is assumed to overlap; faster writes need none
+QUICK = 3  # a release that takes less than this multiple of the median release has woken no thread
+DOZE_NS, DOZE_ROUNDS = 1_000, 240  # to see when a waiter falls asleep, a mutex is held for 0 to DOZE_NS in these rounds
+MOST_CLAIMS = 16  # the most invalidations of other cores' copies of lines that a core is assumed to overlap
 MOST_MISSES = 24  # the most cache misses that a core is assumed to overlap
 NUMBERS_PER_LINE = 16  # float32 values per cache line
 ONE_CORE = "not measured, since there is one core"
@@ -69,7 +73,7 @@ def constants(topology: Topology) -> Iterator[Constant]:
     Raises:
         UserError: on a machine with one core, or one that cannot be measured.
     """
-    pairs(topology)
+    pairs(topology)  # refuses a machine with one core before anything is measured
     yield from layout(topology)
     yield from repeated(partial(between_cores, topology), REPETITIONS)
     yield from repeated(partial(mutexes, topology), REPETITIONS)
@@ -104,7 +108,7 @@ def read_sizes(topology: Topology) -> Iterator[Constant]:
 
 
 def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[Constant]:
-    """Measure the latency and the bandwidth of a core's own memory, and of another socket's.
+    """Measure the latency and the bandwidth with which a core reads its own socket's memory, and another socket's.
 
     Args:
         is_quick: whether to use less memory if the caches allow it, since a virtual machine takes seconds to map it.
@@ -126,6 +130,7 @@ def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[
 
 
 def _find_siblings(topology: Topology) -> Sequence[int] | None:
+    """Return two hardware threads of one core; None if no core has two."""
     return next((core.cpus[:THREADS] for core in topology.cores if len(core.cpus) >= THREADS), None)
 
 
@@ -138,7 +143,7 @@ def measure_siblings(topology: Topology) -> Iterator[Constant]:
 
 
 def between_cores(topology: Topology) -> Iterator[Constant]:
-    """Measure once the constants that take milliseconds: caches, atomic operations and spin locks."""
+    """Measure once the costs of caches, atomic operations and spin locks, which takes milliseconds."""
     if topology.num_cores == 1:
         yield from (Constant(f"{where}_socket_s", 0.0, ONE_CORE) for where in ("same", "cross"))
         yield from (Constant(f"outstanding_{kind}", 1.0, ONE_CORE) for kind in ("misses", "clashes", "atomics"))
@@ -151,7 +156,7 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
     across = "the same, across sockets" if far else "as same_socket_s, since there is one socket"
     yield Constant("cross_socket_s", transfer(far)[0] if far else transfer_s, across)
     miss_s, clash_s, atomic_clash_s = contention(near)
-    overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))
+    overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))  # if n misses overlap, each costs 1/n of a transfer
     how = f"{_format_ns(miss_s)} per cache miss, in updates of {WARM} shared lines"
     yield Constant("outstanding_misses", overlap, how)
     yield Constant(
@@ -164,7 +169,7 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
         max(1.0, transfer_s / atomic_clash_s),
         f"{_format_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines",
     )
-    migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))
+    migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))  # so fast a write has invalidated no copy
     yield Constant("migrates", migrates, f"{_format_ns(write_s)} to write a line just read from another core's cache")
     yield from _measure_within_core(near[0], overlap)
 
@@ -175,8 +180,7 @@ def _measure_within_core(cpu: int, overlap: float) -> Iterator[Constant]:
         cpu, _read_cache_number(cpu, 2, "size"), _read_cache_number(cpu, 0, "coherency_line_size")
     )
     how = f"{_format_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
-    yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)
-
+    yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)  # the latency of a miss that overlaps no other
     yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic minus plain")
     spin_s, yield_s = spin(cpu)
     yield Constant("spin_s", spin_s, f"{SPINS} polls of a waiting worker")
@@ -196,7 +200,7 @@ def mutexes(topology: Topology) -> Iterator[Constant]:
 
 
 def pairs(topology: Topology) -> tuple[Pair, Pair | None]:
-    """Return two cores of one NUMA node, if possible, and two cores of different sockets, if there are several.
+    """Return a near pair of CPUs, on one NUMA node if possible, and a far pair on two sockets (None with one socket).
 
     Raises:
         UserError: if the machine has fewer than two cores.
@@ -215,17 +219,17 @@ def pairs(topology: Topology) -> tuple[Pair, Pair | None]:
 
 
 def transfer(cpus: Pair) -> tuple[float, float]:
-    """Return the seconds to read one line from another core's cache, and to write it then, when writes overlap."""
-    memory, tour = probes.ring(256)
-    flag = np.zeros(1, np.int64)
-    last = np.zeros(1, np.int64)
-    times = np.zeros((ROUNDS, 2))
+    """Return the seconds to read a line from another core's cache, and to write it afterwards. Only writes overlap."""
+    memory, tour = probes.ring(256)  # each line points to the next one, so that a read waits for the one before
+    flag = np.zeros(1, np.int64)  # the two cores take turns by this counter
+    last = np.zeros(1, np.int64)  # receives the result of the reads, so that the compiler keeps them
+    times = np.zeros((ROUNDS, 2))  # the ns per line of the reads and of the writes
     bodies = [
         lambda: probes.dirty(flag, memory, tour, ROUNDS),
         lambda: probes.dirty_ns(flag, memory, tour, ROUNDS, times, last),
     ]
     probes.on_cores(cpus, bodies)
-    reads_ns, writes_ns = np.quantile(times, LOW, axis=0)
+    reads_ns, writes_ns = np.quantile(times, LOW, axis=0)  # slower rounds were interrupted by the system
     return 1e-9 * reads_ns, 1e-9 * writes_ns
 
 
@@ -234,7 +238,7 @@ def contention(cpus: Pair) -> tuple[float, float, float]:
 
     No result is less than `LEAST_S`: two virtual CPUs may be threads of one core, for which shared lines cost nothing.
     """
-    sizes = ((HOT, False), (WARM, False), (MIXED, True))
+    sizes = ((HOT, False), (WARM, False), (MIXED, True))  # (number of lines, whether additions are atomic)
     seconds = interleaved(cpus, [(lines, shared, atomic) for lines, atomic in sizes for shared in (True, False)])
     stalls_s = seconds[0::2] - seconds[1::2]  # for each size, the time on shared lines minus that on a core's own
     miss_s, clash_s = np.linalg.solve([_count_misses_and_clashes(lines) for lines in (HOT, WARM)], stalls_s[:2])
@@ -248,8 +252,8 @@ def contention(cpus: Pair) -> tuple[float, float, float]:
 
 def _count_misses_and_clashes(lines: int) -> tuple[float, float]:
     """Return misses and clashes per requested line, for two cores in step that share this many lines."""
-    touched = 1 - (1 - 1 / lines) ** TOUCHED
-    distinct = lines * touched / TOUCHED
+    touched = 1 - (1 - 1 / lines) ** TOUCHED  # q in the module's docstring
+    distinct = lines * touched / TOUCHED  # d
     return distinct / (2 - touched), distinct * touched
 
 
@@ -265,10 +269,10 @@ def together(cpus: Pair, lines: int, shared: bool, atomic: bool) -> float:
 
 
 def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarray:
-    """Time updates by two cores at once, in passes over several cases, without a pause.
+    """Time updates by two cores at once. A *pass* runs a few rounds of each case, and passes follow without a pause.
 
-    A hypervisor moves a virtual CPU that has been idle, which can make a shared line ten times as expensive. So only
-    the times of one pass, which takes milliseconds, can be subtracted from each other.
+    A hypervisor moves a virtual CPU that has been idle, which can make a shared line ten times as expensive. So two
+    times may be subtracted from each other only if they come from the same pass, which takes milliseconds.
 
     Args:
         cases: for each case, the number of cache lines, whether the cores share them, and whether additions are atomic.
@@ -277,22 +281,22 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
         the seconds per line, shape (cases, passes).
     """
     sizes, shared, atomic = (np.array(column) for column in zip(*cases, strict=True))
-    models = np.zeros((len(cases), 2, sizes.max() * NUMBERS_PER_LINE), np.float32)
-    shape = (len(cases), ROUNDS // IN_A_ROW, IN_A_ROW)
+    models = np.zeros((len(cases), 2, sizes.max() * NUMBERS_PER_LINE), np.float32)  # a model for each case and core
+    shape = (len(cases), ROUNDS // IN_A_ROW, IN_A_ROW)  # (cases, passes, rounds)
     flags, times = np.zeros((*shape[:2], 1), np.int64), np.zeros((2, *shape, 2))
     bodies = []
     for index in range(2):
         coordinates = np.stack([_draw_coordinates(lines, index) for lines in sizes]).reshape(*shape, -1)
-        model_index = np.where(shared, 0, index)
+        model_index = np.where(shared, 0, index)  # in a shared case, both cores update the model of core 0
         arguments = flags, models, model_index, coordinates, TOUCHED, atomic, times[index]
         bodies.append(partial(probes.interleaved_ns, *arguments))
     probes.on_cores(cpus, bodies)
-    rounds_ns = times[..., 1].max(axis=0) - times[..., 0].min(axis=0)
+    rounds_ns = times[..., 1].max(axis=0) - times[..., 0].min(axis=0)  # from the first core's begin to the last's end
     return 1e-9 * np.quantile(rounds_ns, LOW, axis=2) / (UPDATES * TOUCHED)
 
 
 def atomic(cpu: int) -> float:
-    """Return the extra seconds of an atomic addition to the core's own lines."""
+    """Return how many seconds longer an atomic addition takes than a plain one, on lines that no other core uses."""
     model, times = np.zeros(WARM * NUMBERS_PER_LINE, np.float32), np.zeros((2, ROUNDS))
     coordinates = _draw_coordinates(WARM, 0)
     for atomically in (False, True):
@@ -307,6 +311,7 @@ def spin(cpu: int) -> tuple[float, float]:
     words, times = lock_words("global_spin", 0).numpy(), np.zeros((ROUNDS, 2))
 
     def body() -> None:
+        # A worker yields its core between polls only after the first `SPINS` polls.
         for turn in range(ROUNDS):
             times[turn] = SPINS * probes.polls_ns(words, 0, SPINS), probes.polls_ns(words, SPINS, SPINS)
 
@@ -316,33 +321,35 @@ def spin(cpu: int) -> tuple[float, float]:
 
 
 def mutex(cpus: Pair) -> tuple[float, float, float, float]:
-    """Measure the cost of a mutex that another core has found held.
+    """Return `wake_s`, `sleep_s`, `doze_s` and `futex_s` of `SharedMemory`, from two experiments.
 
-    The time to wake a core depends on how it sleeps, which depends on how long it usually sleeps. So two cores contend
-    for the mutex as they do in kernels. A woken core finds the mutex held again, and has to be woken again: if there
-    are only quick turns of one core between two such wake-ups, they are `sleep_s` apart.
-
-    Returns:
-        four times in seconds: to wake a sleeping core; from then until it has the mutex; from finding the mutex held
-        until it sleeps; and for a system call before that.
+    1. The time to wake a core depends on how it sleeps, which depends on how long it usually sleeps. So two cores
+       contend for a mutex as they do in kernels (`contended`). From their turns, `woken` finds the time to wake a
+       sleeping core (`wake_s`), and the time from then until that core runs (`sleep_s`).
+    2. One core holds the mutex a little longer in each round, while the other one waits (`handed_over`). A slow release
+       shows that the waiter has slept. That gives the time from finding the mutex held until sleeping (`doze_s`). The
+       rounds in which the waiter stayed awake give the time of a system call on the mutex (`futex_s`).
     """
     wake_ns, sleep_ns = woken(*contended(cpus))
     releases, requests = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
-    waited_ns = releases[:, 0] - requests[:, 0]
+    waited_ns = releases[:, 0] - requests[:, 0]  # from the waiter's request until the holder began to release
     release_ns = releases[:, 1] - releases[:, 0]
     has_waited = waited_ns > 0
     asleep = release_ns > LONG_NS
     awake = has_waited & ~asleep
     if not awake.any():
         raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
-    # the quantile at the fraction of waiters that did not sleep
+    # If a fraction f of the waiters stayed awake, the f-quantile of all waits is the time at which one falls asleep.
     doze_ns = float(np.quantile(waited_ns[has_waited], 1 - asleep[has_waited].mean()))
     futex_ns = float(np.median([release_ns[awake], (requests[:, 1] - requests[:, 0])[awake]]))
     return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
 
 
 def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
-    """Return the ns to wake the other core, and the ns until it runs, from the turns of two contending cores.
+    """Return the ns to wake a core that sleeps on a mutex, and the ns until it runs, given the result of `contended`.
+
+    A woken core finds the mutex held again and goes back to sleep, so the holder has to wake it once more. If the
+    holder has only quick turns between these two wake-ups, the time between them is what the woken core needed to run.
 
     Args:
         owner: the core of each turn, in the order of turns, shape (turns,).
@@ -353,33 +360,33 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     """
     release_ns = times[:, 2] - times[:, 1]
     quick_ns = np.median(release_ns)  # the duration of a release that wakes no core
-    waking = np.flatnonzero(release_ns > LONG_NS)
+    waking = np.flatnonzero(release_ns > LONG_NS)  # the indices of the turns whose release has woken the other core
     is_quick = release_ns < QUICK * quick_ns
     is_same_core = np.r_[True, owner[1:] == owner[:-1]]
-    # a turn of the other core, or an unclear one, ends a streak
+    # Number the streaks of turns. A new one begins if the owner changes, or if a release is neither quick nor waking.
     streak = np.cumsum(~is_same_core | ~(is_quick | (release_ns > LONG_NS)))
-    is_unbroken = streak[waking[1:]] == streak[waking[:-1]]
+    is_unbroken = streak[waking[1:]] == streak[waking[:-1]]  # whether a wake-up and the next one are in the same streak
     if not is_unbroken.any():
         raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")
-    slept_ns = times[waking[1:], 1] - times[waking[:-1], 2]
+    slept_ns = times[waking[1:], 1] - times[waking[:-1], 2]  # from the end of one wake-up to the begin of the next
     return float(release_ns[waking].mean()), float(slept_ns[is_unbroken].mean())
 
 
 def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:
-    """Return the turns of two cores while both contend for a mutex continuously; see `woken`."""
+    """Let two cores take a mutex again and again. Return the owner and the times of each turn, as `woken` wants."""
     words = lock_words("global_mutex", 0)
     open_mutex(words)
     flag, times = np.zeros(1, np.int64), np.zeros((2, TURNS, 3))
     bodies = [partial(probes.contend_for_mutex_ns, flag, words.numpy(), HELD_NS, core_times) for core_times in times]
     probes.on_cores(cpus, bodies)
     owner, turns = np.repeat((0, 1), TURNS), times.reshape(-1, 3)
-    order = np.argsort(turns[:, 0])
-    order = order[turns[order, 0] < times[:, -1, 0].min()]
+    order = np.argsort(turns[:, 0])  # by the time at which the mutex was acquired
+    order = order[turns[order, 0] < times[:, -1, 0].min()]  # once a core has had its last turn, there is no contention
     return owner[order], turns[order]
 
 
 def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Measure rounds in which one core holds a mutex for a while, and another one asks for it meanwhile.
+    """Measure rounds in which one core holds a mutex for `held_ns[round]`, and another one asks for it meanwhile.
 
     Returns:
         when the holder began and finished releasing the mutex, and when the waiter requested and acquired it, in ns,
@@ -398,23 +405,23 @@ def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray
 
 
 def from_memory(cpu: int, node: int, size_bytes: int | None = None) -> tuple[float, float]:
-    """Return the seconds per line that a core reads one by one from a node's memory, and its bytes per second."""
-    count = (size_bytes or MEMORY_BYTES) // 8
+    """Return the latency per line in seconds, and the bytes per second, with which a CPU reads a NUMA node's memory."""
+    count = (size_bytes or MEMORY_BYTES) // 8  # int64 words
     tensor, _ = allocate((count,), torch.int64, f"bind:{node}", [node])
     memory, times, sink = tensor.numpy(), np.zeros(2), np.zeros(1, np.int64)
     memory.fill(0)
-    probes.lay_ring(memory, STRIDE)
+    probes.lay_ring(memory, STRIDE)  # writes a random tour of pointers, which `chase_ns` follows
 
     def body() -> None:
         times[1] = probes.stream_ns(memory, sink)  # this comes first, since it evicts the tour from the caches
         times[0] = probes.chase_ns(memory, count // (probes.WORDS * STRIDE), sink)
 
     probes.on_cores([cpu], [body])
-    return 1e-9 * times[0], 8e9 / times[1]
+    return 1e-9 * times[0], 8e9 / times[1]  # the times are ns per line of the tour, and ns per word of 8 bytes
 
 
 def _draw_coordinates(lines: int, seed: int) -> np.ndarray:
-    """Return the coordinates of updates, int32, shape (ROUNDS, UPDATES * TOUCHED). Each starts a random cache line."""
+    """Return model indices that each begin a random one of `lines` lines; int32, shape (ROUNDS, UPDATES * TOUCHED)."""
     random = np.random.default_rng(seed)
     return (random.integers(0, lines, (ROUNDS, UPDATES * TOUCHED)) * NUMBERS_PER_LINE).astype(np.int32)
 
@@ -425,7 +432,7 @@ def cache_size(cpu: int, level: int) -> int:
 
 
 def _read_cache_number(cpu: int, level: int, name: str, missing: int | None = None) -> int:
-    """Return a number that the kernel reports about a cache of this level, or about any cache if `level` is 0."""
+    """Return the number `name` of a CPU's first data cache at or above `level`; else `missing`, if that is not None."""
     for folder in sorted((_SYSFS / f"cpu{cpu}" / "cache").glob("index*")):
         kind, cache_level = (folder / "type").read_text().strip(), int((folder / "level").read_text())
         if kind != "Instruction" and cache_level >= level and (folder / name).exists():

@@ -18,24 +18,25 @@ from harness.calibration.fit import NOTHING, Fit, Seconds
 SIZES_BYTES = (8192, 131_072, 1_048_576)
 MANY_STEPS = 6  # steps between two collectives, in the case that measures how far workers drift apart
 MOST_WORKERS = 8  # a fit simulates the workers many times, so more would take minutes
+# The kinds of exchanges are methods of `Exchanges`. Those of `COMMON` are fitted together, and the `OTHERS` one by one.
 COMMON = ("swap", "push", "ask", "ask_server", "swap_beside", "all_reduce", "all_reduce_beside")
 OTHERS = ("all_gather", "reduce_scatter", "broadcast", "reduce", "barrier")
-STEP, BYTE = "step_s", "byte_s"  # constants that only the fit uses, because times are linear in them
+STEP, BYTE = "step_s", "byte_s"  # seconds per step and per byte; only the fit uses them, since times are linear in them
 BANDWIDTH = "network.bandwidth_bytes_per_s"
-SHARES = {"protocol.core_share": 0.5, "protocol.message_share": 0.5}
+SHARES = {"protocol.core_share": 0.5, "protocol.message_share": 0.5}  # guesses of the constants that are at most 1
 GUESS = {STEP: 3e-4, BYTE: 3e-10, "network.latency_s": 2e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
 GUESS |= {"protocol.after_computing_s": 5e-5, **SHARES}
 
 
 def crews(num_cores: int) -> list[int]:
-    """Return the numbers of workers to measure: two, and a pair for every two cores, up to `MOST_WORKERS`."""
+    """Return the numbers of workers to measure: 2, and the largest even number within the cores and `MOST_WORKERS`."""
     return sorted({2, max(2, min(num_cores // 2 * 2, MOST_WORKERS))})
 
 
 def cases(
     num_workers: int, kinds: Sequence[str] = COMMON + OTHERS, stepping: loops.Loop | None = None
 ) -> dict[str, loops.Loop]:
-    """Return the loops of some kinds of `Exchanges`, by name.
+    """Return the benchmark loop of each case by its name. A case is a kind of exchange, a size and a number of steps.
 
     Args:
         stepping: the loop that runs between exchanges; None for the steps of a small model.
@@ -77,7 +78,7 @@ def _list_variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
 def fitted(
     rounds: Sequence[Seconds], crews: Sequence[int], cores: int | None = None, transport: Transport = "gloo"
 ) -> Iterator[Constant]:
-    """Fit the constants so that simulated exchanges take as long as the real exchanges in `rounds`."""
+    """Fit the constants so that simulated exchanges take as long as the real ones, for the worker counts in `crews`."""
 
     def fit(kinds: Sequence[str], guess: Mapping[str, float], fixed: Mapping[str, float], passes: int) -> Fit:
         def simulated(costs: Mapping[str, float]) -> Seconds:
@@ -96,7 +97,7 @@ def fitted(
 
 
 def describe_costs(fit: Fit) -> Iterator[Constant]:
-    """Yield the constants of a fit as hardware has them, without those that only the fit uses."""
+    """Yield a fit's constants as settings of hardware: `BYTE` becomes a bandwidth, and `STEP` is left out."""
     for constant in fit.described():
         if constant.name == BYTE:
             yield replace(constant, name=BANDWIDTH, value=_convert_to_rate(constant.value))

@@ -1,4 +1,4 @@
-"""Keeps the stored calibration fit for a command: measures what it lacks, and replaces it if it was disturbed."""
+"""Prepares the stored calibration for a command: measures what it lacks, and replaces it if it was disturbed."""
 
 from collections.abc import Set
 
@@ -10,7 +10,7 @@ from harness.records import stored_calibration
 from harness.records.stored_calibration import ASSUMED
 from harness.terminal.progress import Progress
 
-# With the memory of sim_cpu, these let the hardware be built before they are measured. No time depends much on them.
+# These values and sim_cpu's memory stand in for constants that are not measured yet. No time depends much on them.
 PLACEHOLDERS = {
     "flops_per_s.float32": 1e11,
     "flops_per_s.float64": 5e10,

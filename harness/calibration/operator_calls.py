@@ -78,7 +78,7 @@ class _Recorder(DispatchMode):
 
 
 def recorded() -> list[Pass]:
-    """Return the operators of all passes."""
+    """Run each example computation (a pass) once, and return the calls of operators that it makes."""
     passes = []
     for number, run in enumerate(_list_passes()):
         with _Recorder() as recorder:
@@ -89,7 +89,7 @@ def recorded() -> list[Pass]:
 
 @dataclass(frozen=True)
 class Repeating(Algorithm):
-    """Records the passes, and measures each of their calls."""
+    """An algorithm whose workers repeat the recorded calls in their order, and report the mean time of each call."""
 
     synchronous: ClassVar[bool] = True
     compared_with: ClassVar[Baseline] = "nothing"
@@ -108,7 +108,7 @@ def seconds(passes: Sequence[Pass], num_workers: int = 2) -> dict[str, float]:
 
     Each worker needs a core of its own. Two workers on one core would double all times.
     """
-    metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))
+    metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))  # no training
     cases = [case for calls in passes for case in calls]
     workers = []
     for rank in range(num_workers):

@@ -19,7 +19,7 @@ MATTERS = 0.5  # an operator gets its own launch time if that exceeds the usual 
 NOTICED = 0.05  # a constant is kept if it explains this fraction of a call's time
 LARGE_BYTES = 32_768  # if no call of an operator moves this much, all its time counts as launch overhead
 FAST = 1e30  # a rate at which the time is practically zero
-PLAIN = {"efficiency": 1.0, "byte_s": 0.0, "row_s": 0.0}
+PLAIN = {"efficiency": 1.0, "byte_s": 0.0, "row_s": 0.0}  # the values at which an operator's constants have no effect
 # Operators with one of these in their name get their own cost per row.
 ALONG_ROWS = ("attention", "softmax", "layer_norm")
 ROW_GUESS_S = 1e-8
@@ -58,7 +58,7 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
 
 
 class _Cost:
-    """The fitted time of an operator's calls. Only for matmuls can flops and bytes be told apart.
+    """Fits the constants of one operator to its calls, into `found`. Only for matmuls can flops and bytes be separated.
 
     Args:
         has_rows: whether the cost of a row is fitted too, instead of taken from `compute`.
@@ -68,12 +68,12 @@ class _Cost:
         self._rows = {case: rows.count(call.operator, call.inputs, call.output) for case, call in calls.items()}
         self._known_row_s = compute.operator_row_s.get(rows.kind(next(iter(calls.values())).operator), 0.0)
         compute = replace(compute, operator_row_s={})
-        # Three devices tell a call's work apart: the time of its bytes, the time of its flops, and its number of bytes.
+        # Three imaginary devices split a call's work into the time of its bytes, the time of its flops, and its bytes.
         moving = replace(compute, flops_per_s=dict.fromkeys(compute.flops_per_s, FAST))
         computing = replace(compute, memory_bytes_per_s=FAST, cached_bytes_per_s={})
-        counting = replace(moving, memory_bytes_per_s=1.0, cached_bytes_per_s={})
+        counting = replace(moving, memory_bytes_per_s=1.0, cached_bytes_per_s={})  # at 1 byte/s, seconds are bytes
         self._work = {case: list(map(call.seconds, (moving, computing, counting))) for case, call in calls.items()}
-        guess = {"launch_s": min(rounds[0][case] for case in calls)}
+        guess = {"launch_s": min(rounds[0][case] for case in calls)}  # only the constants that get a guess are fitted
         if max(size_bytes for _, _, size_bytes in self._work.values()) >= LARGE_BYTES:
             guess["byte_s"] = 1e-10
         if any(counted(call.operator) for call in calls.values()):
@@ -83,7 +83,7 @@ class _Cost:
         self.found = fit(rounds, self._predict_seconds, guess, most={"efficiency": 1.0})
 
     def is_noticed(self, field: str) -> bool:
-        """Return whether a constant of `PLAIN` was found to change the time of any call."""
+        """Return whether the fitted value of a constant changes any call's time notably, against its `PLAIN` value."""
         fitted_s = self._predict_seconds(self.found.constants)
         plain_s = self._predict_seconds(self.found.constants | {field: PLAIN[field]})
         return any(abs(fitted_s[case] / plain_s[case] - 1) > NOTICED for case in fitted_s)

@@ -8,7 +8,7 @@ from hardware.real.cores.idle_cores import put_idle_cores_first
 from hardware.real.machine import RealMachine
 from harness.environment.system import pin
 
-SAMPLE_S = 0.06
+SAMPLE_S = 0.06  # how long each core is kept busy
 MOST_CORES = 8  # the loops of a calibration have no more workers
 DISTURBED = 0.2  # a measurement is disturbed if other programs take this fraction of one of its cores
 _BLOCK = bytes(1 << 18)  # hashlib releases the GIL while it reads this

@@ -1,4 +1,4 @@
-"""The parts of a calibration, and which of them a run needs."""
+"""The parts of a calibration, which are groups of measurements, and which of them a run needs."""
 
 from collections.abc import Iterable
 from types import SimpleNamespace
@@ -13,12 +13,12 @@ CORES = "cores"  # matmuls, bandwidth, and the start and the barriers of workers
 SIBLINGS = "hyperthreads"
 STEPS = "operators"  # torch's operators, passes, batches and optimizers
 MESSAGES = "messages"  # messages and collectives between two workers, over gloo
-CREWS = "larger collectives"  # the same between more workers
-SHARED = "shared memory"  # the same, and time slices, with `hardware.transport=shared_memory`
+CREWS = "larger collectives"  # messages and collectives between more than two workers, over gloo
+SHARED = "shared memory"  # all messages, collectives and time slices with `hardware.transport=shared_memory`
 FSDP = "FSDP"
 DDP = "DDP"
 PIPELINES = "pipelines"
-BACKGROUND = "time slices"
+BACKGROUND = "time slices"  # how long a worker's background activity waits for the core while the worker computes
 KERNELS = "native kernels"
 CACHES = "caches"  # main memory, cache lines, atomic operations and spin locks
 MUTEXES = "mutexes"
@@ -29,7 +29,7 @@ ALL = (*WITH_GLOO, SHARED)
 OF_GLOO = frozenset((MESSAGES, CREWS, BACKGROUND))  # the parts that `SHARED` replaces
 FOR_SCRIPTS = frozenset((CORES, STEPS, MESSAGES, CREWS, *LIBRARIES))  # what a script under the launcher may need
 
-# The parts that are measured again with a part, since its fit needs their times, or times of the same seconds.
+# The fit of each key needs the times of these parts, or times taken at the same moment, so they are measured again too.
 MEASURED_WITH = {CREWS: {MESSAGES}, SHARING: {KERNELS, CACHES}}
 # What a built-in algorithm or inner algorithm needs beyond steps and messages, by the name of its class.
 EXTRAS = {
@@ -84,7 +84,7 @@ def _find_parts_with_gloo(algorithm: Algorithm, problem: Problem, hardware: Hard
 def _is_native(algorithm: Algorithm, problem: Problem) -> bool:
     """Return whether a run on a problem with a kernel surely uses no operators of torch to train.
 
-    The problem's own kernel would load its data, which takes too long for each job that a sweep checks.
+    The algorithm is asked about a stand-in, since the real kernel loads its data, which is too slow for a sweep's jobs.
     """
     with_kernel = cast(Problem, SimpleNamespace(kernel=object()))
     return is_ours(type(problem).__module__) and algorithm.releases_gil(with_kernel)

@@ -26,14 +26,14 @@ _read_clock = types.ExternalFunction("clock_gettime", types.int32(types.int32, t
 
 
 def on_cores(cpus: Sequence[int], bodies: Sequence[Callable[[], Any]]) -> None:
-    """Run each body in a thread of its own, bound to a CPU on Linux, and wait for all of them.
+    """Run each body in a thread of its own, which on Linux is bound to the matching CPU, and wait for all of them.
 
     No body begins before all threads are bound.
 
     Raises:
         BaseException: the first exception of any body, at once. The other body may spin until this process ends.
     """
-    ends = SimpleQueue[BaseException | None]()
+    ends = SimpleQueue[BaseException | None]()  # each thread puts its error here, or None if it has succeeded
     bound = threading.Barrier(len(cpus))
 
     def run(cpu: int, body: Callable[[], Any]) -> None:
@@ -159,7 +159,7 @@ def gather_scatter(weights, coordinates, count, atomic):
     """Apply updates that read `count` coordinates, then add to all of them, as for sparse samples."""
     number = np.float32(0.0)
     for start in range(0, len(coordinates), count):
-        first = second = third = fourth = np.float32(0.0)
+        first = second = third = fourth = np.float32(0.0)  # four partial sums, whose additions are independent
         for position in range(start, start + count, 4):
             first += weights[np.uint32(coordinates[position])]
             second += weights[np.uint32(coordinates[position + 1])]
@@ -227,7 +227,7 @@ def additions_ns(weights, coordinates, atomic, times):
 
 @njit(nogil=True, cache=True)
 def polls_ns(words, turn, polls):
-    """Return the time per poll of a worker that waits for a spin lock, from its `turn`-th poll on."""
+    """Return the time per poll of a worker that waits for the spin lock in `words`, from its `turn`-th poll on."""
     start_ns = now_ns()
     for poll in range(turn, turn + polls):
         if load_acquire(words, SPIN) != 0:
@@ -244,7 +244,7 @@ def hold_mutex_ns(flag, words, rounds, hold_ns, times):
         hold_ns: how long to hold the mutex in each round, shape (rounds,).
         times: receives when this core began and finished releasing the mutex, shape (rounds, 2).
     """
-    address = words.ctypes.data + 4 * MUTEX
+    address = words.ctypes.data + 4 * MUTEX  # `words` is the array of `lock_words`, and `MUTEX` an index into it
     for turn in range(rounds):
         lock_mutex(address)
         store_release(flag, 0, 2 * turn + 1)

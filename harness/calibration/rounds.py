@@ -2,6 +2,8 @@
 
 A shared machine changes its speed from second to second. Constants that are differences of times are only right if
 these times were taken in the same seconds.
+
+A *crew* is a number of workers that exchange messages. A *twin* is a simulated copy of this machine.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
@@ -35,7 +37,7 @@ from harness.calibration.deadlines import FIT_S, Deadlines, Overdue
 from harness.calibration.fit import Seconds
 from harness.records.stored_calibration import SHARED
 
-# The fits' machines get these constants in other ways, or do without them.
+# `_make_twin` leaves out the constants with these prefixes. The twins get them in other ways, or do without them.
 _NO_COSTS = ("memory.", "machine.", "compute.cached_bytes_per_s", "compute.host_bytes_per_s", "compute.warm_up_s")
 _PREFIXES = {"gloo": "", SHARED: f"{SHARED}."}  # how the names of each transport's cases and constants begin
 
@@ -47,9 +49,10 @@ class Rounds:
         num_workers: the number of cores to use, for example under a CPU quota; None for all.
         deadlines: runs the measurements and the fits.
         chosen: the parts to measure. The constants of the others must be given to `constants`.
-        is_quick: whether single operators and the constants of `parts.CORES` are measured only in the first round,
-            since a twin times its own step, and whether the fits that take longest use fewer simulations.
-        transport: the transport under the steps of torch's libraries, whose messages must be chosen or known.
+        is_quick: whether the longest fits use fewer simulations, and only the first round measures single operators
+            and `parts.CORES`. These matter less, since the simulation of a run times that run's own step.
+        transport: the transport over which FSDP, DDP and pipelines are timed. Its messages must be measured too, now
+            or in an earlier calibration.
 
     Attributes:
         times: for each round, the seconds of operators and loops by case.
@@ -79,6 +82,7 @@ class Rounds:
         self._chosen = chosen
         self._is_quick = is_quick
         starting = twins.real(min(len(cpus), messages.MOST_WORKERS))
+        # These measurements give their constants directly, without a fit: (part, subject for messages, function).
         unfitted: list[tuple[str, str, Callable[[], Iterable[Constant]]]] = [
             (parts.CACHES, "caches and spin locks", partial(memory.between_cores, topology)),
             (parts.CORES, "matmuls", partial(core.peaks, cpus[0])),
@@ -99,7 +103,7 @@ class Rounds:
         """Add a round, in a few seconds. If a measurement does not end, warn and keep the earlier rounds.
 
         Args:
-            between: is called before, in and after the round, while nothing is measured.
+            between: a function to call at some points of the round at which nothing is being measured.
 
         Raises:
             Overdue: if a measurement of the first round does not end.
@@ -147,13 +151,14 @@ class Rounds:
         return twins.changed(machine, _select_transport(costs, self._transport))
 
     def _measure_round(self, between: Callable[[], None]) -> dict[str, float]:
+        """Measure each chosen part once. Return the times for the fits, and keep the other results in `_unfitted`."""
         chosen_parts = self._chosen
-        is_whole = not (self._is_quick and self.times)
+        is_whole = not (self._is_quick and self.times)  # a quick calibration shortens all rounds after the first
         time_operators = partial(_time_operators, min(2, self._cores))
         times = self._run_measurement("operators", time_operators) if parts.STEPS in chosen_parts and is_whole else {}
         between()
         exchanging = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
-        stepping = {(self._transport, 2)} if chosen_parts & set(steps.PHASES) else set()
+        stepping = {(self._transport, 2)} if chosen_parts & set(steps.PHASES) else set()  # steps run on two workers
         for transport, crew in sorted(exchanging | stepping):
             libraries = chosen_parts if (transport, crew) in stepping else set()
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)
@@ -192,10 +197,12 @@ def _time_operators(num_workers: int) -> dict[str, float]:
 
 
 def _fit_operators(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Constant]:
+    """Fit the operators to the rounds that have timed them. Later rounds of a quick calibration have not."""
     return operators.fitted([times for times in rounds if times.keys() >= rounds[0].keys()], _passes(), compute)
 
 
 def _time_loops(transport: Transport, crew: int, chosen_parts: Set[str], with_messages: bool) -> dict[str, float]:
+    """Time the training steps of the chosen parts on `crew` real workers, and their exchanges if `with_messages`."""
     kinds = dict(steps.PLAIN) if parts.STEPS in chosen_parts else {}
     for library in steps.PHASES:
         kinds |= steps.PHASES[library][0] if library in chosen_parts else {}
@@ -218,7 +225,7 @@ def _name_transport(constants: Iterable[Constant], transport: Transport) -> list
 
 
 def _select_transport(values: Mapping[str, float], transport: Transport) -> dict[str, float]:
-    """Return times or constants in which those of one transport have the names without a prefix."""
+    """Return the times or constants that apply to a transport. Those of `SHARED` lose their prefix, or are left out."""
     prefix = _PREFIXES[SHARED]
     plain = {name: value for name, value in values.items() if not name.startswith(prefix)}
     shared = {name.removeprefix(prefix): value for name, value in values.items() if name.startswith(prefix)}
@@ -230,7 +237,7 @@ def _time_on_one_core() -> dict[str, float]:
     alone = steps.cases(steps.PLAIN)
     paired = steps.cases(steps.OPTIMIZER) | messages.step_cases(2)
     times = loops.seconds(twins.real(1), alone | paired)
-    # The fit simulates these cases on two workers.
+    # The fit simulates the paired cases on two workers, which share the one core and so take twice as long.
     return times | {prefix + case: 2 * times[case] for case in paired for prefix in _PREFIXES.values()}
 
 

@@ -22,13 +22,13 @@ from harness.problems.base import Problem
 # the number of features of each data set, and their distribution
 ROWS = ((1024, "uniform"), (8192, "uniform"), (16_384, "zipf"))
 SAMPLES = 60_000
-QUICK_PART = 3  # a quick calibration takes one of this many samples, since simulating them takes most of its time
+QUICK_PART = 3  # a quick calibration divides `SAMPLES` by this, since simulating the samples takes most of its time
 # guesses for the reciprocals of the constants; times are nearly linear in these reciprocals
 GUESS = {"outstanding_clashes": 0.4, "outstanding_atomics": 0.8}
 
 
 def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
-    """Return the seconds of a pass of each case on a machine's workers."""
+    """Return the seconds of an epoch of Hogwild on a machine, for each data set with plain and with atomic updates."""
     samples = SAMPLES // QUICK_PART if is_quick else SAMPLES
     times_s = {}
     for features, popularity in ROWS:

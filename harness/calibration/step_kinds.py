@@ -1,4 +1,4 @@
-"""Benchmark training steps, from whose times the overheads of passes, batches, FSDP, DDP and pipelines are fitted.
+"""Training steps for benchmarks. The overheads of passes, batches, FSDP, DDP and pipelines are fitted to their times.
 
 They are built from the same parts as the algorithms' steps, whose Python code adds a tenth to a small model's step.
 """
@@ -70,8 +70,8 @@ class _Viewed(nn.Module):
         return outputs
 
 
-viewed = partial(whole, wrap=_Viewed)
-optimized = partial(whole, optimizer=Momentum(0.0, 0.5, nesterov=False))
+viewed = partial(whole, wrap=_Viewed)  # the kind of step that shows the cost of views
+optimized = partial(whole, optimizer=Momentum(0.0, 0.5, nesterov=False))  # the kind that shows the cost of an optimizer
 
 
 def replicated(worker: Worker, problem: Problem) -> Step:

@@ -1,4 +1,4 @@
-"""The probe of torch's speed, which is timed between the loops of a calibration (`loops.py`)."""
+"""A tiny training step (the probe), which `loops.py` times between its benchmarks to follow the machine's speed."""
 
 from collections.abc import Callable
 from functools import cache

@@ -3,8 +3,9 @@
     worker 0   | baseline | run |  sleeps  | run | ...
     worker 1   |  sleeps  | run | baseline | run | ...
 
-The workers of a slice take equally many steps, since a loss may communicate. Worker 0 chooses that number from its
-previous slice, and ends the measurement.
+A *lap* is one timed step, a *slice* is a series of laps of one `Turn`, and a *cycle* has one slice of every turn.
+The workers of a slice take equally many laps, since a loss may communicate. Worker 0 chooses that number from its
+previous slice, and shares these numbers as the *plan* of the next cycle. A plan of zeros ends the measurement.
 """
 
 from collections.abc import Iterator, Sequence
@@ -32,7 +33,7 @@ from harness.problems.base import Problem
 WORKER_STEP = "step_timer/worker_step_s"
 SLICE_S = 0.02  # a machine's speed changes within tenths of a second
 FEWEST_CYCLES = 3  # each step gets at least this many slices
-MOST_CORES = 4  # the step of a single worker takes this many cores in turn, since their speeds differ
+MOST_CORES = 4  # a step of a single worker moves among up to this many cores, since their speeds differ
 
 
 class Turn(NamedTuple):
@@ -44,9 +45,9 @@ class Turn(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class SliceTimer(SGD):
-    """Records `LOADING` and `COMPUTING` of each turn, with the turn's index after a slash.
+    """Records the seconds of each turn's step as the metrics `{LOADING}/{index}` and `{COMPUTING}/{index}`.
 
-    `WORKER_STEP` is their sum on one worker, and has the rank after a further slash.
+    The metric `{WORKER_STEP}/{index}/{rank}` is their sum on one worker.
 
     Args:
         turns: either all are native kernels, or none is.
@@ -68,7 +69,7 @@ class SliceTimer(SGD):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         loops = self._start_loops(worker, problem)
-        slices: dict[int, list[Lap]] = {index: [] for index in loops}
+        slices: dict[int, list[Lap]] = {index: [] for index in loops}  # the mean lap of each slice, by turn
         shared_plan = worker.memory.shared("the laps of each slice", torch.ones(len(self.turns), dtype=torch.int64))
         plan = shared_plan.tolist()
         worker.timing.start_clock()
@@ -82,7 +83,7 @@ class SliceTimer(SGD):
                     laps = drop_warm_up(list(islice(loops[index], num_laps)))
                     slices[index].append(average_laps(laps))
                     plan[index] = max(1, round(SLICE_S * len(laps) / sum(lap.seconds for lap in laps)))
-            if worker.rank == 0:  # the others have read the last plan before the barrier of a slice
+            if worker.rank == 0:  # it may overwrite the plan, since all others have read it before the last barrier
                 is_last = cycle >= max(FEWEST_CYCLES, 2 * cores_in_turn) and worker.clock.now() >= end_s
                 shared_plan.copy_(torch.tensor(0 if is_last else plan))
             worker.barrier()

@@ -16,7 +16,7 @@ from harness.problems.base import Problem
 
 LOADING = "step_timer/loading_s"
 COMPUTING = "step_timer/computing_s"
-WARM_UP = 5  # the first of this many parts of the steps does not count
+WARM_UP = 5  # the first 1 / WARM_UP of the laps does not count
 
 
 class Lap(NamedTuple):

@@ -15,7 +15,7 @@ from harness.calibration.constant import Constant
 from harness.calibration.fit import Seconds
 
 UNITS = 48  # the width of each hidden layer
-# By name: a kind of step, and its models' numbers of layers.
+# Maps a description to a kind of step, and to the depths (numbers of layers) of the models on which it is timed.
 Kinds = Mapping[str, tuple[step_kinds.Kind, Sequence[int]]]
 PLAIN: Kinds = {
     "forward passes": (step_kinds.forward, (1, 2, 5)),
@@ -32,7 +32,7 @@ PIPELINES: Kinds = {
     "steps of GPipe with 4 micro-batches": (partial(step_kinds.piped, GPipe(), 4), (2,)),
 }
 LIBRARIES: Kinds = {**OPTIMIZER, **FSDP, **DDP, **PIPELINES}
-# By part of the calibration: the steps of a library, and the constants of its phases, on which no other steps depend.
+# Maps a part of the calibration to a library's steps and the constants of its phases, on which no other steps depend.
 PHASES = {
     parts.STEPS: (OPTIMIZER, ["own_phase_s.optimizer_step"]),
     parts.FSDP: (FSDP, ["phase_s"]),
@@ -70,7 +70,7 @@ def plain(rounds: Sequence[Seconds], twin: Simulated) -> Iterator[Constant]:
 def phases(
     rounds: Sequence[Seconds], twin: Simulated, libraries: Iterable[str] = PHASES, passes: int | None = None
 ) -> Iterator[Constant]:
-    """Fit the costs of the libraries' phases on a simulated machine that knows all other costs.
+    """Fit what the phases of FSDP and the like cost beyond their operators, on a twin that knows all other costs.
 
     Args:
         libraries: keys of `PHASES`.

@@ -12,7 +12,7 @@ from harness.calibration.files import Stored
 from harness.records import stored_calibration
 from harness.terminal.progress import Progress
 
-SEATS = ("sockets", "cores_per_socket", "cores")
+SEATS = ("sockets", "cores_per_socket", "cores")  # the constants that say where workers can run
 
 
 def store_calibration(stored: Stored) -> None:

@@ -1,4 +1,4 @@
-"""Runs programs for calibration, on this machine's cores or on a simulated machine."""
+"""Runs programs for calibration, on this machine's cores or on a simulated copy of it, which is called its twin."""
 
 from collections import defaultdict
 from collections.abc import Mapping
@@ -60,7 +60,7 @@ def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
     """Return a copy of a machine with some constants replaced, which are named as in `Constant.name`."""
     parts: dict[str, dict[str, Any]] = defaultdict(dict)
     for name, value in constants.items():
-        part, field, *key = full_name(name).split(".")
+        part, field, *key = full_name(name).split(".")  # such as compute.flops_per_s.float32; a dict field has a key
         before = parts[part].get(field, getattr(getattr(machine, part), field))
         parts[part][field] = {**before, key[0]: value} if key else value
     return replace(machine, **{part: replace(getattr(machine, part), **fields) for part, fields in parts.items()})
@@ -86,7 +86,7 @@ def executed(machine: Hardware, algorithm: Algorithm, problem: Problem, samples:
 
 @cache
 def small_network(hidden_layers: int, units: int) -> Problem:
-    """Return a problem whose data are loaded once."""
+    """Return the problem digits_mlp with hidden layers of `units` each, and with its data already loaded."""
     problem = option("problem/digits_mlp", hidden_sizes=[units] * hidden_layers)
     problem.gather(torch.arange(1))  # otherwise every worker would load the data
     problem.traits, problem.loss_terms  # noqa: B018 - otherwise every worker would run the dry runs

@@ -20,8 +20,8 @@ from harness.core.worker import Worker
 from harness.environment.system import leave_real_time_policy
 from harness.problems.base import Problem
 
-MEETINGS = 50
-ANSWERS = 15
+MEETINGS = 50  # the number of barriers that are timed
+ANSWERS = 15  # the number of round trips that are timed
 WARM = 16  # the number of warm-up steps, which take longer
 
 
@@ -45,7 +45,7 @@ class Beginning(Algorithm):
 
 @dataclass(frozen=True)
 class Answers(Algorithm):
-    """An algorithm in which worker 1 times the replies of worker 0's background activity, while 0 waits or computes."""
+    """An algorithm in which worker 1 times replies from a background thread of worker 0, which waits or computes."""
 
     synchronous: ClassVar[bool] = True
     compared_with: ClassVar[Baseline] = "nothing"

@@ -85,7 +85,7 @@ def _calibrate_memory(output: Path, name: str) -> int:
     check_folder(output)  # refuse a bad folder before anything is measured
     topology = put_idle_cores_first(read_topology().choose_cores().group_nodes())
     constants = list[Constant]()
-    memory.pairs(topology)
+    memory.pairs(topology)  # refuses a machine with one core
     memory.check_system()
     parts = {"caches and locks": partial(memory.constants, topology)}
     parts["one core"] = partial(core.constants, topology.cores[0].cpus[0])

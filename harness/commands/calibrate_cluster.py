@@ -35,7 +35,7 @@ def run_cluster_calibration(folder: Path, name: str) -> int:
         fix = f"start it with `srun -N 2 -n 2 {typed('calibrate')} cluster`, or with torchrun on two hosts"
         raise UserError(f"cluster needs 2 ranks, one on each of two hosts, got {world.size if world else 1}: {fix}")
     leave_real_time_policy()  # hosts often have one core, on which a spinning worker would starve the other
-    from hardware.real.world.leader import dismiss  # noqa: PLC0415 - these import torch, unlike a refusal
+    from hardware.real.world.leader import dismiss  # noqa: PLC0415 - these import torch, which a refusal does not need
     from harness.calibration.cluster import assist_calibration, calibrate_cluster  # noqa: PLC0415
     from harness.terminal.console import Terminal  # noqa: PLC0415
     from harness.terminal.progress import Progress  # noqa: PLC0415

@@ -26,7 +26,7 @@ class Tracked:
     """A run, and the settings with which it is on W&B.
 
     Args:
-        is_compared: whether the report has the run. It lacks those that have failed or were interrupted.
+        is_compared: whether the run is part of the report, which leaves out failed and interrupted runs.
     """
 
     run: Run
@@ -45,7 +45,11 @@ class Tracked:
 
 
 def find_baselines(tracked: Sequence[Tracked], on_server: Collection[str] = ()) -> dict[str, Tracked]:
-    """Return the ids of the further runs that W&B has or can get as baselines, each with a run that has it."""
+    """Map the id of each baseline of the tracked runs to one run that uses it.
+
+    A baseline counts only if the server has it (`on_server`), or if it can be uploaded from an offline folder or from
+    its record. Baselines that are tracked runs themselves are left out.
+    """
     baselines: dict[str, Tracked] = {}
     for job in tracked:
         for baseline_id in _list_baseline_ids(job):
@@ -64,12 +68,12 @@ def send_jobs(tracked: Sequence[Tracked], destination: Destination) -> list[str]
     for job in tracked:
         is_lost = not list_offline(job.settings, job.id) and _is_lacking(present, job.id, Record(job.run.directory))
         if is_lost or (job.settings.mode == "online" and job.is_redirected):
-            list(revise([_read_revision(job)]))
+            list(revise([_read_revision(job)]))  # writes the run's offline folder; its lines for the user are dropped
     return destination.send({job.id: list_offline(job.settings, job.id) for job in tracked})
 
 
 def restore_baselines(tracked: Sequence[Tracked], destination: Destination) -> dict[str, list[Path]]:
-    """Return the offline folders of the runs' baselines, by their ids. One that the server has may have no folder."""
+    """Write missing offline folders of baselines again, and return the folders by id. An uploaded one may have none."""
     ids = set()
     for job in tracked:
         ids.update(_list_baseline_ids(job))
@@ -100,7 +104,7 @@ def _find_record(job: Tracked, baseline_id: str) -> Record | None:
 
 
 def _is_lacking(present: Present, run_id: str, record: Record) -> bool:
-    """Return whether the server lacks a run, or some of the rows with which it has ended."""
+    """Return whether the server lacks a run altogether, or has fewer rows than the record of the ended run."""
     from harness.records.tracking.wandb_runs import MAX_ROWS  # noqa: PLC0415 - imports wandb
 
     num_rows = 0

@@ -1,7 +1,7 @@
 """Starts the fork server from which sweeps, tunings and plans get the processes of their jobs.
 
-It is the server of real workers, which never runs autograd, CUDA or a user's code. This module imports nothing heavy,
-so that a command can start the server first, and both import torch at the same time.
+Real workers are forked from the same server, which never runs autograd, CUDA or a user's code. This module imports
+nothing heavy, so that a command can start the server first, and both import torch at the same time.
 """
 
 import atexit
@@ -20,7 +20,7 @@ IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine")
 
 def start_job_server(modules: Sequence[str] = IMPORTED) -> Any:
     """Start the server unless it is running, and return the `multiprocessing` context for a `ProcessPool`."""
-    atexit.unregister(_kill_job_server)
+    atexit.unregister(_kill_job_server)  # so that repeated calls register it only once
     atexit.register(_kill_job_server)
     try:
         return start_fork_server(modules)
@@ -30,7 +30,7 @@ def start_job_server(modules: Sequence[str] = IMPORTED) -> Any:
 
 def wait_for_job_server() -> None:
     """Wait until the server has finished its imports, which would disturb any measurement of this machine."""
-    process = start_job_server().Process()
+    process = start_job_server().Process()  # it does nothing, but the server can fork it only after the imports
     with explained():
         process.start()
     process.join()

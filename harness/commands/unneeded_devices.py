@@ -14,7 +14,7 @@ from harness.environment.sizes import JOBS
 from harness.settings.mistakes import MISTAKES
 from harness.settings.varied import num_values, parsed
 
-DECIDING = ("hardware._target_", "hardware.values_on", "hardware.backend")  # options of groups may change them too
+DECIDING = ("hardware._target_", "hardware.values_on", "hardware.backend")  # the settings that `needs_devices` reads
 
 
 def needs_devices(config: DictConfig) -> bool:
@@ -35,7 +35,7 @@ def hide_devices_from_runs(overrides: Sequence[str], compose: Callable[[list[str
 
     Args:
         overrides: the settings of a command, each with all its values.
-        compose: returns the configuration for one value of each of some of these settings.
+        compose: returns the configuration for a list of overrides, each of which has a single value.
     """
     try:
         for combination in itertools.product(*_list_deciding_values(overrides)):
@@ -52,7 +52,7 @@ def _list_deciding_values(overrides: Sequence[str]) -> list[list[str]]:
     num_combinations = 1
     for override in parsed(overrides):
         key = override.key_or_group
-        if key == "seed" or ("." in key and key not in DECIDING):
+        if key == "seed" or ("." in key and key not in DECIDING):  # a group's option may change `DECIDING` too
             continue
         if override.is_sweep_override():
             num_combinations *= num_values(override)

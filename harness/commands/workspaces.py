@@ -180,6 +180,7 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
 
 
 def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
+    """Write the workspace to a file instead of uploading it; yield lines to print."""
     settings = tracked[0].settings.direct_upload()
     workspace = _make_workspace(tracked, paths, settings.entity or "", _write_report(tracked), {})
     file = Path(settings.directory, "wandb", f"dashboard-{digest(sorted(job.id for job in tracked))}.json")
@@ -195,7 +196,7 @@ def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[
 
 
 def _offer_leet(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
-    """Yield the command that shows only these runs and their baselines, if the file system has links."""
+    """Yield the command that shows just these runs and their baselines in `wandb leet`, if links can be created."""
     jobs: dict[Path, str] = {}
     for job in tracked:
         jobs |= dict.fromkeys(wandb_folders(job.settings, job.id), job.run.name)
@@ -250,7 +251,7 @@ def _has_number(config: Mapping[str, Any], setting: str) -> bool:
 
 
 def _has_outdated_curves(job: Tracked) -> bool:
-    """Return whether the server has a run's speedups against a baseline that its sweep has replaced since."""
+    """Return whether a run has sent speedup curves against a baseline that its sweep has replaced since."""
     return job.settings.mode == "online" and own_id(job.run) not in (job.run.summary.get(ID), job.run.id)
 
 
@@ -285,9 +286,9 @@ def _list_whole_groups(tracked: Sequence[Tracked], paths: Sequence[str]) -> list
 
 
 def _has_labelled_seeds(tracked: Sequence[Tracked]) -> bool:
-    """Return whether runs share a label on W&B, and only those do that the report averages too.
+    """Return whether several runs share a label on W&B, and each label marks just the seeds that the report averages.
 
-    Runs of earlier versions have no label, and those of separate commands may differ in settings that it leaves out.
+    Runs of earlier versions have no label. Runs of separate commands may differ in settings that the label leaves out.
     """
     runs = [job.run for job in tracked if job.is_compared]
     if not all(LABEL in job.run.manifest for job in tracked):
@@ -304,7 +305,7 @@ def _make_workspace(
     report: "ShownReport | None",
     server_ids: Mapping[str, str],
 ) -> "Workspace":
-    """Return the workspace of some runs. `server_ids` maps the baselines that the server has to their ids there."""
+    """Return the W&B workspace of some runs. `server_ids` maps each uploaded baseline's id to its id on the server."""
     from harness.records.tracking.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415
 
     with_ratios = not any(map(_has_outdated_curves, tracked))  # the report's figures have the right curves

@@ -25,14 +25,14 @@ def read_stacks() -> dict[int, FrameType]:
 
 
 def is_taking_lock(frame: FrameType | None) -> bool:
-    """Return whether a thread acquires a lock of Python, and does not wait for a result or in other native code."""
+    """Return whether a thread is acquiring a lock of Python, as opposed to waiting for a result or in native code."""
     if frame is None:
         return False
     code = frame.f_code
     if code.co_filename == threading.__file__:
         is_of_semaphore = frame.f_back is not None and frame.f_back.f_code is threading.Semaphore.acquire.__code__
-        return is_of_semaphore or code.co_name == "__enter__"  # of a `Condition`; the other waits are for events
-    if code.co_name == "acquire" or dis.opname[code.co_code[frame.f_lasti]] == "BEFORE_WITH":
+        return is_of_semaphore or code.co_name == "__enter__"  # `Condition.__enter__`; other waits here are for events
+    if code.co_name == "acquire" or dis.opname[code.co_code[frame.f_lasti]] == "BEFORE_WITH":  # as in `with lock:`
         return True
     line = linecache.getline(code.co_filename, frame.f_lineno or 0)
     return ".acquire(" in line or "lock.__enter__(" in line
@@ -47,7 +47,7 @@ def is_held_by_this_process(frame: FrameType | None) -> bool:
 
 
 def is_housekeeper(frame: FrameType, waiting: FrameType | None) -> bool:
-    """Return whether a thread belongs to a library that only reports on the run, and that `waiting` has not called."""
+    """Return whether the thread at `frame` runs one of `_HOUSEKEEPERS`, and the stack `waiting` does not use it."""
     outermost = next((name for name in reversed(_list_modules(frame)) if name != "threading."), "")
     library = next((f"{name}." for name in _HOUSEKEEPERS if outermost.startswith(f"{name}.")), None)
     return library is not None and not any(name.startswith(library) for name in _list_modules(waiting))
@@ -62,7 +62,7 @@ def describe_place(frame: FrameType | None) -> str:
 
 
 def find_suspect(waiting: FrameType | None, suspended: Mapping[Activity, FrameType]) -> tuple[str, CodePlace] | None:
-    """Return the name and line of a suspended activity further down in the function in which `waiting` is blocked."""
+    """Guess which suspended activity holds the lock: one at a later line of the function that `waiting` is stuck in."""
     while waiting is not None and waiting.f_code.co_name == "__enter__":
         waiting = waiting.f_back
     if waiting is None:

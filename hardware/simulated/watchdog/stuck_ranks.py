@@ -1,8 +1,8 @@
-"""Finds a rank that holds the baton and waits for something that can never happen, and ends the run.
+"""Finds a running rank that waits for something that can never happen, and ends the run.
 
 Only one rank runs at a time, so it waits for ever for a real lock that a suspended rank holds. Slowness proves nothing:
 a rank may compute, sleep, read or compile for any time. It is stuck only if the system shows that it waits without a
-timeout for another thread of this process, and that no thread can end the wait:
+timeout for another thread of this process, and that no thread can end the wait. Such a wait is *hopeless*:
 
     the lock is a pthread mutex whose holder is a suspended rank, or
     every other thread is a suspended rank, waits in the same way, or only reports on the run.
@@ -46,14 +46,14 @@ _FIX = "release locks before anything that takes virtual time, or use worker.loc
 
 @dataclass
 class _Wait:
-    """A time in which one rank has held the baton, and the engine has processed no event.
+    """A period in which the same rank has been the running one, and the engine has processed no event.
 
     Args:
         events: the engine's count of events.
         state: the state of the rank's thread at the last check.
-        lock_ticks: the latest checks in a row that found the rank acquiring a lock.
-        stopping_ticks: those of them since the run was asked to save a checkpoint and stop.
-        hopeless_ticks: the latest checks that found no thread that could end the rank's wait.
+        lock_ticks: how many checks in a row have found the rank acquiring a lock.
+        stopping_ticks: how many of these came after the run was asked to save a checkpoint and stop.
+        hopeless_ticks: how many of the latest checks have found no thread that could end the rank's wait.
         states: the states of the rank and of the threads that it may wait for, at the last check.
     """
 
@@ -88,7 +88,7 @@ class Watchdog:
             yield
             return
         over = threading.Event()
-        beats = array("q", [0])
+        beats = array("q", [0])  # shows `guard_gil` that the watching thread can still get the GIL
 
         def watch(guard_id: int) -> None:
             while not over.wait(TICK_S):
@@ -105,7 +105,7 @@ class Watchdog:
                 thread.join()
 
     def _check_rank(self, own_ids: set[int]) -> None:
-        """Look at the running rank once, and act if it has waited long enough."""
+        """Look at the running rank once, and act if it has waited long enough. `own_ids` are the watchdog's threads."""
         wait = self._follow_wait()
         if wait is None:
             return
@@ -130,7 +130,7 @@ class Watchdog:
         The stack of a rank that computes is never read, since its frames would keep tensors alive that it has freed.
         """
         engine = self._engine
-        if not engine.running[0]:
+        if not engine.running[0]:  # the id of the running rank's thread, or 0 before any rank has run
             return None
         activity = engine.current
         state = read_state(activity.thread_id)
@@ -154,7 +154,7 @@ class Watchdog:
         rank_ids = {rank.thread_id for rank in self._engine.activities if rank.thread_id and not rank.finished}
         other_ids = set() if state.find_holder() in rank_ids else list_threads() - rank_ids - own_ids
         bystander_ids = {other for other in other_ids if self._is_bystander(other, stacks.get(other), frame)}
-        helpers = {other: read_state(other) for other in other_ids - bystander_ids}
+        helpers = {other: read_state(other) for other in other_ids - bystander_ids}  # these might still end the wait
         states = helpers | {wait.activity.thread_id: state}
         if states != wait.states or not all(helper.is_blocked for helper in helpers.values()):
             wait.hopeless_ticks = 0
@@ -166,7 +166,7 @@ class Watchdog:
     def _is_bystander(self, thread_id: int, frame: FrameType | None, waiting: FrameType | None) -> bool:
         """Return whether a thread has no part in the wait of the rank whose innermost frame is `waiting`."""
         if thread_id == self._main_id:
-            return not self._pause.is_on
+            return not self._pause.is_on  # a rank waits for the main thread only during a pause
         if frame is None:  # threads of native libraries hold no lock of Python
             return is_taking_lock(waiting)
         return is_housekeeper(frame, waiting)

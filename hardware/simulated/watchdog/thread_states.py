@@ -23,7 +23,7 @@ class ThreadState(NamedTuple):
 
     Args:
         call: "running", "futex" or "write"; "other" for all other system calls.
-        arguments: the arguments of the system call.
+        arguments: the arguments of the system call. Those of a futex begin with address, operation, value and timeout.
         switches: how often the thread has given up its core.
         busy_ticks: its processor time so far, in the system's ticks of 10 ms.
     """
