@@ -104,10 +104,8 @@ class Budget(Component):
         ([250, 500, 750, 1000], [10, 20, 40, 80, 100])
         """
         if not self.has_even_rows:
-            return [
-                *space_geometrically(step_samples, 2 ** min(PER_DOUBLING / self.observations, 4) - 1, samples - 1),
-                samples,
-            ]
+            growth = 2 ** min(PER_DOUBLING / self.observations, 4)  # the factor from one point to the next, at most 16
+            return [*space_geometrically(step_samples, growth - 1, samples - 1), samples]
         count = min(self.observations, samples)
         return sorted({round(samples * (i + 1) / count) for i in range(count)})
 

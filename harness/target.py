@@ -87,9 +87,8 @@ class Target(Component):
     @classmethod
     def of(cls, summary: _Row) -> "Target":
         """Return the target of a recorded run. Runs of earlier versions name no metric."""
-        return cls(
-            None, summary.get("target/metric", LOSS), summary.get("target/value"), summary.get("target/mode", "min")
-        )
+        metric = summary.get("target/metric", LOSS)
+        return cls(None, metric, summary.get("target/value"), summary.get("target/mode", "min"))
 
     @property
     def level(self) -> float | None:

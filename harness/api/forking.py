@@ -73,7 +73,8 @@ def forked(stamp: str, request: str, environment: dict[str, str]) -> Iterator["F
     finally:
         if process:
             process.close()
-        if not (process and process.returncode is not None and _idle.setdefault(stamp, server) is server):
+        is_reusable = process is not None and process.returncode is not None  # the server has reported the run's end
+        if not is_reusable or _idle.setdefault(stamp, server) is not server:  # keep it, unless the stamp has an entry
             server.end()
 
 

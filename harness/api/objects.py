@@ -30,9 +30,8 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
         UserError: if the model or the dataset is missing, or an object cannot be pickled.
     """
     model = objects.get("model")
-    require(
-        isinstance(model, nn.Module), "model=", "must be a torch.nn.Module, given with dataset=", type(model).__name__
-    )
+    rule = "must be a torch.nn.Module, given with dataset="
+    require(isinstance(model, nn.Module), "model=", rule, type(model).__name__)
     is_map = all(hasattr(objects.get("dataset"), name) for name in ("__getitem__", "__len__"))
     rule = "must be a map-style dataset or an IterableDataset, not its DataLoader"
     is_iterable = is_stream(objects.get("dataset")) or isgeneratorfunction(objects.get("dataset"))

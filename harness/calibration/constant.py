@@ -44,9 +44,8 @@ def warning(found: Sequence[Constant]) -> str:
         reasons.append(f"predictions of {_join_names(unfit)} are off by more than {100 * UNFIT:.0f} %")
     if not reasons:
         return ""
-    return (
-        f"warning: {'; '.join(reasons)}: this machine is too busy to trust them; measure again when nothing else runs"
-    )
+    fix = "measure again when nothing else runs"
+    return f"warning: {'; '.join(reasons)}: this machine is too busy to trust them; {fix}"
 
 
 def _join_names(names: Sequence[str]) -> str:

@@ -75,9 +75,8 @@ class Deadlines:
         except _NoAnswer as reason:
             self.close()
             if name in self._missed:
-                fix = (
-                    f"calibrate again when nothing else runs, or allow more time with {VARIABLE}={4 * self._patience:g}"
-                )
+                setting = f"{VARIABLE}={4 * self._patience:g}"
+                fix = f"calibrate again when nothing else runs, or allow more time with {setting}"
                 raise Overdue(f"{name} {reason}, for the second time: {fix}") from None
             self._missed.add(name)
             self.say(f"note: {name} {reason}, and is repeated")
@@ -97,10 +96,12 @@ class Deadlines:
     def _start(self) -> None:
         self._process = MeasuringProcess()
         self._slowness = 1.0
-        self._process.folders.append(self._call_in_process(temporary_folder, START_S)[0])
+        folder, _ = self._call_in_process(temporary_folder, START_S)
+        self._process.folders.append(folder)
         if self._starts_workers:
             self._call_in_process(partial(_start_server, MODULE), START_S)
-        self._slowness = max(1.0, self._call_in_process(partial(_import, MODULE), START_S)[1] / USUAL_START_S)
+        _, import_s = self._call_in_process(partial(_import, MODULE), START_S)
+        self._slowness = max(1.0, import_s / USUAL_START_S)
 
     def _call_with_deadline(self, name: str, measure: Callable[[], Any], first_s: float) -> Any:
         longest_s = self._longest_s.get(name)

@@ -159,16 +159,10 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
     overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))  # if n misses overlap, each costs 1/n of a transfer
     how = f"{_format_ns(miss_s)} per cache miss, in updates of {WARM} shared lines"
     yield Constant("outstanding_misses", overlap, how)
-    yield Constant(
-        "outstanding_clashes",
-        max(1.0, transfer_s / clash_s),
-        f"{_format_ns(clash_s)} per line lost, in updates of {HOT} shared lines",
-    )
-    yield Constant(
-        "outstanding_atomics",
-        max(1.0, transfer_s / atomic_clash_s),
-        f"{_format_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines",
-    )
+    how = f"{_format_ns(clash_s)} per line lost, in updates of {HOT} shared lines"
+    yield Constant("outstanding_clashes", max(1.0, transfer_s / clash_s), how)
+    how = f"{_format_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines"
+    yield Constant("outstanding_atomics", max(1.0, transfer_s / atomic_clash_s), how)
     migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))  # so fast a write has invalidated no copy
     yield Constant("migrates", migrates, f"{_format_ns(write_s)} to write a line just read from another core's cache")
     yield from _measure_within_core(near[0], overlap)
@@ -176,9 +170,9 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
 
 def _measure_within_core(cpu: int, overlap: float) -> Iterator[Constant]:
     """Measure the constants that need no second core, given how many cache misses overlap."""
-    beyond_s = core.forgotten_s(
-        cpu, _read_cache_number(cpu, 2, "size"), _read_cache_number(cpu, 0, "coherency_line_size")
-    )
+    cache_bytes = _read_cache_number(cpu, 2, "size")
+    line_bytes = _read_cache_number(cpu, 0, "coherency_line_size")
+    beyond_s = core.forgotten_s(cpu, cache_bytes, line_bytes)  # the cost of a line that this cache has evicted
     how = f"{_format_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
     yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)  # the latency of a miss that overlaps no other
     yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic minus plain")
@@ -240,14 +234,12 @@ def contention(cpus: Pair) -> tuple[float, float, float]:
     """
     sizes = ((HOT, False), (WARM, False), (MIXED, True))  # (number of lines, whether additions are atomic)
     seconds = interleaved(cpus, [(lines, shared, atomic) for lines, atomic in sizes for shared in (True, False)])
-    stalls_s = seconds[0::2] - seconds[1::2]  # for each size, the time on shared lines minus that on a core's own
-    miss_s, clash_s = np.linalg.solve([_count_misses_and_clashes(lines) for lines in (HOT, WARM)], stalls_s[:2])
+    hot_s, warm_s, mixed_s = seconds[0::2] - seconds[1::2]  # the delays in each pass: shared lines minus a core's own
+    miss_s, clash_s = np.linalg.solve([_count_misses_and_clashes(lines) for lines in (HOT, WARM)], [hot_s, warm_s])
     misses, clashes = _count_misses_and_clashes(MIXED)
-    atomic_clash_s = (stalls_s[2] - misses * miss_s) / clashes
-    miss, clash, atomic_clash = (
-        max(LEAST_S, float(np.median(times_s))) for times_s in (miss_s, clash_s, atomic_clash_s)
-    )
-    return miss, clash, atomic_clash
+    atomic_clash_s = (mixed_s - misses * miss_s) / clashes
+    miss, clash, atomic_clash = (float(np.median(passes_s)) for passes_s in (miss_s, clash_s, atomic_clash_s))
+    return max(LEAST_S, miss), max(LEAST_S, clash), max(LEAST_S, atomic_clash)
 
 
 def _count_misses_and_clashes(lines: int) -> tuple[float, float]:
@@ -332,8 +324,10 @@ def mutex(cpus: Pair) -> tuple[float, float, float, float]:
     """
     wake_ns, sleep_ns = woken(*contended(cpus))
     releases, requests = handed_over(cpus, np.linspace(0, DOZE_NS, DOZE_ROUNDS, dtype=np.int64))
-    waited_ns = releases[:, 0] - requests[:, 0]  # from the waiter's request until the holder began to release
-    release_ns = releases[:, 1] - releases[:, 0]
+    release_begin_ns, release_end_ns = releases.T
+    requested_ns, acquired_ns = requests.T
+    waited_ns = release_begin_ns - requested_ns
+    release_ns = release_end_ns - release_begin_ns
     has_waited = waited_ns > 0
     asleep = release_ns > LONG_NS
     awake = has_waited & ~asleep
@@ -341,7 +335,7 @@ def mutex(cpus: Pair) -> tuple[float, float, float, float]:
         raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
     # If a fraction f of the waiters stayed awake, the f-quantile of all waits is the time at which one falls asleep.
     doze_ns = float(np.quantile(waited_ns[has_waited], 1 - asleep[has_waited].mean()))
-    futex_ns = float(np.median([release_ns[awake], (requests[:, 1] - requests[:, 0])[awake]]))
+    futex_ns = float(np.median([release_ns[awake], (acquired_ns - requested_ns)[awake]]))
     return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
 
 
@@ -358,7 +352,8 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     Raises:
         UserError: if neither core slept.
     """
-    release_ns = times[:, 2] - times[:, 1]
+    _, release_begin_ns, release_end_ns = times.T
+    release_ns = release_end_ns - release_begin_ns
     quick_ns = np.median(release_ns)  # the duration of a release that wakes no core
     waking = np.flatnonzero(release_ns > LONG_NS)  # the indices of the turns whose release has woken the other core
     is_quick = release_ns < QUICK * quick_ns
@@ -368,7 +363,7 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     is_unbroken = streak[waking[1:]] == streak[waking[:-1]]  # whether a wake-up and the next one are in the same streak
     if not is_unbroken.any():
         raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")
-    slept_ns = times[waking[1:], 1] - times[waking[:-1], 2]  # from the end of one wake-up to the begin of the next
+    slept_ns = release_begin_ns[waking[1:]] - release_end_ns[waking[:-1]]  # from one wake-up to the next
     return float(release_ns[waking].mean()), float(slept_ns[is_unbroken].mean())
 
 
@@ -438,7 +433,8 @@ def _read_cache_number(cpu: int, level: int, name: str, missing: int | None = No
         if kind != "Instruction" and cache_level >= level and (folder / name).exists():
             text = (folder / name).read_text().strip()
             return int(text.rstrip("K")) * (1024 if text.endswith("K") else 1)
-    if reported := (name, level) in _SYSCTL and read_sysctl(_SYSCTL[name, level]):
+    reported = read_sysctl(_SYSCTL[name, level]) if (name, level) in _SYSCTL else None  # macOS has no sysfs
+    if reported:
         return int(reported)
     if missing is not None:
         return missing

@@ -204,8 +204,9 @@ def _fit_operators(rounds: Sequence[Seconds], compute: Roofline) -> Iterator[Con
 def _time_loops(transport: Transport, crew: int, chosen_parts: Set[str], with_messages: bool) -> dict[str, float]:
     """Time the training steps of the chosen parts on `crew` real workers, and their exchanges if `with_messages`."""
     kinds = dict(steps.PLAIN) if parts.STEPS in chosen_parts else {}
-    for library in steps.PHASES:
-        kinds |= steps.PHASES[library][0] if library in chosen_parts else {}
+    for library, (library_kinds, _) in steps.PHASES.items():
+        if library in chosen_parts:
+            kinds |= library_kinds
     exchanges = messages.cases(crew) if with_messages else {}
     cases = steps.cases(kinds) | {_PREFIXES[transport] + name: loop for name, loop in exchanges.items()}
     return loops.seconds(twins.real(crew, transport), cases)

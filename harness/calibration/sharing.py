@@ -33,9 +33,8 @@ def seconds(machine: Hardware, is_quick: bool = False) -> dict[str, float]:
     times_s = {}
     for features, popularity in ROWS:
         for locking in ("none", "atomic"):
-            execution = twins.executed(
-                machine, _build_hogwild(locking), _build_problem(samples, features, popularity), samples
-            )
+            hogwild = _build_hogwild(locking)
+            execution = twins.executed(machine, hogwild, _build_problem(samples, features, popularity), samples)
             times_s[f"{features:,} shared weights, {popularity}, locking={locking}"] = execution.run_s
     return times_s
 

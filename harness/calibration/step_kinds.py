@@ -92,9 +92,8 @@ def sharded(worker: Worker, problem: Problem) -> Step:
 
 def piped(order: PipelineSchedule, micro_batches: int, worker: Worker, problem: Problem) -> Step:
     """Build a pipelined model with one stage on each worker, and return its step."""
-    algorithm = replace(
-        _build_algorithm("pipeline"), pipeline_schedule=order, micro_batches=micro_batches, balance="layers"
-    )
+    default = _build_algorithm("pipeline")
+    algorithm = replace(default, pipeline_schedule=order, micro_batches=micro_batches, balance="layers")
     return _build_split_step(algorithm, worker, problem)
 
 

@@ -34,8 +34,9 @@ def option(name: str, **changes: Any) -> Any:
     node = OmegaConf.merge(OmegaConf.load(CONF / f"{name}.yaml"), changes)
     assert isinstance(node, DictConfig)
     for default in node.pop("defaults", ()):
-        for field, choice in () if default == "_self_" else default.items():
-            node[field] = OmegaConf.load(CONF / group / field / f"{choice}.yaml")
+        if default != "_self_":  # any other entry of Hydra's defaults list chooses the file of a field
+            for field, choice in default.items():
+                node[field] = OmegaConf.load(CONF / group / field / f"{choice}.yaml")
     return build(node, group.partition("/")[0])
 
 

@@ -132,7 +132,8 @@ def compare(arguments: Namespace) -> int:
         require(arguments.target is None, "--target", rule, arguments.target)
         status = _assert_equal(*arguments.assert_equal)
         if _list_outputs(arguments):
-            _write_outputs(arguments, *_select_readable(arguments, *_prepare_runs(arguments, arguments.assert_equal)))
+            runs, skipped = _prepare_runs(arguments, arguments.assert_equal)
+            _write_outputs(arguments, *_select_readable(arguments, runs, skipped))
         return status
     runs, skipped = _prepare_runs(arguments, arguments.runs or ["runs"])
     if arguments.assert_within:
