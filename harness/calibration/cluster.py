@@ -77,9 +77,9 @@ def _check_hosts(world: World, timeout_s: float) -> str:
     if (first.machine, first.address) == (second.machine, second.address):
         fix = "start one on each of two hosts, as `srun -N 2 -n 2` does, or leave out `cluster` to calibrate one"
         raise UserError(f"both ranks are on the host {first.host}, so there is no network to measure: {fix}")
-    other = store_of(world).get("host 1")
-    if other != _describe_host():
-        difference = f"{first.host} has {_describe_host()}, and {second.host} has {other}"
+    second_description = store_of(world).get("host 1")
+    if second_description != _describe_host():
+        difference = f"{first.host} has {_describe_host()}, and {second.host} has {second_description}"
         fix = "choose two of one kind, as `srun --constraint` or `--nodelist` does"
         raise UserError(f"the hosts are unequal, since {difference}: {fix}")
     return f"{first.host} and {second.host}"

@@ -124,9 +124,9 @@ def measure_main_memory(topology: Topology, is_quick: bool = False) -> Iterator[
     remote_bytes_per_s = local_bytes_per_s
     if far:
         remote_s, remote_bytes_per_s = from_memory(far[0], nodes[far[1]], size_bytes)
-    across = "the same, in another socket's memory" if far else "as local, since there is one socket"
-    yield Constant("remote_memory_s", max(remote_s, local_s), across)
-    yield Constant("remote_bytes_per_s", min(remote_bytes_per_s, local_bytes_per_s), across)
+    remote_how = "the same, in another socket's memory" if far else "as local, since there is one socket"
+    yield Constant("remote_memory_s", max(remote_s, local_s), remote_how)
+    yield Constant("remote_bytes_per_s", min(remote_bytes_per_s, local_bytes_per_s), remote_how)
 
 
 def _find_siblings(topology: Topology) -> Sequence[int] | None:
@@ -153,8 +153,8 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
     near, far = pairs(topology)
     transfer_s, write_s = transfer(near)
     yield Constant("same_socket_s", transfer_s, "pointers followed through lines that another core has written")
-    across = "the same, across sockets" if far else "as same_socket_s, since there is one socket"
-    yield Constant("cross_socket_s", transfer(far)[0] if far else transfer_s, across)
+    cross_how = "the same, across sockets" if far else "as same_socket_s, since there is one socket"
+    yield Constant("cross_socket_s", transfer(far)[0] if far else transfer_s, cross_how)
     miss_s, clash_s, atomic_clash_s = contention(near)
     overlap = float(np.clip(transfer_s / miss_s, 1, MOST_MISSES))  # if n misses overlap, each costs 1/n of a transfer
     how = f"{_format_ns(miss_s)} per cache miss, in updates of {WARM} shared lines"
@@ -172,9 +172,9 @@ def _measure_within_core(cpu: int, overlap: float) -> Iterator[Constant]:
     """Measure the constants that need no second core, given how many cache misses overlap."""
     cache_bytes = _read_cache_number(cpu, 2, "size")
     line_bytes = _read_cache_number(cpu, 0, "coherency_line_size")
-    beyond_s = core.forgotten_s(cpu, cache_bytes, line_bytes)  # the cost of a line that this cache has evicted
-    how = f"{_format_ns(beyond_s)} per miss of the kernel, on a model twice as large as the core's own cache"
-    yield Constant("shared_cache_s", max(0.0, beyond_s) * overlap, how)  # the latency of a miss that overlaps no other
+    evicted_s = core.forgotten_s(cpu, cache_bytes, line_bytes)  # the cost of a line that this cache has evicted
+    how = f"{_format_ns(evicted_s)} per miss of the kernel, on a model twice as large as the core's own cache"
+    yield Constant("shared_cache_s", max(0.0, evicted_s) * overlap, how)  # the latency of a miss that overlaps no other
     yield Constant("atomic_s", atomic(cpu), "additions to the core's own lines, atomic minus plain")
     spin_s, yield_s = spin(cpu)
     yield Constant("spin_s", spin_s, f"{SPINS} polls of a waiting worker")
@@ -216,11 +216,11 @@ def transfer(cpus: Pair) -> tuple[float, float]:
     """Return the seconds to read a line from another core's cache, and to write it afterwards. Only writes overlap."""
     memory, tour = probes.ring(256)  # each line points to the next one, so that a read waits for the one before
     flag = np.zeros(1, np.int64)  # the two cores take turns by this counter
-    last = np.zeros(1, np.int64)  # receives the result of the reads, so that the compiler keeps them
+    sink = np.zeros(1, np.int64)  # receives the result of the reads, so that the compiler keeps them
     times = np.zeros((ROUNDS, 2))  # the ns per line of the reads and of the writes
     bodies = [
         lambda: probes.dirty(flag, memory, tour, ROUNDS),
-        lambda: probes.dirty_ns(flag, memory, tour, ROUNDS, times, last),
+        lambda: probes.dirty_ns(flag, memory, tour, ROUNDS, times, sink),
     ]
     probes.on_cores(cpus, bodies)
     reads_ns, writes_ns = np.quantile(times, LOW, axis=0)  # slower rounds were interrupted by the system
@@ -277,10 +277,10 @@ def interleaved(cpus: Pair, cases: Sequence[tuple[int, bool, bool]]) -> np.ndarr
     shape = (len(cases), ROUNDS // IN_A_ROW, IN_A_ROW)  # (cases, passes, rounds)
     flags, times = np.zeros((*shape[:2], 1), np.int64), np.zeros((2, *shape, 2))
     bodies = []
-    for index in range(2):
-        coordinates = np.stack([_draw_coordinates(lines, index) for lines in sizes]).reshape(*shape, -1)
-        model_index = np.where(shared, 0, index)  # in a shared case, both cores update the model of core 0
-        arguments = flags, models, model_index, coordinates, TOUCHED, atomic, times[index]
+    for core_index in range(2):
+        coordinates = np.stack([_draw_coordinates(lines, core_index) for lines in sizes]).reshape(*shape, -1)
+        model_index = np.where(shared, 0, core_index)  # in a shared case, both cores update the model of core 0
+        arguments = flags, models, model_index, coordinates, TOUCHED, atomic, times[core_index]
         bodies.append(partial(probes.interleaved_ns, *arguments))
     probes.on_cores(cpus, bodies)
     rounds_ns = times[..., 1].max(axis=0) - times[..., 0].min(axis=0)  # from the first core's begin to the last's end
@@ -329,13 +329,13 @@ def mutex(cpus: Pair) -> tuple[float, float, float, float]:
     waited_ns = release_begin_ns - requested_ns
     release_ns = release_end_ns - release_begin_ns
     has_waited = waited_ns > 0
-    asleep = release_ns > LONG_NS
-    awake = has_waited & ~asleep
-    if not awake.any():
+    has_slept = release_ns > LONG_NS
+    stayed_awake = has_waited & ~has_slept
+    if not stayed_awake.any():
         raise UserError("a core that found a mutex held slept at once, which cannot be: measure when nothing else runs")
     # If a fraction f of the waiters stayed awake, the f-quantile of all waits is the time at which one falls asleep.
-    doze_ns = float(np.quantile(waited_ns[has_waited], 1 - asleep[has_waited].mean()))
-    futex_ns = float(np.median([release_ns[awake], (acquired_ns - requested_ns)[awake]]))
+    doze_ns = float(np.quantile(waited_ns[has_waited], 1 - has_slept[has_waited].mean()))
+    futex_ns = float(np.median([release_ns[stayed_awake], (acquired_ns - requested_ns)[stayed_awake]]))
     return 1e-9 * wake_ns, 1e-9 * sleep_ns, 1e-9 * doze_ns, 1e-9 * futex_ns
 
 
@@ -355,16 +355,18 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     _, release_begin_ns, release_end_ns = times.T
     release_ns = release_end_ns - release_begin_ns
     quick_ns = np.median(release_ns)  # the duration of a release that wakes no core
-    waking = np.flatnonzero(release_ns > LONG_NS)  # the indices of the turns whose release has woken the other core
+    wake_ups = np.flatnonzero(release_ns > LONG_NS)  # the indices of the turns whose release has woken the other core
     is_quick = release_ns < QUICK * quick_ns
     is_same_core = np.r_[True, owner[1:] == owner[:-1]]
     # Number the streaks of turns. A new one begins if the owner changes, or if a release is neither quick nor waking.
     streak = np.cumsum(~is_same_core | ~(is_quick | (release_ns > LONG_NS)))
-    is_unbroken = streak[waking[1:]] == streak[waking[:-1]]  # whether a wake-up and the next one are in the same streak
+    is_unbroken = (
+        streak[wake_ups[1:]] == streak[wake_ups[:-1]]
+    )  # whether a wake-up and the next one are in the same streak
     if not is_unbroken.any():
         raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")
-    slept_ns = release_begin_ns[waking[1:]] - release_end_ns[waking[:-1]]  # from one wake-up to the next
-    return float(release_ns[waking].mean()), float(slept_ns[is_unbroken].mean())
+    slept_ns = release_begin_ns[wake_ups[1:]] - release_end_ns[wake_ups[:-1]]  # from one wake-up to the next
+    return float(release_ns[wake_ups].mean()), float(slept_ns[is_unbroken].mean())
 
 
 def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:

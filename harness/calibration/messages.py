@@ -70,9 +70,9 @@ def _list_variants(kind: str, num_workers: int) -> list[tuple[int, int]]:
         return [(small, 1)]
     if num_workers > 2:
         return [(small, 1), (large, 1)] if kind in ("swap", "all_reduce", *OTHERS) else []
-    alone = [] if kind.endswith("beside") else [(small, 0)]
-    seldom = [(small, MANY_STEPS // 2), (small, MANY_STEPS)] if kind == "all_reduce" else []
-    return [*alone, *((size, 1) for size in SIZES_BYTES), *seldom]
+    without_steps = [] if kind.endswith("beside") else [(small, 0)]
+    with_many_steps = [(small, MANY_STEPS // 2), (small, MANY_STEPS)] if kind == "all_reduce" else []
+    return [*without_steps, *((size, 1) for size in SIZES_BYTES), *with_many_steps]
 
 
 def fitted(

@@ -110,10 +110,10 @@ def seconds(passes: Sequence[Pass], num_workers: int = 2) -> dict[str, float]:
     """
     metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))  # no training
     cases = [case for calls in passes for case in calls]
-    workers = []
+    times_by_worker = []
     for rank in range(num_workers):
-        workers.append({case: metrics[f"{case} on {rank}_mean"] for case in cases})
-    return max(workers, key=lambda times: sum(times.values()))
+        times_by_worker.append({case: metrics[f"{case} on {rank}_mean"] for case in cases})
+    return max(times_by_worker, key=lambda times: sum(times.values()))
 
 
 def _list_passes() -> Iterator[Callable[[], None]]:

@@ -37,8 +37,8 @@ def fitted(rounds: Sequence[Seconds], passes: Sequence[Pass], compute: Roofline)
         for case, call in calls.items():
             calls_by_operator[call.name][case] = call
     # `mul` is the elementwise operator with the most calls. All elementwise operators get its cost per row.
-    common = _Cost(rounds, calls_by_operator["mul"], compute, has_rows=True).found
-    row_cost = next(constant for constant in common.described() if constant.name == "row_s")
+    mul_fit = _Cost(rounds, calls_by_operator["mul"], compute, has_rows=True).found
+    row_cost = next(constant for constant in mul_fit.described() if constant.name == "row_s")
     yield replace(row_cost, name=f"operator_row_s.{rows.ELEMENTWISE}")
     compute = replace(compute, operator_row_s={rows.ELEMENTWISE: row_cost.value})
     costs = {}

@@ -28,7 +28,7 @@ def measure_lost_frac(machine: RealMachine) -> float:
 def _use_core(cpu: int) -> float:
     pin({cpu})
     begin_s = time.perf_counter()
-    used_s = time.thread_time()
+    begin_cpu_s = time.thread_time()
     while time.perf_counter() < begin_s + SAMPLE_S:
         hashlib.sha256(_BLOCK)
-    return max(0.0, 1 - (time.thread_time() - used_s) / (time.perf_counter() - begin_s))
+    return max(0.0, 1 - (time.thread_time() - begin_cpu_s) / (time.perf_counter() - begin_s))

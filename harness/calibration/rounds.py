@@ -81,13 +81,13 @@ class Rounds:
         self._deadlines = deadlines or Deadlines(starts_workers=True)
         self._chosen = chosen
         self._is_quick = is_quick
-        starting = twins.real(min(len(cpus), messages.MOST_WORKERS))
+        real_machine = twins.real(min(len(cpus), messages.MOST_WORKERS))
         # These measurements give their constants directly, without a fit: (part, subject for messages, function).
         unfitted: list[tuple[str, str, Callable[[], Iterable[Constant]]]] = [
             (parts.CACHES, "caches and spin locks", partial(memory.between_cores, topology)),
             (parts.CORES, "matmuls", partial(core.peaks, cpus[0])),
             (parts.CORES, "bandwidth", partial(bandwidth.constants, cpus)),
-            (parts.CORES, "the start of workers", partial(waking.found, starting)),
+            (parts.CORES, "the start of workers", partial(waking.found, real_machine)),
             (parts.BACKGROUND, "background activities", waking.answers),
             (parts.SHARED, "background activities", _measure_shared_answers),
             (parts.MUTEXES, "mutexes", partial(memory.mutexes, topology)),
@@ -138,8 +138,8 @@ class Rounds:
             passes = 1 if self._is_quick else None
             by_name |= self._run_fit("torch's libraries", steps.phases, self._make_twin(by_name), libraries, passes)
         if parts.SHARING in self._chosen and self._cores > 1:
-            waits: dict[str, Any] = {name: by_name[name].value for name in files.MACHINE}
-            twin = replace(self._make_twin(by_name), memory=_make_memory(by_name), **waits)
+            machine_fields: dict[str, Any] = {name: by_name[name].value for name in files.MACHINE}
+            twin = replace(self._make_twin(by_name), memory=_make_memory(by_name), **machine_fields)
             by_name |= self._run_fit("shared models", sharing.fitted, twin, self._is_quick)
         return list(by_name.values())
 
@@ -157,10 +157,10 @@ class Rounds:
         time_operators = partial(_time_operators, min(2, self._cores))
         times = self._run_measurement("operators", time_operators) if parts.STEPS in chosen_parts and is_whole else {}
         between()
-        exchanging = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
-        stepping = {(self._transport, 2)} if chosen_parts & set(steps.PHASES) else set()  # steps run on two workers
-        for transport, crew in sorted(exchanging | stepping):
-            libraries = chosen_parts if (transport, crew) in stepping else set()
+        message_setups = {(transport, crew) for transport, crews in self._crews.items() for crew in crews}
+        step_setups = {(self._transport, 2)} if chosen_parts & set(steps.PHASES) else set()  # steps run on two workers
+        for transport, crew in sorted(message_setups | step_setups):
+            libraries = chosen_parts if (transport, crew) in step_setups else set()
             measure = partial(_time_loops, transport, crew, libraries, with_messages=transport in self._crews)
             times |= self._run_measurement(f"steps and messages of {crew} workers", measure)
             between()

@@ -43,7 +43,7 @@ def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -
     """Fit how many misses on contended lines overlap, on a simulated machine that knows all other costs of memory."""
 
     def simulated(reciprocals: Mapping[str, float]) -> Seconds:
-        constants = {name: _count_lines_in_flight(part) for name, part in reciprocals.items()}
+        constants = {name: _count_lines_in_flight(fraction) for name, fraction in reciprocals.items()}
         return seconds(twins.changed(twin, constants), is_quick)
 
     medians = partial(np.median, axis=0)  # the latencies that these constants divide are medians too
