@@ -52,9 +52,9 @@ def fitted(rounds: Sequence[Seconds], twin: Simulated, is_quick: bool = False) -
         yield replace(constant, value=_count_lines_in_flight(constant.value))
 
 
-def _count_lines_in_flight(part: float) -> float:
+def _count_lines_in_flight(fraction: float) -> float:
     """Return the number of cache lines in flight if each costs this fraction of its latency."""
-    return 1 / max(part, NOTHING)
+    return 1 / max(fraction, NOTHING)
 
 
 @cache
