@@ -188,7 +188,7 @@ def check(value: Any, hint: Any, field: str, words: str = "must be {}") -> None:
             check(item, parts[1], f"{field}.{key}")
     elif kind in (Union, UnionType) and value is not None:
         for part in parts:
-            if part is not NoneType and len(parts) == 2:  # of all unions, only `X | None` is checked
+            if part is not NoneType and len(parts) == 2:  # a union of more than two types is not checked
                 check(value, part, field, "must be {}, or null")
 
 

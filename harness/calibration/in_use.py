@@ -61,7 +61,7 @@ def _was_disturbed() -> bool:
 
 
 def open_calibration(progress: Progress) -> None:
-    """Create a calibration unless there is a usable one. A named file is measured fully, the stored one stays blank."""
+    """Create a calibration unless there is a usable one. A named one is measured now, and a stored one later."""
     if stored_calibration.is_usable():
         return
     if stored_calibration.is_named():

@@ -163,7 +163,7 @@ def between_cores(topology: Topology) -> Iterator[Constant]:
     yield Constant("outstanding_clashes", max(1.0, transfer_s / clash_s), how)
     how = f"{_format_ns(atomic_clash_s)} per line lost, in atomic updates of {MIXED} shared lines"
     yield Constant("outstanding_atomics", max(1.0, transfer_s / atomic_clash_s), how)
-    migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))  # so fast a write has invalidated no copy
+    migrates = bool(write_s < max(miss_s / 2, transfer_s / MOST_CLAIMS))  # such a fast write invalidates no copy
     yield Constant("migrates", migrates, f"{_format_ns(write_s)} to write a line just read from another core's cache")
     yield from _measure_within_core(near[0], overlap)
 
@@ -360,9 +360,7 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
     is_same_core = np.r_[True, owner[1:] == owner[:-1]]
     # Number the streaks of turns. A new one begins if the owner changes, or if a release is neither quick nor waking.
     streak = np.cumsum(~is_same_core | ~(is_quick | (release_ns > LONG_NS)))
-    is_unbroken = (
-        streak[wake_ups[1:]] == streak[wake_ups[:-1]]
-    )  # whether a wake-up and the next one are in the same streak
+    is_unbroken = streak[wake_ups[1:]] == streak[wake_ups[:-1]]  # whether two successive wake-ups share a streak
     if not is_unbroken.any():
         raise UserError("no core slept on a mutex that two wanted all the time: measure when nothing else runs")
     slept_ns = release_begin_ns[wake_ups[1:]] - release_end_ns[wake_ups[:-1]]  # from one wake-up to the next
@@ -370,7 +368,7 @@ def woken(owner: np.ndarray, times: np.ndarray) -> tuple[float, float]:
 
 
 def contended(cpus: Pair) -> tuple[np.ndarray, np.ndarray]:
-    """Let two cores take a mutex again and again. Return the owner and the times of each turn, as `woken` wants."""
+    """Let two cores take a mutex again and again. Return the owner and the times of each turn; see `woken`."""
     words = lock_words("global_mutex", 0)
     open_mutex(words)
     flag, times = np.zeros(1, np.int64), np.zeros((2, TURNS, 3))

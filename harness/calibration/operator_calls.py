@@ -108,7 +108,7 @@ def seconds(passes: Sequence[Pass], num_workers: int = 2) -> dict[str, float]:
 
     Each worker needs a core of its own. Two workers on one core would double all times.
     """
-    metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))  # no training
+    metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))
     cases = [case for calls in passes for case in calls]
     times_by_worker = []
     for rank in range(num_workers):

@@ -3,7 +3,7 @@
     worker 0   | baseline | run |  sleeps  | run | ...
     worker 1   |  sleeps  | run | baseline | run | ...
 
-A *lap* is one timed step, a *slice* is a series of laps of one `Turn`, and a *cycle* has one slice of every turn.
+A *lap* is one timed iteration, a *slice* is a series of laps of one `Turn`, and a *cycle* has a slice of every turn.
 The workers of a slice take equally many laps, since a loss may communicate. Worker 0 chooses that number from its
 previous slice, and shares these numbers as the *plan* of the next cycle. A plan of zeros ends the measurement.
 """
