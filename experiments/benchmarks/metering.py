@@ -54,7 +54,7 @@ def as_rank(folder: Path, given: argparse.Namespace) -> None:
     """Run the script in a rank; rank 0 leaves the times of its steps in the folder."""
     rank = int(os.environ["RANK"])
     options = Options("cpu", None, [], given.num_workers, "0", "", 0, Path(given.script), given.rest, steps=given.steps)
-    recorder = Alternating(Job(options, {}, None, set()), rank, RankFiles(folder, 0, rank))
+    recorder = Alternating(Job(options, outputs={}, cpus=None, everywhere=set()), rank, RankFiles(folder, 0, rank))
     Script(options.script, options.arguments).run(rank)
     if rank == 0:
         (folder / "steps").write_text(json.dumps([end - begin for begin, end in pairwise(recorder.ends_s)]))
@@ -70,7 +70,8 @@ def measure(given: argparse.Namespace) -> dict[str, float]:
         command = [*torchrun, "-m", "experiments.benchmarks.metering", f"--folder={folder}", *sys.argv[1:]]
         subprocess.run(command, stdout=sys.stderr, env={"OMP_NUM_THREADS": "1", **os.environ}, check=True)
         steps_s = json.loads(Path(folder, "steps").read_text())
-    blocks_s = [statistics.median(steps_s[at + 1 : at + BLOCK]) for at in range(0, len(steps_s) - BLOCK + 1, BLOCK)]
+    switches = range(0, len(steps_s) - BLOCK + 1, BLOCK)  # the first step of each whole block, which is left out
+    blocks_s = [statistics.median(steps_s[switch + 1 : switch + BLOCK]) for switch in switches]
     pairs = list(zip(blocks_s[2::2], blocks_s[3::2], strict=False))  # the first pair warms up
     if len(pairs) < 2:
         sys.exit(f"the script took {len(steps_s)} optimizer steps, and at least {6 * BLOCK} are needed")

@@ -23,7 +23,8 @@ def _make_deepseek(heads: int, tokens: int, experts: int, dense_layers: int, gro
     config |= {"qk_nope_head_dim": 128, "qk_rope_head_dim": 64, "v_head_dim": 128}
     config |= {"n_routed_experts": experts, "n_shared_experts": 1, "num_experts_per_tok": 8}
     config |= {"moe_intermediate_size": 2048, "first_k_dense_replace": dense_layers}
-    return config | {"n_group": groups[0], "topk_group": groups[1]}
+    num_groups, groups_per_token = groups  # of experts
+    return config | {"n_group": num_groups, "topk_group": groups_per_token}
 
 
 def _make_gpt_oss(layers: int, experts: int) -> dict[str, Any]:

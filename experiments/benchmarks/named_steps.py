@@ -64,10 +64,11 @@ def rows_of(path: Path) -> list[Row]:
     for number, row in enumerate(rows, start=1):
         if "DeepEP" in row.get("notes", ""):
             row.setdefault("ep", row["gpus"])
-        has = {"float8": "8" in row.get("precision", ""), "context": int(row.get("cp", 1)) > 1}
-        has["experts"] = int(row.get("ep", 1)) > 1 or "num_experts_per_tok" in (config_of(row.get("model", "")) or ())
-        has["any"] = any(has.values())
-        for name, is_used in has.items():
+        config = config_of(row.get("model", "")) or {}
+        uses = {"float8": "8" in row.get("precision", ""), "context": int(row.get("cp", 1)) > 1}
+        uses["experts"] = int(row.get("ep", 1)) > 1 or "num_experts_per_tok" in config
+        uses["any"] = any(uses.values())
+        for name, is_used in uses.items():
             row[name] = "yes" if is_used else "no"
         row["row"] = str(number)
     return rows

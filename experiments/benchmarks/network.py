@@ -55,9 +55,8 @@ def host_s(network: Network, num_devices: int, jobs: list[tuple[Plan, np.ndarray
 
 def ring_s(num_ranks: int, shortcuts: bool) -> float:
     """Return the host seconds for one ring all-reduce."""
-    return host_s(
-        SWITCH, num_ranks, [(plans.ring_all_reduce(num_ranks, PAYLOAD_BYTES), np.arange(num_ranks))], shortcuts
-    )
+    ring = plans.ring_all_reduce(num_ranks, PAYLOAD_BYTES)
+    return host_s(SWITCH, num_ranks, [(ring, np.arange(num_ranks))], shortcuts)
 
 
 def random_flows_s(num_flows: int, num_hosts: int) -> float:

@@ -50,9 +50,8 @@ def planned(plan: Plan, *more: str) -> dict[str, Any]:
         settings = [*problem, f"problem.context={plan.context}", f"hardware.num_workers={plan.gpus}"]
         options = ["--global-batch", str(plan.global_batch), "--json", str(path), *more]
         begin_s = time.perf_counter()
-        subprocess.run(
-            [sys.executable, "-m", "harness.commands.plan", *options, *settings], check=True, stdout=sys.stderr
-        )
+        command = [sys.executable, "-m", "harness.commands.plan", *options, *settings]
+        subprocess.run(command, check=True, stdout=sys.stderr)
         wall_s = time.perf_counter() - begin_s
         entries = json.loads(path.read_text())
     steps_s = [round(layout["step_s"], 4) for layout in entries[:5]]
@@ -70,7 +69,9 @@ def main() -> None:
         if name not in PLANS:
             parser.error(f"NAME must be one of {', '.join(PLANS)}, got {name}")
     for name in options.names or PLANS:
-        results[name] = planned(PLANS[name]) | ({"all": planned(PLANS[name], "--all")} if options.all else {})
+        results[name] = planned(PLANS[name])
+        if options.all:
+            results[name]["all"] = planned(PLANS[name], "--all")
     print(json.dumps({"benchmark": "planning", **results}))
 
 

@@ -23,15 +23,13 @@ def format_test(kind: str, num_hosts: int, per_host: int, times_s: Mapping[int, 
     """Return the output of a test with these times, by size in bytes."""
     count = num_hosts * per_host
     lines = [f"# Collective test starting: {TESTS[kind]}"]
-    lines += [
-        f"#  Rank {n:2} Group  0 Pid {1000 + n} on host{n // per_host} device {n % per_host}" for n in range(count)
-    ]
+    for rank in range(count):
+        lines.append(f"#  Rank {rank:2} Group  0 Pid {1000 + rank} on host{rank // per_host} device {rank % per_host}")
     lines.append("#  size  count  type  redop  root" + 2 * "  time  algbw  busbw  #wrong")
     for size, time_s in times_s.items():
         elements = size // 4 // (1 if kind in ("all_reduce", MESSAGE) else count)
-        result = (
-            f"{1e6 * time_s:.2f}  {size / time_s / 1e9:.2f}  {count_bus_bytes(kind, count, size) / time_s / 1e9:.2f}"
-        )
+        bus_bytes = count_bus_bytes(kind, count, size)
+        result = f"{1e6 * time_s:.2f}  {size / time_s / 1e9:.2f}  {bus_bytes / time_s / 1e9:.2f}"
         operation = "sum" if "reduce" in kind or kind == MESSAGE else "none"
         wrong = "N/A" if kind in ("all_to_all", MESSAGE) else "0"
         lines.append(f"  {size}  {elements}  float  {operation}  -1  {result}  0  {result}  {wrong}")

@@ -87,18 +87,19 @@ def summarize_steps(steps: list[Step]) -> dict[str, Any]:
     errors = defaultdict(list)
     rivals = defaultdict(list)
     for step in steps:
-        for kind in ("all", "ethernet", step.row["family"]) if "host_gbps" in step.row else ("all", "one_host"):
+        kinds = ["ethernet", step.row["family"]] if "host_gbps" in step.row else ["one_host"]
+        for kind in ["all", *kinds]:
             errors[kind].append(step.error)
         setup = tuple(cell for column, cell in step.row.items() if column not in ("family", "samples_per_s"))
         rivals[setup].append((step.measured_s, step.predicted_s))
     is_kept: list[bool] = []  # for each published ranking of two families, whether the prediction has the same
     for times in rivals.values():
-        pairs = combinations(sorted(times), 2)
-        is_kept += [faster[1] < slower[1] for faster, slower in pairs if slower[0] > _TIE * faster[0]]
-    figures = {
-        kind: {**errors_of(values), "central_80": np.percentile(values, [10, 90]).round(2).tolist()}
-        for kind, values in errors.items()
-    }
+        for (fast_s, fast_predicted_s), (slow_s, slow_predicted_s) in combinations(sorted(times), 2):
+            if slow_s > _TIE * fast_s:
+                is_kept.append(fast_predicted_s < slow_predicted_s)
+    figures = {}
+    for kind, values in errors.items():
+        figures[kind] = {**errors_of(values), "central_80": np.percentile(values, [10, 90]).round(2).tolist()}
     return {**figures, "rankings": len(is_kept), "rankings_kept": sum(is_kept)}
 
 

@@ -33,12 +33,9 @@ def settings_of(row: Row) -> list[str]:
     if framework not in ("fsdp", "eager", *_PRESETS):
         raise Unsupported(f"framework {framework}")
     algorithm = _configure_fsdp(row) if framework == "fsdp" else _configure_mesh(row, framework)
-    return [
-        *_choose_problem(row, framework),
-        *_choose_hardware(row, framework),
-        *algorithm,
-        *row.get("settings", "").split(),
-    ]
+    problem = _choose_problem(row, framework)
+    hardware = _choose_hardware(row, framework)
+    return [*problem, *hardware, *algorithm, *row.get("settings", "").split()]
 
 
 def global_batch(row: Row) -> int:

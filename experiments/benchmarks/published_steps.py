@@ -122,8 +122,10 @@ def compared_with(row: Row, settings: list[str]) -> Compared:
     memory_error = peak_bytes / GIB / float(row["allocated_gib"]) - 1 if "allocated_gib" in row else None
     fitted = row.get("status", "ok") == "ok"
     free_bytes = execution.metrics["predicted/memory/free_bytes"]
-    standing = free_bytes / (free_bytes + peak_bytes), execution.metrics.get("predicted/step_error_frac", 0.0)
-    return Compared(step_s, peak_bytes / GIB, execution.failure is None, fitted, step_error, memory_error, *standing)
+    free_frac = free_bytes / (free_bytes + peak_bytes)
+    error_frac = execution.metrics.get("predicted/step_error_frac", 0.0)
+    fits = execution.failure is None
+    return Compared(step_s, peak_bytes / GIB, fits, fitted, step_error, memory_error, free_frac, error_frac)
 
 
 def summary(results: list[Compared]) -> dict[str, Any]:
@@ -154,7 +156,7 @@ def near_the_best(rows: list[tuple[int, Row]], within: float) -> list[tuple[int,
 
 def take_measured_step_(rows: list[tuple[int, Row]], settings: list[str]) -> list[str]:
     """Remove the middle one of the rows with a step, and return the settings that give it as a measurement."""
-    timed = [numbered for numbered in rows if "step_s" in numbered[1]]
+    timed = [(number, row) for number, row in rows if "step_s" in row]
     if len(timed) < 2:
         raise SystemExit("--given-step needs two rows with a column step_s")
     number, row = timed[len(timed) // 2]

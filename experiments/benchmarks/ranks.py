@@ -126,9 +126,11 @@ def measure_case(settings: Sequence[str], num_workers: int, steps: int) -> dict[
                 raise execution.failure
             ranks = [json.loads(Path(folder, str(rank)).read_text()) for rank in range(run.machine.workers_offered)]
         for role, members in (("worker", ranks[:num_workers]), ("server", ranks[num_workers:])):
-            for name in members[0] if members else ():
+            if not members:  # the algorithm has no server
+                continue
+            for name in members[0]:
                 total = sum(counts[name] for counts in members)
-                figures.setdefault(role, {})[name] = round(total * BATCH / program.budget_samples, 1)
+                figures.setdefault(role, {})[name] = round(total * BATCH / program.budget_samples, 1)  # for one step
     return figures | {"main_cpu_frac": compute_cpu_frac(readings)}
 
 

@@ -59,9 +59,8 @@ def main() -> None:
     options = parser.parse_args()
     torch.set_num_threads(options.threads)
     config = composed([*MODEL.split(), *RUN.split(), f"hardware.values_on={options.threads}", *options.overrides])
-    algorithm, problem, data, hardware = (
-        build(config[key], key) for key in ("algorithm", "problem", "data", "hardware")
-    )
+    groups = ("algorithm", "problem", "data", "hardware")
+    algorithm, problem, data, hardware = (build(config[group], group) for group in groups)
     hardware.check_there()  # which tunes the allocator, for both
 
     def time_pair(steps: int, batch_size: int) -> tuple[float, float]:

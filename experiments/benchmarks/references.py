@@ -140,11 +140,8 @@ def seconds(name: str, workers: int, servers: int, steps: int) -> float:
     context = mp.get_context("spawn")
     queue = context.SimpleQueue()
     with tempfile.TemporaryDirectory() as folder:
-        mp.spawn(
-            _run_rank,
-            (name, workers, workers + servers, steps, str(Path(folder, "store")), queue),
-            nprocs=workers + servers,
-        )
+        arguments = (name, workers, workers + servers, steps, str(Path(folder, "store")), queue)
+        mp.spawn(_run_rank, arguments, nprocs=workers + servers)
     return float(queue.get())
 
 

@@ -76,8 +76,10 @@ def best_s(cases: dict[str, tuple[Kernel, int, int, float]]) -> dict[str, float]
 
 def without_nonzeros_s(name: str, lengths: list[dict[str, float]], times: list[dict[str, float]]) -> float:
     """Return the seconds of a visit without nonzeros, on the line through both lengths."""
-    nonzero_s = (times[1][name] - times[0][name]) / (lengths[1][name] - lengths[0][name])
-    return times[0][name] - nonzero_s * lengths[0][name]
+    short_s, long_s = (by_name[name] for by_name in times)
+    short_length, long_length = (by_name[name] for by_name in lengths)
+    nonzero_s = (long_s - short_s) / (long_length - short_length)
+    return short_s - nonzero_s * short_length
 
 
 def main() -> None:
@@ -90,12 +92,14 @@ def main() -> None:
         cases = kernels(nonzeros)
         lengths.append({name: len(kernel.indices) / visits for name, (kernel, visits, _, _) in cases.items()})
         times.append(best_s(cases))
-    unit_s = times[1]["sgd"] / lengths[1]["sgd"]
-    samples_s = {name: without_nonzeros_s(name, lengths, times) for name in times[0]}
+    long_lengths = lengths[-1]
+    long_times_s = times[-1]
+    unit_s = long_times_s["sgd"] / long_lengths["sgd"]
+    samples_s = {name: without_nonzeros_s(name, lengths, times) for name in long_times_s}
     costs = {}
     for name, sample_s in samples_s.items():
         sample_cost = max(0.0, sample_s - samples_s["sgd"]) / unit_s
-        cost = (times[1][name] / unit_s - sample_cost) / lengths[1][name]
+        cost = (long_times_s[name] / unit_s - sample_cost) / long_lengths[name]
         costs[name] = {"relative_cost": round(cost, 2), "relative_sample_cost": round(sample_cost, 1)}
     print(json.dumps({"sgd_nonzero_s": unit_s, **costs}))
 

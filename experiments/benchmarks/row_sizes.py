@@ -102,8 +102,8 @@ def main() -> None:
     shared_bytes = cache_size(cpu, 3)
     data = kernels()
     largest = SIZES[-1]
-    shuffled_s = measured(True, data)
-    stored_s = measured(False, {largest: data[largest]})[largest]
+    shuffled_s = measured(shuffled=True, kernels=data)
+    stored_s = measured(shuffled=False, kernels={largest: data[largest]})[largest]
     constants = {
         "compute.nonzero_s": shuffled_s[largest],
         "memory.sequential_rows": min(1.0, stored_s / shuffled_s[largest]),

@@ -41,7 +41,8 @@ def summary(arguments: Sequence[str]) -> Summary:
     with redirect_stdout(sys.stderr):
         metrics, failure = launch(set_up(options), Path(), Terminal(file=sys.stderr))
     if failure is not None or STEP not in metrics:
-        sys.exit(f"{getattr(failure, 'details', '')}{failure or 'the script took fewer than two optimizer steps'}")
+        reason = failure or "the script took fewer than two optimizer steps"
+        sys.exit(f"{getattr(failure, 'details', '')}{reason}")
     return metrics
 
 

@@ -43,7 +43,9 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
         return lambda thread, samples: kernel(models[thread], samples, LEARNING_RATE)
 
     def make_c_pass(prefetch_model: bool) -> Pass:
-        loop = in_c(rows, labels, folder, prefetch_model) or sys.exit("this benchmark needs gcc")
+        loop = in_c(rows, labels, folder, prefetch_model)
+        if loop is None:
+            sys.exit("this benchmark needs gcc")
         return lambda thread, samples: loop(samples, shared)
 
     by_name = {
@@ -56,7 +58,8 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
         slots = torch.full((FEATURES,), -1, dtype=torch.int32)
         slots[:count] = torch.arange(count, dtype=torch.int32)
         models = (SplitModel(shared, torch.zeros(count), slots, prefix=count) for _ in range(2))
-        by_name[f"hot_{count}"] = make_kernel_pass(laid_out(kernel, "as_given", 4, 0, count).kernel, *models)
+        layout = laid_out(kernel, "as_given", number_bytes=4, seed=0, num_hot=count)  # the hottest come first
+        by_name[f"hot_{count}"] = make_kernel_pass(layout.kernel, *models)
     return by_name
 
 

@@ -131,9 +131,8 @@ class Case:
         node = composed([*overrides, f"algorithm.learning_rate={self.problem.learning_rate}"])
         budget = round(self.epochs * self.problem.num_samples)
         milestones = [round(budget * fraction) for fraction in self.observed]
-        return Watched(
-            build(node.algorithm, "algorithm"), self.problem, build(node.data, "data"), 0, budget, milestones
-        )
+        algorithm = build(node.algorithm, "algorithm")
+        return Watched(algorithm, self.problem, build(node.data, "data"), 0, budget, milestones)
 
     def executed(self, program: Watched) -> Execution:
         """Run what `program` has returned."""
@@ -145,10 +144,13 @@ class Case:
     def samples_per_s(self) -> float:
         """Return the throughput in the steady part of a run, for the least disturbed of several attempts."""
         attempts: list[tuple[float, float]] = []  # the stolen fraction of the time, and the throughput
-        while len(attempts) < ATTEMPTS and min(attempts, default=(1.0, 0.0))[0] > MAX_STOLEN:
+        for _ in range(ATTEMPTS):
             execution, stolen = self.watched()
             attempts.append((stolen, steady(execution)))
-        return min(attempts)[1]
+            if stolen <= MAX_STOLEN:
+                break
+        _, throughput = min(attempts)
+        return throughput
 
 
 def kept_waiting_s() -> float:
@@ -194,23 +196,24 @@ def whole_run() -> Figures:
     weights = parameters_to_vector(problem.build_model(torch.device("cpu"), 0).parameters()).detach()
     start = Observation(0.0, 0.0, 0, 0, weights)
     initial = evaluate_snapshots(problem, 0, [start])
-    trials: dict[str, list[tuple[float, float, float]]] = {name: [] for name in cases}
+    runs_s: dict[str, list[float]] = {name: [] for name in cases}
+    to_target_s: dict[str, list[float]] = {name: [] for name in cases}
+    final_losses: dict[str, list[float]] = {name: [] for name in cases}
     for _ in range(2 * TRIALS + 1):  # runs are short, and the machine changes meanwhile
         for name, case in cases.items():
             execution = case.run()
             evaluations = initial + evaluate_snapshots(problem, 0, execution.observations)
             rows = history([start, *execution.observations], evaluations, 1, 0.0)
-            to_target_s = to_target(rows, problem.target_loss).get("target/time_s", math.nan)
-            trials[name].append((execution.run_s, to_target_s, rows[-1]["train/loss"]))
-    # A trial is (seconds of the run, seconds to the target, final loss). The first of each case warms up.
-    turns = list(zip(*trials.values(), strict=True))[1:]
+            to_target_s[name].append(to_target(rows, problem.target_loss).get("target/time_s", math.nan))
+            runs_s[name].append(execution.run_s)
+            final_losses[name].append(rows[-1]["train/loss"])
     ratios = {
-        "throughput_speedup": [sequential[0] / replicas[0] for sequential, replicas, _ in turns],
-        "unmerged_throughput_speedup": [sequential[0] / unmerged[0] for sequential, _, unmerged in turns],
-        "time_to_target_speedup": [sequential[1] / replicas[1] for sequential, replicas, _ in turns],
-        "final_loss_ratio": [replicas[2] / sequential[2] for sequential, replicas, _ in turns],
+        "throughput_speedup": over(runs_s["sequential"], runs_s["replicas"]),
+        "unmerged_throughput_speedup": over(runs_s["sequential"], runs_s["unmerged"]),
+        "time_to_target_speedup": over(to_target_s["sequential"], to_target_s["replicas"]),
+        "final_loss_ratio": over(final_losses["replicas"], final_losses["sequential"]),
     }
-    return {name: round(statistics.median(values), 3) for name, values in ratios.items()}
+    return {name: round(statistics.median(values[1:]), 3) for name, values in ratios.items()}  # the first warms up
 
 
 def locks() -> Figures:

@@ -51,14 +51,14 @@ def simulated_s(hardware: Hardware, program: Program) -> float:
 def measure(overrides: list[str], steps: int, repeats: int) -> dict[str, float]:
     """Return the figures of one setup."""
     config = composed(overrides)
-    algorithm, problem, data, hardware = (
-        build(config[key], key) for key in ("algorithm", "problem", "data", "hardware")
-    )
+    groups = ("algorithm", "problem", "data", "hardware")
+    algorithm, problem, data, hardware = (build(config[group], group) for group in groups)
     workers = hardware.workers_offered
     samples = steps * algorithm.batch_size
     preflight = algorithm.preflight(problem, workers, samples / problem.num_samples)
     whole = Program(algorithm, problem, data, 0, samples, [samples], preflight=preflight)
-    first = replace(whole, budget_samples=workers * algorithm.batch_size, milestones=[workers * algorithm.batch_size])
+    global_batch = workers * algorithm.batch_size
+    first = replace(whole, budget_samples=global_batch, milestones=[global_batch])  # only each worker's first step
     # A row has the seconds of the plain loop, of the whole execution, and of one step of each worker.
     rows = [(plain_s(whole), simulated_s(hardware, whole), simulated_s(hardware, first)) for _ in range(repeats + 1)]
     del rows[0]  # it imports modules and loads compiled code

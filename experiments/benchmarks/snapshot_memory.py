@@ -79,7 +79,8 @@ def train(algorithm: str, width: int, points: int) -> None:
     settings = [f"algorithm={algorithm}", f"hardware={CASES[algorithm]}", f"hardware.num_workers={WORKERS}"]
     settings += ["algorithm.batch_size=1", "budget.epochs=1", f"budget.observations={points or 1}", "tracking=none"]
     setup = build_setup(composed([*settings, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
-    setup = check_setup(replace(setup, problem=Wide("float32", 0.01, 1, 0.01, None, width)))[0]
+    problem = Wide("float32", 0.01, 1, 0.01, target_loss=None, width=width)  # the numbers are default rates and a batch
+    setup, _ = check_setup(replace(setup, problem=problem))
     print("checked", flush=True)
     if points:
         outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())))

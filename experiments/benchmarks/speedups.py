@@ -94,9 +94,8 @@ def compare_workers(num_seeds: int) -> object:
 
 def list_sentences(problem: Word2Vec) -> list[list[str]]:
     """Return the generated sentences of a problem, as gensim takes them."""
-    text = sentences_on_topics(
-        problem.synthetic_tokens, problem.synthetic_words, problem.synthetic_topics, problem.seed
-    )
+    sizes = problem.synthetic_tokens, problem.synthetic_words, problem.synthetic_topics
+    text = sentences_on_topics(*sizes, problem.seed)
     rows = text.numbers.reshape(-1, 21).tolist()  # each has 20 words, and the mark of the sentence's end
     return [[text.vocabulary[word] for word in row[:-1]] for row in rows]
 

@@ -63,7 +63,8 @@ def steps_of(name: str, batch: int, rate: float, most_epochs: float) -> list[flo
     row = row_of(name, batch)
     steps = []
     for seed in SEEDS:
-        steps.append(run_trial(Trial(row.cheap, ((RATE, rate),), seed, most_epochs)).epochs / row.question.step_epochs)
+        trial = Trial(row.cheap, ((RATE, rate),), seed, most_epochs)  # `cheap` is the run on hardware for mere counting
+        steps.append(run_trial(trial).epochs / row.question.step_epochs)
         if steps[-1] == math.inf:
             return [math.inf]
     return steps
@@ -73,7 +74,8 @@ def measured(name: str) -> dict[str, Any]:
     """Return the figures of a problem."""
     best: dict[int, Tuned] = {}
     for batch in sorted(FITTED + PREDICTED):
-        best[batch] = best_of(row_of(name, batch), best[max(best)] if best else None)
+        previous = best[max(best)] if best else None  # the tuning of the next smaller batch
+        best[batch] = best_of(row_of(name, batch), near=previous)
     steps = {batch: steps_of(name, batch, tuning.best.rate, 5 * tuning.best.epochs) for batch, tuning in best.items()}
     reached = [batch for batch in steps if math.inf not in steps[batch]]
     fit = fitted({batch: steps[batch] for batch in FITTED if batch in reached}, partial(student, CONFIDENCE))

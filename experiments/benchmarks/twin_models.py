@@ -23,7 +23,7 @@ class LastState(nn.Module):
 def make_conv1d() -> nn.Module:
     """Return strided convolutions of one dimension, with GroupNorm."""
     widths = ((16, 48), (48, 48), (48, 48))  # the input and the output channels of each block
-    blocks = [nn.Sequential(nn.Conv1d(*pair, 5, 2, 2), nn.GroupNorm(4, pair[1]), nn.GELU()) for pair in widths]
+    blocks = [nn.Sequential(nn.Conv1d(ins, outs, 5, 2, 2), nn.GroupNorm(4, outs), nn.GELU()) for ins, outs in widths]
     return nn.Sequential(*blocks, nn.Sequential(nn.Flatten(), nn.Linear(48 * 8, CLASSES)))
 
 
@@ -48,8 +48,8 @@ def make_conv2d() -> nn.Module:
     """Return convolutions of two dimensions, with BatchNorm and max pooling."""
     widths = ((4, 16), (16, 32))  # the input and the output channels of each block
     blocks = [
-        nn.Sequential(nn.Conv2d(*pair, 3, padding=1), nn.BatchNorm2d(pair[1]), nn.ReLU(), nn.MaxPool2d(2))
-        for pair in widths
+        nn.Sequential(nn.Conv2d(ins, outs, 3, padding=1), nn.BatchNorm2d(outs), nn.ReLU(), nn.MaxPool2d(2))
+        for ins, outs in widths
     ]
     images = nn.Sequential(nn.Flatten(), nn.Unflatten(1, (4, 16, 16)))
     return nn.Sequential(images, *blocks, nn.Sequential(nn.Flatten(), nn.Linear(32 * 16, CLASSES)))

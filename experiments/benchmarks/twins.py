@@ -53,16 +53,15 @@ def make_case(name: str) -> Case:
     """Return the settings of a case, without its hardware."""
     problem, algorithm = name.split(":")
     if problem == "mnist1d":
-        return Case(algorithm, 0.3, problem, ("target.loss=null",))
+        return Case(algorithm, epochs=0.3, problem=problem, settings=("target.loss=null",))
     parts = {
         "model": f"{MODULE}.make_{problem}",
         "dataset": f"{MODULE}.make_dataset",
         "loss": "torch.nn.CrossEntropyLoss",
     }
     sizes = ["algorithm.batch_size=64", "problem.minibatch_learning_rate=0.01", "problem.evaluated_samples=256"]
-    return Case(
-        algorithm, 1.0, "custom", (*(f"++problem.{key}={{_target_:{path}}}" for key, path in parts.items()), *sizes)
-    )
+    targets = [f"++problem.{key}={{_target_:{path}}}" for key, path in parts.items()]
+    return Case(algorithm, epochs=1.0, problem="custom", settings=(*targets, *sizes))
 
 
 def time_epochs(runs: Runs) -> tuple[float, float]:
@@ -119,9 +118,8 @@ def main() -> None:
     cases = {}
     with tempfile.TemporaryDirectory() as temporary, redirect_stdout(sys.stderr):
         for name in options.cases:
-            cases[name] = measure_case(
-                make_case(name), options.runs, Path(options.keep or temporary, name.replace(":", "-"))
-            )
+            folder = Path(options.keep or temporary, name.replace(":", "-"))
+            cases[name] = measure_case(make_case(name), options.runs, folder)
             print(name, cases[name], flush=True)
     totals: dict[str, Any] = {}
     for key in ERRORS:

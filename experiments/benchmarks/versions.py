@@ -65,7 +65,8 @@ def ratio(this: subprocess.Popen[str], other: subprocess.Popen[str], settings: s
     ratios = []
     for pair in range(pairs + 1):
         times_s = {}
-        for process in (this, other) if pair % 2 else (other, this):
+        order = (this, other) if pair % 2 else (other, this)
+        for process in order:
             assert process.stdout is not None
             print(settings, "hardware.num_workers=2 budget.observations=4", file=process.stdin, flush=True)
             times_s[process] = float(process.stdout.readline())

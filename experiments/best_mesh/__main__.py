@@ -95,9 +95,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         for x, y, recomputed in points:
             curves.append(Line([x], [y], colour=colour, stroke="", marks="hollow" if recomputed else "filled"))
     stages = Axis("stages of the pipeline", log=True, ticks=PIPELINE)
-    return lines(
-        curves, stages, Axis("model FLOPs utilisation", limits=(0, None)), "70B on 512 H100s; hollow: recomputed"
-    )
+    mfu = Axis("model FLOPs utilisation", limits=(0, None))
+    return lines(curves, stages, mfu, "70B on 512 H100s; hollow: recomputed")
 
 
 EXPERIMENT = Experiment(Path(__file__).parent, CASES, figures, draw)

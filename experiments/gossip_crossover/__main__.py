@@ -41,7 +41,8 @@ def network(latency_s: float, bandwidth: float) -> tuple[str, str]:
     return f"hardware.network.latency_s={latency_s}", f"hardware.network.bandwidth_bytes_per_s={bandwidth}"
 
 
-NETWORKS = [*((latency_s, BANDWIDTHS[0]) for latency_s in LATENCIES_S), *((1e-6, width) for width in BANDWIDTHS[1:])]
+NETWORKS = [(latency_s, BANDWIDTHS[0]) for latency_s in LATENCIES_S]  # each latency at the highest bandwidth
+NETWORKS += [(1e-6, bandwidth) for bandwidth in BANDWIDTHS[1:]]  # the other bandwidths at the lowest latency
 CASES = [
     Case(
         {"method": method, "latency_s": latency_s, "bandwidth_bytes_per_s": bandwidth},

@@ -33,7 +33,8 @@ def _collect_tuned(rows: Sequence[Row], key: str) -> dict[int, list[float]]:
     for size in sorted({row[SIZE] for row in rows}):
         runs = where(rows, SIZE, size)
         if epochs := by(runs, RATE, EPOCHS):  # some learning rate reached the target
-            by_size[size] = [row[key] for row in where(runs, RATE, min(epochs, key=epochs.__getitem__))]
+            best_rate = min(epochs, key=epochs.__getitem__)
+            by_size[size] = [row[key] for row in where(runs, RATE, best_rate)]
     return by_size
 
 

@@ -18,7 +18,7 @@ Your settings of the problem or the target are for the regression, unless you al
 import math
 from collections.abc import Sequence
 from itertools import cycle
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import plotly.graph_objects as go
 
@@ -79,11 +79,12 @@ def measure_scaling(rows: Sequence[Row]) -> dict[str, Scaling]:
     runs_of: dict[str, list[Row]] = {method: [] for method in list_methods(rows)}
     for row in sorted(rows, key=lambda row: row[WORKERS]):
         runs_of[name_method(row)].append(row)
-    first = next(iter(runs_of.values()))
-    baseline_s = by(first, WORKERS, "target/time_s").get(first[0][WORKERS])
+    baseline_runs = next(iter(runs_of.values()))
+    fewest = baseline_runs[0][WORKERS]
+    baseline_s = by(baseline_runs, WORKERS, "target/time_s").get(fewest)
     if not baseline_s:
         return {}
-    baseline_epochs = by(first, WORKERS, "stat/epochs_to_target")[first[0][WORKERS]]
+    baseline_epochs = by(baseline_runs, WORKERS, "stat/epochs_to_target")[fewest]
     scalings = {}
     for method, runs in runs_of.items():
         times_s = by(runs, WORKERS, "target/time_s")
@@ -110,9 +111,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     ideal = Line(counts, [workers / counts[0] for workers in counts], "ideal", GREY, "dot", width=1, is_guide=True)
     x = Axis("workers", log=True, ticks=counts)
     data_sets = measure_data_sets(rows)
-    speedup_axis = Axis(
-        f"speedup in {name_clock(rows)} time", log=True, limits=_find_limits(data_sets, ideal), suffix="x"
-    )
+    limits = _find_limits(data_sets, ideal)
+    speedup_axis = Axis(f"speedup in {name_clock(rows)} time", log=True, limits=limits, suffix="x")
     efficiency_axis = Axis("statistical efficiency", limits=(0, None), suffix="x")
     upper = []
     lower = []
@@ -138,14 +138,8 @@ def _find_limits(data_sets: dict[str, dict[str, Scaling]], ideal: Line) -> tuple
 
 def _make_line(values: dict[int, float], method: str, colour: str, symbol: str) -> Line:
     """Return a method's line. Only Hogwild has filled marks, so that they show through the marks of an equal line."""
-    return Line(
-        list(values),
-        list(values.values()),
-        method,
-        colour,
-        marks="filled" if method == HOGWILD else "hollow",
-        symbol=symbol,
-    )
+    marks: Literal["filled", "hollow"] = "filled" if method == HOGWILD else "hollow"
+    return Line(list(values), list(values.values()), method, colour, marks=marks, symbol=symbol)
 
 
 def lesson(rows: Sequence[Row]) -> str:

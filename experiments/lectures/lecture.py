@@ -42,7 +42,8 @@ def draw_panels(rows: Sequence[Row]) -> go.Figure:
 
 def conclude_sweep(rows: Sequence[Row]) -> str:
     """Return the sentences with which the sweep's report begins."""
-    return next(headlines(_rank_rows(rows)))[1]
+    _, conclusion = next(headlines(_rank_rows(rows)))
+    return conclusion
 
 
 def _rank_rows(rows: Sequence[Row]) -> Table:
@@ -92,9 +93,8 @@ class Lecture:
             if name not in part_names:
                 print(f"\n{name}: this sweep is left out, since your settings are for another problem", flush=True)
                 continue
-            print(
-                f"\n{name}: this sweep's speedups have a baseline of its own, unlike those of the picture", flush=True
-            )
+            note = "this sweep's speedups have a baseline of its own, unlike those of the picture"
+            print(f"\n{name}: {note}", flush=True)
             status = self._run_sweep(folder / name, [*part, *settings])
             if status:
                 return status
@@ -133,9 +133,8 @@ class Lecture:
         compared = {"seed"}
         if self.general_parts:  # such a lecture has several problems, and keeps them apart
             compared.add("problem")
-        for override in OverridesParser.create().parse_overrides(
-            [*self.machine, *self.sweep, *chain(*self.parts.values())]
-        ):
+        settings = [*self.machine, *self.sweep, *chain(*self.parts.values())]
+        for override in OverridesParser.create().parse_overrides(settings):
             if override.is_sweep_override():
                 compared.add(override.key_or_group.rpartition(".")[2])
         averaged = []

@@ -27,7 +27,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput under each lock, with a dot for each run."""
     millions = {}
     for locking, name in LOCKS.items():
-        if rates := [row["perf/samples_per_s"] for row in rows if row["algorithm.locking"] == locking]:
+        rates = [row["perf/samples_per_s"] for row in rows if row["algorithm.locking"] == locking]
+        if rates:
             millions[name] = [rate / 1e6 for rate in rates]
     colours = [BLUE if name == LOCKS["none"] else GREY for name in millions]
     workers = rows[0]["run/num_workers"]

@@ -61,20 +61,13 @@ def draw(rows: Sequence[Row]) -> go.Figure:
         Line(list(by_workers), throughput, "samples per second", GREY, marks="filled"),
         Line(list(by_workers), to_target, "time to the target", BLUE, marks="filled"),
     ]
+    rate_axis = Axis("learning rate", log=True, ticks=sorted({row[RATE] for row in rows}))
+    epochs_axis = Axis("epochs to the target", log=True)
+    workers_axis = Axis("workers", log=True, ticks=list(by_workers))
+    speedup_axis = Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x")
     return side_by_side(
-        lines(
-            curves,
-            Axis("learning rate", log=True, ticks=sorted({row[RATE] for row in rows})),
-            Axis("epochs to the target", log=True),
-            "Learning rates that reach the target",
-            names="ends",
-        ),
-        lines(
-            speedups,
-            Axis("workers", log=True, ticks=list(by_workers)),
-            Axis(f"speedup in {name_clock(rows)} time", log=True, suffix="x"),
-            "Speedup with the best learning rate",
-        ),
+        lines(curves, rate_axis, epochs_axis, "Learning rates that reach the target", names="ends"),
+        lines(speedups, workers_axis, speedup_axis, "Speedup with the best learning rate"),
     )
 
 

@@ -37,9 +37,8 @@ def paces(rows: Sequence[Row]) -> dict[str, list[float]]:
 
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the throughput with each width of vectors."""
-    return bars(
-        paces(rows), Axis(f"samples a {name_clock(rows)} second"), "Throughput, by the width of vectors", (BLUE,)
-    )
+    title = "Throughput, by the width of vectors"
+    return bars(paces(rows), Axis(f"samples a {name_clock(rows)} second"), title, (BLUE,))
 
 
 def lesson(rows: Sequence[Row]) -> str:

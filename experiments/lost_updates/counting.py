@@ -97,9 +97,8 @@ def expected(setup: Setup) -> torch.Tensor:
     require(order != "permuted", "data.order", "must be index or storage to count", order)
     require(algorithm.precision == "full", "algorithm.precision", "must be full to count", algorithm.precision)
     averages = algorithm.sharing != "shared" and algorithm.merge == "average"
-    require(
-        not averages, "algorithm.merge", "must not be average: it keeps only a fraction of what is counted", "average"
-    )
+    rule = "must not be average: it keeps only a fraction of what is counted"
+    require(not averages, "algorithm.merge", rule, "average")
     require(epochs == int(epochs), "budget.epochs", "must be whole to count", epochs)
     require(setup.choices["data"] == "partitioned", "data", "must be partitioned to count", setup.choices["data"])
     visits = int(epochs) * torch.bincount(kernel.indices, minlength=kernel.num_coordinates)

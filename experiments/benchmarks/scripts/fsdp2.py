@@ -49,6 +49,5 @@ def main(folder: Path, steps: int, sizes: Sizes) -> None:
 
 if __name__ == "__main__":
     vocabulary, layers, width, hidden, heads, context = map(int, sys.argv[3:])
-    main(
-        Path(sys.argv[1]), int(sys.argv[2]), Sizes(vocabulary, layers, width, hidden, heads, heads, context, 5e5, 1e-5)
-    )
+    sizes = Sizes(vocabulary, layers, width, hidden, heads, heads, context, rotary_base=5e5, norm_epsilon=1e-5)
+    main(Path(sys.argv[1]), int(sys.argv[2]), sizes)
