@@ -48,7 +48,7 @@ CLIENTS = 100
 COHORT = 10
 LOCAL_EPOCHS = 5
 ROUND_STEPS = COHORT * LOCAL_EPOCHS  # a client's samples fit into one batch
-TIMED_STEPS = 1000
+TIMED_STEPS = 1000  # about this many steps of a case are timed, but at least two whole rounds
 BARE_S = 0.5  # the length of one bare loop
 CPU = torch.device("cpu")
 
@@ -88,8 +88,8 @@ def time_step(problem: Any, train: Callable[[int], None], round_steps: int) -> f
 
     steps = round_steps * max(2, TIMED_STEPS // round_steps)
     with patch(type(problem), "objective", stamp_objective):
-        train(steps + 3 * round_steps)
-    end = len(stamps_s) - round_steps - 1
+        train(steps + 3 * round_steps)  # with room for the first and the last round, which are not timed
+    end = len(stamps_s) - round_steps - 1  # the last loss before the last round
     return (stamps_s[end] - stamps_s[end - steps]) / steps
 
 
@@ -122,7 +122,7 @@ def train_in_pfl(parts: dict[str, Any], steps: int) -> None:
     clients = {number: list(map(np.asarray, problem.gather(shard))) for number, shard in enumerate(shards)}
     data = FederatedDataset.from_slices(clients, get_user_sampler("random", list(clients)))
     model = PyTorchModel(module, torch.optim.SGD, torch.optim.SGD(module.parameters(), lr=1.0))
-    rounds = NNAlgorithmParams(steps // ROUND_STEPS, sys.maxsize, COHORT, None)
+    rounds = NNAlgorithmParams(steps // ROUND_STEPS, sys.maxsize, COHORT, None)  # next to no evaluations
     local = NNTrainHyperParams(
         local_batch_size=algorithm.batch_size,
         local_num_epochs=LOCAL_EPOCHS,
@@ -144,6 +144,7 @@ def measure_steps(repeats: int) -> dict[str, float]:
     if find_spec("pfl") is None:
         sys.exit("error: the steps are compared with those of pfl: pip install pfl")
     federated = build_parts("federated", COHORT, *TINY)
+    # A case is a function that trains, the parts of its run, and the steps of all workers in one round.
     cases = {"federated": (train_simulated, federated, ROUND_STEPS), "pfl": (train_in_pfl, federated, ROUND_STEPS)}
     cases["mnist1d"] = train_simulated, build_parts("all_reduce", 8, "problem=mnist1d"), 8
     for name in ALGORITHMS:
@@ -156,7 +157,7 @@ def measure_steps(repeats: int) -> dict[str, float]:
             step_s = time_step(parts["problem"], partial(train, parts), round_steps)
             bare_s = (before_s + time_bare()) / 2
             figures[name].append(step_s / bare_s)
-            if name != "mnist1d":
+            if name != "mnist1d":  # all other cases have the tiny model
                 figures["bare_step_us"].append(bare_s * 1e6)
         figures["federated_over_pfl"].append(figures["federated"][-1] / figures["pfl"][-1])
     return {name: round(statistics.median(values), 2) for name, values in figures.items()}

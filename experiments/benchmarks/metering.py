@@ -33,7 +33,7 @@ DEFAULT = str(Path(__file__).parent / "scripts" / "trainer.py")
 
 
 class Alternating(Recorder):
-    """Records the even blocks of steps, and notes when each step ends."""
+    """A recorder that meters only every other block of steps, from the first on, and notes when each step ends."""
 
     def __init__(self, job: Job, rank: int, files: RankFiles) -> None:
         super().__init__(job, rank, files)
@@ -45,14 +45,15 @@ class Alternating(Recorder):
         if block % 2 == 0:
             super()._record_step(parameters)
         self.ends_s.append(time.perf_counter())
-        if step == BLOCK - 1:
+        if step == BLOCK - 1:  # the block ends: switch the meter off after an even one, and on after an odd one
             switch_meter = self._collectives.attach if block % 2 else self._collectives.detach
             switch_meter()
 
 
 def as_rank(folder: Path, given: argparse.Namespace) -> None:
-    """Run the script in a rank; rank 0 leaves the times of its steps in the folder."""
+    """Run the script as a rank, with the command line `given`. Rank 0 writes the times of its steps to the folder."""
     rank = int(os.environ["RANK"])
+    # The bare values mean no folder of configs, no overrides, the output of rank 0, no timeline, and the seed 0.
     options = Options("cpu", None, [], given.num_workers, "0", "", 0, Path(given.script), given.rest, steps=given.steps)
     recorder = Alternating(Job(options, outputs={}, cpus=None, everywhere=set()), rank, RankFiles(folder, 0, rank))
     Script(options.script, options.arguments).run(rank)
@@ -72,8 +73,8 @@ def measure(given: argparse.Namespace) -> dict[str, float]:
         steps_s = json.loads(Path(folder, "steps").read_text())
     switches = range(0, len(steps_s) - BLOCK + 1, BLOCK)  # the first step of each whole block, which is left out
     blocks_s = [statistics.median(steps_s[switch + 1 : switch + BLOCK]) for switch in switches]
-    pairs = list(zip(blocks_s[2::2], blocks_s[3::2], strict=False))  # the first pair warms up
-    if len(pairs) < 2:
+    pairs = list(zip(blocks_s[2::2], blocks_s[3::2], strict=False))  # (metered, plain); the first pair warms up
+    if len(pairs) < 2:  # quartiles need two pairs, after the one that warms up
         sys.exit(f"the script took {len(steps_s)} optimizer steps, and at least {6 * BLOCK} are needed")
     low, middle, high = statistics.quantiles([metered / plain for metered, plain in pairs], n=4)
     plain_s = statistics.median(plain for _, plain in pairs)
@@ -95,7 +96,7 @@ def main() -> None:
     parser.add_argument("script", nargs="?", default=DEFAULT)
     parser.add_argument("rest", nargs=argparse.REMAINDER, metavar="arguments")
     arguments = parser.parse_args()
-    if arguments.folder is not None:
+    if arguments.folder is not None:  # `measure` has started this process, through torchrun
         as_rank(arguments.folder, arguments)
     else:
         figures = measure(arguments)

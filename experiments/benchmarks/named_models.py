@@ -1,4 +1,4 @@
-"""The sizes of public models, as far as their config.json decides the work of a step, by their names in tables."""
+"""The sizes of public models, by their names in published tables: the part of config.json that decides a step."""
 
 from typing import Any
 
@@ -32,7 +32,7 @@ def _make_gpt_oss(layers: int, experts: int) -> dict[str, Any]:
     return _make_dense("gpt_oss", layers, 2880, 2880, 64, 8, 201088) | specifics
 
 
-CONFIGS = {
+CONFIGS = {  # by name, in lower case and without spaces or hyphens: "llama27b" is Llama 2 7B
     "llama27b": _make_dense("llama", 32, 4096, 11008, 32, 32, 32000),
     "llama270b": _make_dense("llama", 80, 8192, 28672, 64, 8, 32000),
     "llama38b": _make_dense("llama", 32, 4096, 14336, 32, 8, 128256),
@@ -71,4 +71,4 @@ def causal_flops_per_token(config: dict[str, Any], context: int) -> float:
     keys = head_size * config["num_key_value_heads"]
     hidden = config.get("num_experts_per_tok", 1) * config.get("moe_intermediate_size", config["intermediate_size"])
     weights = layers * width * (2 * queries + 2 * keys + 3 * hidden) + width * config["vocab_size"]
-    return 6.0 * (weights + layers * queries * context)
+    return 6.0 * (weights + layers * queries * context)  # 2 flops a product forward, and 4 backward

@@ -32,7 +32,7 @@ from experiments.benchmarks.published_runs import Unsupported
 from experiments.benchmarks.published_steps import Compared, compared_with
 from experiments.benchmarks.tables import Row, read_table
 
-_PRESETS = {
+_PRESETS = {  # by source: the settings that imitate its framework
     "pytorch/torchtitan": ("algorithm=torchtitan", "algorithm.attention_kernel=flash"),
     "NVIDIA-NeMo/Automodel": (
         "algorithm=torchtitan",
@@ -46,11 +46,12 @@ _PRESETS = {
 }
 _HARDWARE = {"h100": "sim_dgx", "h200": "sim_dgx", "gb200": "sim_nvl72", "rtx4090": "sim_pcie_rtx4090"}
 _FLOAT8 = {"bf16": "false", "fp8": "tensorwise", "fp8 tensorwise": "tensorwise", "fp8 rowwise": "rowwise"}
-_FLOAT8 |= {"fp8 blockwise": "blockwise", "mxfp8": "mxfp8"}
+_FLOAT8 |= {"fp8 blockwise": "blockwise", "mxfp8": "mxfp8"}  # `algorithm.float8`, by the column `precision`
+# The keys of the next two are words in a row's notes. They leave the row out for a reason, or add a setting.
 _NOT_MODELLED = {"1f1b overlap": "all-to-alls that overlap another micro-batch", "offloading": "offloading"}
 _NOTED_SETTINGS = {"async TP": "tensor_overlap=all", "eager": "fused=false", "A2A": "expert_dispatch=per_expert"}
-_ADAPTED = "[q_proj,k_proj,v_proj,o_proj,gate_proj,up_proj,down_proj]"
-_SIZES = {"layers": "num_hidden_layers", "width": "hidden_size", "hidden": "intermediate_size"}
+_ADAPTED = "[q_proj,k_proj,v_proj,o_proj,gate_proj,up_proj,down_proj]"  # the layers that get LoRA
+_SIZES = {"layers": "num_hidden_layers", "width": "hidden_size", "hidden": "intermediate_size"}  # config's keys
 _SIZES |= {"heads": "num_attention_heads", "key_value_heads": "num_key_value_heads", "vocabulary": "vocab_size"}
 # Meta's H100 has 96 GB at 2.4 TB/s, and 500 W. Its grouped matmuls reach 535e12 flop/s (pytorch/ao, pull request 2490).
 # That is 0.87 of their price at 700 W, if each of their uneven groups of 512 rows leaves half a tile empty.
@@ -79,7 +80,7 @@ def compared(row: Row, settings: list[str]) -> Compared:
     if (config := config_of(row["model"])) is None:
         raise Unsupported("a model with recurrent layers, or of unknown sizes")
     _check_supported(row)
-    row = {"global_batch": str(2**22 // int(row["seq"]))} | row
+    row = {"global_batch": str(2**22 // int(row["seq"]))} | row  # unless the row has its own
     if "step_s" not in row:
         flops = causal_flops_per_token(config, int(row["seq"])) * int(row["seq"]) * int(row["global_batch"])
         row["step_s"] = str(flops / int(row["gpus"]) / float(row["tflops_per_gpu"]) / 1e12)
@@ -92,6 +93,7 @@ def compared(row: Row, settings: list[str]) -> Compared:
 
 
 def _check_supported(row: Row) -> None:
+    """Raise `Unsupported` if the row has something that is not modelled."""
     if row["task"] not in ("pretrain", "lora"):
         raise Unsupported(f"task {row['task']}")
     if "offload" in row:
@@ -124,6 +126,7 @@ def _choose_hardware(row: Row) -> list[str]:
 
 
 def _choose_algorithm(row: Row) -> list[str]:
+    """Return the settings of the algorithm. `samples` are those of one data-parallel replica in a step."""
     notes = row.get("notes", "")
     is_titan = row["source"] == "pytorch/torchtitan"
     mesh = {axis: int(row.get(column, 1)) for axis, column in (("tensor", "tp"), ("pipeline", "pp"), ("context", "cp"))}

@@ -40,7 +40,10 @@ TREE = FatTree({}, {}, hosts_per_leaf=32, latency_s=1e-5, bandwidth_bytes_per_s=
 
 
 def host_s(network: Network, num_devices: int, jobs: list[tuple[Plan, np.ndarray]], shortcuts: bool) -> float:
-    """Return the host seconds for carrying out all `jobs` from time 0, as the median of some repetitions."""
+    """Return the median host seconds to carry out all `jobs` from time 0. A job is a plan of messages and its devices.
+
+    With `shortcuts`, a plan that is alone on the links skips the solver.
+    """
     times = []
     for _ in range(REPEATS):
         engine = Engine()

@@ -32,7 +32,7 @@ from harness.runner.setup import Setup
 from harness.settings.composing import composed
 
 PAIRS = 7
-STEPS = dict(zip(SIZES, (800, 500, 80), strict=True))
+STEPS = dict(zip(SIZES, (800, 500, 80), strict=True))  # by the size of the model
 BUSY_STEPS = dict(zip(SIZES, (400, 300, 60), strict=True))
 
 
@@ -51,7 +51,7 @@ def setup(algorithm: str, hidden_sizes: list[int], steps: int) -> Setup:
     options = [f"algorithm={algorithm}", "hardware=cpu", f"hardware.num_workers={WORKERS}", "problem=digits_mlp"]
     sizes = f"problem.hidden_sizes=[{','.join(map(str, hidden_sizes))}]"
     settings = [sizes, "problem.test_fraction=0.2", f"algorithm.batch_size={BATCH}", f"budget.observations={PARTS}"]
-    epochs = steps * BATCH * WORKERS / (len(load_digits().target) * 4 // 5)
+    epochs = steps * BATCH * WORKERS / (len(load_digits().target) * 4 // 5)  # 4/5 of the digits are for training
     config = composed([*options, *settings, f"budget.epochs={epochs!r}", "tracking=none"], as_hydra=True)
     return check_setup(build_setup(config))[0]
 
@@ -67,7 +67,7 @@ def harness_s(algorithm: str, size: str, steps: int) -> float:
     execution = run.machine.execute(make_program(run), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
-    first, *_, last = execution.observations
+    first, *_, last = execution.observations  # the steps before the first observation are not timed
     return (last.time_s - first.time_s) / (last.samples - first.samples) * BATCH * WORKERS
 
 
@@ -105,7 +105,7 @@ def other_programs(number: int) -> Iterator[None]:
 
 
 def _compute_forever() -> None:
-    os.setsid()  # as programs of another terminal, with which Linux shares cores by halves
+    os.setsid()  # a session of its own, as in another terminal: Linux then shares a core with it by halves
     die_with_parent()
     while True:
         sum(range(10_000))

@@ -16,8 +16,8 @@ from torch.nn.parallel import DistributedDataParallel
 WORKERS = 2
 BATCH = 32
 LEARNING_RATE = 0.05
-PARTS = 4  # of the steps, the first of which is not timed
-SIZES = {"5k parameters": [64], "86k parameters": [256, 256], "1.1M parameters": [1024, 1024]}
+PARTS = 4  # the steps are divided into this many parts, and the first part is not timed
+SIZES = {"5k parameters": [64], "86k parameters": [256, 256], "1.1M parameters": [1024, 1024]}  # hidden widths
 CASES = [(algorithm, size) for algorithm in ("all_reduce", "ddp") for size in SIZES]
 
 
@@ -26,7 +26,7 @@ def train(rank: int, algorithm: str, size: str, steps: int) -> float:
     pixels, digits = load_digits(return_X_y=True)
     x = torch.tensor(pixels / 16.0, dtype=torch.float32)
     y = torch.tensor(digits)
-    count = len(y) * 4 // 5
+    count = len(y) * 4 // 5  # the training samples
     torch.manual_seed(0)
     sizes = [64, *SIZES[size]]
     hidden = [layer for i, o in pairwise(sizes) for layer in (nn.Linear(i, o), nn.ReLU())]

@@ -62,13 +62,13 @@ def time_checks(script: Path) -> tuple[float, float]:
     if "collate" in names:
         settings.append(f"problem.collate_fn={name}.collate")
     if name == "bag_of_words":
-        settings.append("problem.target=0")
+        settings.append("problem.target=0")  # its batches have the labels first
     setup = build_setup(composed([*RUN, *settings], as_hydra=True))
     start_s = time.process_time()
-    _ = setup.problem.num_samples, setup.problem.loss_terms
+    _ = setup.problem.num_samples, setup.problem.loss_terms  # reading these properties does the other dry runs
     between_s = time.process_time()
     check_assumptions(setup)
-    setup.problem.build_model(torch.device("cpu"), 0)
+    setup.problem.build_model(torch.device("cpu"), 0)  # the model's second build
     return time.process_time() - between_s, between_s - start_s
 
 
@@ -79,7 +79,7 @@ def measure_peak_mib(num_ranks: int) -> int:
     settings += ["problem.minibatch_size=4", "budget.steps=2", f"hardware.num_workers={num_ranks}"]
     command = [sys.executable, str(ROOT / "run.py"), *RUN, *settings]
     with TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
-        _, status, usage = os.wait4(process.pid, 0)
+        _, status, usage = os.wait4(process.pid, 0)  # unlike `process.wait`, this also returns the peak memory
     if status:
         raise subprocess.CalledProcessError(status, command)
     return usage.ru_maxrss // 1024

@@ -39,7 +39,7 @@ PLANS = {
 
 
 def planned(plan: Plan, *more: str) -> dict[str, Any]:
-    """Return the seconds of a plan, the number of layouts that it lists, and the steps of the first five."""
+    """Run the planner with `more` options. Return its seconds, its number of layouts, and the first five's steps."""
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "plan.json")
         config = Path(folder, "config.json")

@@ -20,14 +20,14 @@ GIGABYTES_PER_S = {
 
 
 def format_test(kind: str, num_hosts: int, per_host: int, times_s: Mapping[int, float]) -> str:
-    """Return the output of a test with these times, by size in bytes."""
-    count = num_hosts * per_host
+    """Return what nccl-tests would print for a collective that takes these times, by size in bytes."""
+    count = num_hosts * per_host  # the ranks
     lines = [f"# Collective test starting: {TESTS[kind]}"]
     for rank in range(count):
         lines.append(f"#  Rank {rank:2} Group  0 Pid {1000 + rank} on host{rank // per_host} device {rank % per_host}")
-    lines.append("#  size  count  type  redop  root" + 2 * "  time  algbw  busbw  #wrong")
+    lines.append("#  size  count  type  redop  root" + 2 * "  time  algbw  busbw  #wrong")  # out of place, and in place
     for size, time_s in times_s.items():
-        elements = size // 4 // (1 if kind in ("all_reduce", MESSAGE) else count)
+        elements = size // 4 // (1 if kind in ("all_reduce", MESSAGE) else count)  # floats: all, or one rank's part
         bus_bytes = count_bus_bytes(kind, count, size)
         result = f"{1e6 * time_s:.2f}  {size / time_s / 1e9:.2f}  {bus_bytes / time_s / 1e9:.2f}"
         operation = "sum" if "reduce" in kind or kind == MESSAGE else "none"

@@ -36,7 +36,7 @@ _SERVERS = (
     "algorithm=parameter_server algorithm/inner=all_reduce algorithm.consistency=synchronous "
     "algorithm.push_buckets=32 algorithm.num_servers={hosts}"
 )
-_FAMILIES = {
+_FAMILIES = {  # the settings for each value of the column `family`
     "all_reduce": "algorithm=ddp",
     "gossip": "algorithm=stochastic_gradient_push algorithm/inner=all_reduce algorithm.overlap=true",
     "servers": f"{_SERVERS} algorithm.servers_on=own_hosts",
@@ -58,7 +58,7 @@ class Step(NamedTuple):
 
 
 def list_settings(row: Row, given_one_gpu: bool) -> list[str]:
-    """Return what a user would type after `twinclock run` to predict a row."""
+    """Return the settings of `twinclock run` that predict a row. `given_one_gpu` scales by the step on one GPU."""
     settings = [f"problem={row['problem']}", "hardware=sim_gpu_ethernet", f"hardware/compute={row['gpu']}"]
     settings += _FAMILIES[row["family"]].format(hosts=int(row["gpus"]) // _GPUS_PER_HOST).split()
     settings += [f"hardware.num_workers={row['gpus']}", f"algorithm.batch_size={row['batch']}"]
@@ -83,9 +83,9 @@ def predict_step(row: Row, given_one_gpu: bool) -> Step:
 
 
 def summarize_steps(steps: list[Step]) -> dict[str, Any]:
-    """Return the errors of all rows, of those on one host, and of each family over Ethernet; and the rankings kept."""
+    """Return the errors of all rows, of those on one host and of each family over Ethernet, and the rankings kept."""
     errors = defaultdict(list)
-    rivals = defaultdict(list)
+    rivals = defaultdict(list)  # the times of rows that differ only in their family, by what they have in common
     for step in steps:
         kinds = ["ethernet", step.row["family"]] if "host_gbps" in step.row else ["one_host"]
         for kind in ["all", *kinds]:

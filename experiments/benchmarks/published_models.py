@@ -50,7 +50,7 @@ class TiedLlama(Llama):
 
 
 class GptBlock(nn.Module):
-    """A block of GPT-3 (Brown et al., arXiv:2005.14165), with the heads and hidden units that this worker has."""
+    """A block of GPT-3 (Brown et al., arXiv:2005.14165). It computes the heads and hidden units that its worker has."""
 
     def __init__(self, problem: "Gpt", device: torch.device) -> None:
         super().__init__()
@@ -75,14 +75,14 @@ class GptBlock(nn.Module):
 
 
 class GptHead(nn.Module):
-    """A norm, and scores of all tokens from the weights of the embedding."""
+    """The last layer: a norm, and then a score for each token, computed with the weights of the embedding."""
 
     def __init__(self, embedding: nn.Embedding) -> None:
         super().__init__()
         vocabulary, width = embedding.weight.shape
         weight = embedding.weight
         self.norm = nn.LayerNorm(width, dtype=weight.dtype, device=weight.device)
-        self.output = nn.Linear(width, vocabulary, bias=False, device="meta")
+        self.output = nn.Linear(width, vocabulary, bias=False, device="meta")  # its own weight is never used
         self.output.weight = weight
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
@@ -92,7 +92,7 @@ class GptHead(nn.Module):
 
 @dataclass(frozen=True)
 class Gpt(Llama):
-    """GPT or MPT: LayerNorm, biases, GELU and tied embeddings. Those of positions cost little, and are left out.
+    """GPT or MPT: LayerNorm, biases, GELU and tied embeddings. Position embeddings cost little, and are left out.
 
     Args:
         dropout: the probability with which attention weights and the outputs of both halves of a block are dropped.

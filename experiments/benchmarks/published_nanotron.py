@@ -1,4 +1,4 @@
-"""A Llama with the kernels that nanotron's own launches (models/llama.py and tensor_parallel/functional.py there).
+"""A Llama that launches the same kernels as nanotron's (models/llama.py and tensor_parallel/functional.py there).
 
 It differs from `problem=transformer_8b` in one matmul for queries, keys and values, and one for both halves of SwiGLU;
 in the copies that bring heads into FlashAttention's layout; and in a loss of eager operators that saves its softmax.
@@ -21,6 +21,7 @@ from harness.problems.tokens.transformer_layers import Block
 
 
 def _join_linears(*parts: nn.Linear) -> nn.Linear:
+    """Return a new linear layer with the outputs of all parts. Their weights are not copied."""
     weight = parts[0].weight
     rows = sum(part.out_features for part in parts)
     return nn.Linear(weight.size(1), rows, bias=False, dtype=weight.dtype, device=weight.device)
@@ -34,7 +35,7 @@ def _rotate(x: Tensor, rotation: Tensor) -> Tensor:
 
 
 class NanotronBlock(nn.Module):
-    """A block of the sizes of another, with the heads and hidden units that this worker has."""
+    """nanotron's block, with the sizes of an ordinary one. It computes the heads and hidden units of its worker."""
 
     rotation: Tensor
 
@@ -43,7 +44,7 @@ class NanotronBlock(nn.Module):
         attention = block.attention
         feed_forward = block.feed_forward
         self.head_size = attention.head_size
-        self.group = attention.query.out_features // attention.key.out_features
+        self.group = attention.query.out_features // attention.key.out_features  # query heads for each key head
         self.attention_norm = block.attention_norm
         self.feed_forward_norm = block.feed_forward_norm
         self.qkv = _join_linears(attention.query, attention.key, attention.value)
@@ -61,13 +62,13 @@ class NanotronBlock(nn.Module):
     def _attend(self, joined: Tensor) -> Tensor:
         """Return the attention of joined queries, keys and values, with the copies that nanotron makes of them."""
         heads = joined.unflatten(-1, (-1, self.head_size))
-        kv_heads = heads.size(2) // (self.group + 2)
+        kv_heads = heads.size(2) // (self.group + 2)  # each comes with `group` query heads, a key and a value
         if self.group == 1:
             query, key, value = heads.unflatten(2, (3, kv_heads)).movedim(2, 0).contiguous()
         else:
             parts = heads.split([self.group * kv_heads, kv_heads, kv_heads], 2)
             query, key, value = (part.contiguous() for part in parts)
-        key, value = torch.stack([key, value]).movedim(0, 2).contiguous().unbind(2)
+        key, value = torch.stack([key, value]).movedim(0, 2).contiguous().unbind(2)  # copies only, as nanotron does
         rotated = _rotate(query, self.rotation), _rotate(key, self.rotation), value
         query, key, value = (part.transpose(1, 2) for part in rotated)
         mixed = scaled_dot_product_attention(query, key, value, is_causal=True, enable_gqa=True)
@@ -75,13 +76,13 @@ class NanotronBlock(nn.Module):
 
 
 class _CrossEntropy(torch.autograd.Function):
-    """Returns the loss of each token from logits of shape (tokens, vocabulary here), as if all targets were here."""
+    """The loss of each token, from logits of shape (tokens, this worker's vocabulary), as if that held all targets."""
 
     @staticmethod
     @override
     def forward(ctx: Any, logits: Tensor, targets: Tensor, split: FeatureSplit | None) -> Tensor:
-        top = logits.amax(1, keepdim=True)
-        softmax = logits - (split.largest(top) if split else top)
+        top = logits.amax(1, keepdim=True)  # `split` joins the workers that divide the vocabulary; None if none do
+        softmax = logits - (split.largest(top) if split else top)  # still logits; the next steps work in place
         target_logits = softmax.gather(1, targets)
         total = softmax.exp_().sum(1, keepdim=True)
         if split:

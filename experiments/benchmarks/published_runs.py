@@ -7,13 +7,13 @@ from experiments.benchmarks.tables import Row
 _MODELS = "experiments.benchmarks.published_models"
 _NANOTRON = "experiments.benchmarks.published_nanotron"
 _TRUE = ("1", "true", "yes")
-_RECOMPUTE = dict.fromkeys(("0", "false", "no", "none", "disabled"), "false")
+_RECOMPUTE = dict.fromkeys(("0", "false", "no", "none", "disabled"), "false")  # the setting `checkpointing`
 _RECOMPUTE |= dict.fromkeys((*_TRUE, "full", "every_layer"), "true")
 _GPUS = {"a100_80gb": "a100", "h100_80gb": "h100"}
-_KERNELS = {"flash_attention2": "flash", "flash_attentionv1.0.8": "flash1", "flash_attention": "flash1"}
+_KERNELS = {"flash_attention2": "flash", "flash_attentionv1.0.8": "flash1", "flash_attention": "flash1"}  # our names
 _HOST_GBPS = {"a100": 1600, "a100_40gb": 1600, "v100": 800}  # of a DGX; later ones have 3,200
 _FRAMEWORKS = {"sharding": "fsdp", "kernel": "eager", "zero": "nanotron"}  # by the column that implies one
-_PRESETS = ("megatron", "torchtitan", "nanotron")
+_PRESETS = ("megatron", "torchtitan", "nanotron")  # the frameworks that are options of `algorithm`
 _EAGER = ("fused=false", "float32_gradients=false", "tensor_overlap=none")  # ZeRO-1 in plain PyTorch
 
 
@@ -44,6 +44,7 @@ def global_batch(row: Row) -> int:
 
 
 def _choose_problem(row: Row, framework: str) -> list[str]:
+    """Return the settings of the model, which is a Llama if the row has the column `hidden`, and otherwise a GPT."""
     width = int(row["width"])
     heads = int(row["heads"])
     tensor = int(row.get("tp", 1))
@@ -61,7 +62,7 @@ def _choose_problem(row: Row, framework: str) -> list[str]:
         return [*settings, f"problem._target_={_NANOTRON}.{'Tied' if is_tied else ''}NanotronLlama"]
     if is_tied:
         return [*settings, f"problem._target_={_MODELS}.TiedLlama"]
-    lacks_kernel = "RMS" not in row.get("kernel", "RMS")
+    lacks_kernel = "RMS" not in row.get("kernel", "RMS")  # for RMSNorm
     return settings + ([f"problem._target_={_MODELS}.LlamaWithoutNormKernel"] if lacks_kernel else [])
 
 
@@ -81,7 +82,7 @@ def _choose_attention(row: Row, framework: str, gpu: str) -> str:
         if kernel not in _KERNELS:
             raise Unsupported(f"kernel {kernel}")
         return _KERNELS[kernel]
-    if "hidden" in row:
+    if "hidden" in row:  # a Llama
         return ""
     if framework == "fsdp":  # LLM Foundry's benchmarks default to the first FlashAttention, in Triton
         return "flash1" if gpu.startswith(("a100", "h100")) else "flash"
@@ -89,6 +90,7 @@ def _choose_attention(row: Row, framework: str, gpu: str) -> str:
 
 
 def _choose_checkpointing(row: Row, selective: str) -> str:
+    """Return the setting for the column `recompute`. `selective` is our name for what the framework means by that."""
     recompute = row.get("recompute", "none").lower()
     if recompute not in (*_RECOMPUTE, "selective"):
         raise Unsupported(f"recompute {recompute}")
@@ -119,7 +121,7 @@ def _configure_fsdp(row: Row) -> list[str]:
 
 
 def _configure_mesh(row: Row, framework: str) -> list[str]:
-    """Return the settings of the algorithm for a framework with a mesh, which all have except fsdp."""
+    """Return the settings of the algorithm for a framework with a mesh, which is any framework but fsdp."""
     tensor, pipeline, context, stages = (int(row.get(name, 1)) for name in ("tp", "pp", "cp", "vp"))
     samples, micro_batches = _divide_batch(row, int(row["gpus"]) // (tensor * pipeline * context))
     choices = [f"algorithm={framework if framework in _PRESETS else 'megatron'}"]

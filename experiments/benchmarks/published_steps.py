@@ -86,14 +86,14 @@ from harness.runner.program.making import make_program
 class Compared(NamedTuple):
     """The prediction of a row. Errors are None where nothing was measured."""
 
-    step_s: float
+    step_s: float  # the predicted step
     peak_gib: float
     fits: bool
     fitted: bool  # whether the published run fitted into memory; `fits` is the prediction of that
     step_error: float | None
     memory_error: float | None
-    free_frac: float = 1.0
-    error_frac: float = 0.0
+    free_frac: float = 1.0  # the fraction of the memory that is predicted to stay free
+    error_frac: float = 0.0  # the median error that the simulator states for predictions of this kind
 
 
 def compared(row: Row, settings: list[str]) -> Compared:
@@ -108,7 +108,7 @@ def compared(row: Row, settings: list[str]) -> Compared:
 
 
 def compared_with(row: Row, settings: list[str]) -> Compared:
-    """Compare what a row has measured with the prediction of a whole command line."""
+    """Predict the run with exactly these settings, and compare the prediction with the row's measurements."""
     setup: Any = setup_of(tuple(settings))
     execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if "predicted/step_s" not in execution.metrics:
@@ -130,7 +130,7 @@ def compared_with(row: Row, settings: list[str]) -> Compared:
 
 def summary(results: list[Compared]) -> dict[str, Any]:
     """Return the errors of all rows."""
-    wrong = Counter(row.fits for row in results if row.fits != row.fitted)
+    wrong = Counter(row.fits for row in results if row.fits != row.fitted)  # wrong verdicts, by what was predicted
     fits = {"rows": len(results), "right": round(1 - wrong.total() / max(1, len(results)), 3)}
     step_errors = [row.step_error for row in results if row.step_error is not None]
     memory_errors = [row.memory_error for row in results if row.memory_error is not None]
@@ -150,7 +150,7 @@ def near_the_best(rows: list[tuple[int, Row]], within: float) -> list[tuple[int,
     """
     timed = [(number, row) for number, row in rows if "step_s" in row]
     slowest_first = sorted((row for _, row in timed), key=lambda row: -float(row["step_s"]))
-    best_s = {row.get("sweep"): float(row["step_s"]) for row in slowest_first}
+    best_s = {row.get("sweep"): float(row["step_s"]) for row in slowest_first}  # a sweep's fastest row is written last
     return [(number, row) for number, row in timed if float(row["step_s"]) <= (1 + within) * best_s[row.get("sweep")]]
 
 
@@ -185,7 +185,7 @@ def main(
     read: Callable[[Path], list[Row]] = read_table,
     compare: Callable[[Row, list[str]], Compared] = compared,
 ) -> None:
-    """Print the errors of the table that the command line names. The arguments serve tables with other columns."""
+    """Print the errors of the table that the command line names. `named_steps` passes its own `read` and `compare`."""
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("table", type=Path)
     parser.add_argument("settings", nargs="*")
@@ -198,7 +198,7 @@ def main(
     parser.add_argument("--given-step", action="store_true", help="scale by the middle row; all need the same GPU")
     options = parser.parse_intermixed_args()
     rows = list(enumerate((dict(options.set) | row for row in read(options.table)), start=1))
-    rows = [(number, row) for number, row in rows if dict(options.only).items() <= row.items()]
+    rows = [(number, row) for number, row in rows if dict(options.only).items() <= row.items()]  # has all these cells
     rows = rows if options.within is None else near_the_best(rows, options.within)
     rows = rows[:: max(1, options.every)]
     if options.given_step:
@@ -215,7 +215,7 @@ def main(
             left_out[str(error)] += 1
     figures = {"benchmark": name, "table": options.table.name, **summary(results), "left_out": left_out}
     print(json.dumps(figures))
-    sys.exit(not results)
+    sys.exit(not results)  # the status is 1 if no row could be predicted
 
 
 if __name__ == "__main__":

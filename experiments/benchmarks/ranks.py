@@ -63,13 +63,13 @@ class CountedProgram(Program):
     """A program whose ranks count from the start of the clock, and write their counts into `folder`."""
 
     folder: Path
-    profiles: bool
+    profiles: bool  # whether to count calls with cProfile, or else CPU time and sleeps without it
 
     @override
     def run(self, worker: Rank) -> None:
         assert isinstance(worker, Worker)
         profile = cProfile.Profile()
-        before: Counts = {}
+        before: Counts = {}  # the thread's usage when the clock starts
         start_clock = worker._place.start_clock
 
         def start_counting(num_ranks: int, patience_s: float) -> float | None:
@@ -112,7 +112,7 @@ def measure_case(settings: Sequence[str], num_workers: int, steps: int) -> dict[
     parts = {field.name: getattr(program, field.name) for field in fields(program)}
     readings: list[tuple[float, float]] = []  # the host time and the main process's CPU time
 
-    def read_clocks(samples: int) -> None:
+    def read_clocks(samples: int) -> None:  # the execution calls this with the samples so far
         if 0 < samples < program.budget_samples:
             readings.append((time.perf_counter(), time.process_time()))
 

@@ -61,7 +61,7 @@ def main() -> None:
     config = composed([*MODEL.split(), *RUN.split(), f"hardware.values_on={options.threads}", *options.overrides])
     groups = ("algorithm", "problem", "data", "hardware")
     algorithm, problem, data, hardware = (build(config[group], group) for group in groups)
-    hardware.check_there()  # which tunes the allocator, for both
+    hardware.check_there()  # as a side effect, this tunes the memory allocator, which the plain loop uses too
 
     def time_pair(steps: int, batch_size: int) -> tuple[float, float]:
         samples = steps * WORKERS * batch_size

@@ -41,7 +41,10 @@ SEEDS = range(50, 55)
 
 
 def measure_times(study: Path, *overrides: str) -> list[float]:
-    """Return each seed's virtual seconds to the target; infinity if it does not hold the target within its budget."""
+    """Return each seed's virtual seconds to the target; infinity if it does not hold the target within its budget.
+
+    Here and below, `study` is a copy of `own_models`. It is the folder of configs, and receives the recipes.
+    """
     config = composed([*overrides, "tracking=none", "baseline=none"], study, as_hydra=True)
     setup, _ = check_setup(build_setup(config))
     return [try_setup(setup, seed, setup.epochs).time_s for seed in SEEDS]
@@ -51,8 +54,8 @@ def compare_with_tuning(study: Path, name: str) -> dict[str, float]:
     """Return how many times as long as a tuned run all-reduce takes with the recipe."""
     machine = ["algorithm=all_reduce", "hardware=sim_ethernet", f"hardware.num_workers={UNTUNED_WORKERS}"]
     plain = [*machine, f"problem={name}", f"algorithm/optimizer={MODELS[name]}"]
-    (row,), _ = rows_of([*plain, "tracking=none"], [], study)
-    best = best_of(row).best
+    (row,), _ = rows_of([*plain, "tracking=none"], [], study)  # a row is one case for the tuner
+    best = best_of(row).best  # the best learning rate, with its epochs to the target
     runs = {
         "tuned": [*plain, f"algorithm.learning_rate={best.rate}", f"budget.epochs={3 * best.epochs}"],
         "default_batch": [*machine, f"problem={name}_recipe"],

@@ -28,10 +28,9 @@ PERIOD = 8
 
 @dataclass
 class Process:
-    """One process of a hand-written loop, with its model and its batches.
+    """One process of a hand-written loop, with its model and its batches. Each loop below gets its process as `own`.
 
     Args:
-        rank: its rank.
         workers: how many processes train, which are the first ranks.
         steps: the number of steps of every worker.
     """
@@ -44,7 +43,7 @@ class Process:
         pixels, digits = load_digits(return_X_y=True)
         self._x = torch.tensor(pixels / 16.0, dtype=torch.float32)
         self._y = torch.tensor(digits)
-        count = len(self._y) * 4 // 5
+        count = len(self._y) * 4 // 5  # the training samples
         epochs = self.steps * BATCH * self.workers // count + 2
         self._order = torch.cat([torch.randperm(count) for _ in range(epochs)])
         torch.manual_seed(0)
@@ -96,7 +95,7 @@ def local_sgd(own: Process) -> None:
 def parameter_server(own: Process) -> None:
     """Send gradients to the last rank, which answers each with weights."""
     weights = own.flat()
-    if own.rank == own.workers:
+    if own.rank == own.workers:  # this process is the server
         gradient = torch.empty_like(weights)
         for _ in range(own.steps * own.workers):
             source = dist.recv(gradient)
@@ -116,12 +115,12 @@ def gossip(own: Process) -> None:
     """Average the model with those of both neighbours while the gradient is computed, then take a step."""
     peers = sorted({(own.rank - 1) % own.workers, (own.rank + 1) % own.workers})
     weights = own.flat()
-    boxes = [torch.empty_like(weights) for _ in peers]
+    boxes = [torch.empty_like(weights) for _ in peers]  # these receive the neighbours' weights
     passes = own.backward_passes()
     for _ in range(own.steps):
         works = [dist.isend(weights, peer) for peer in peers]
         works += [dist.irecv(box, peer) for box, peer in zip(boxes, peers, strict=True)]
-        next(passes)
+        next(passes)  # computes the gradient while the messages travel
         for work in works:
             assert work is not None  # it is None only for ranks outside the group
             work.wait()
@@ -136,7 +135,7 @@ LOOPS: dict[str, Callable[[Process], None]] = {
 
 
 def seconds(name: str, workers: int, servers: int, steps: int) -> float:
-    """Return the seconds for this many steps of every worker, without set-up."""
+    """Return the seconds that the loop `name` takes for this many steps of every worker, without set-up."""
     context = mp.get_context("spawn")
     queue = context.SimpleQueue()
     with tempfile.TemporaryDirectory() as folder:

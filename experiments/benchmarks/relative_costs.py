@@ -28,13 +28,13 @@ from harness.problems.built_in.synthetic import sparse_rows
 SAMPLES = 50_000
 FEATURES = 47_236
 L2 = 1e-4
-LENGTHS = (15, 75)  # nonzeros of a row, on average
-TURNS = 12
-PARTS = 25
+LENGTHS = (15, 75)  # the mean nonzeros of the short and of the long rows
+TURNS = 12  # the passes of each kernel
+PARTS = 25  # a pass is timed in this many parts
 
 
 def kernels(nonzeros: int) -> dict[str, tuple[Kernel, int, int, float]]:
-    """Return, by name, the kernel, how many samples or coordinates it visits, its model's length, and a step."""
+    """Return each kernel's case by name: the kernel, the visits of a pass, its model's length, and its step size."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, nonzeros, 0.05, 0)
     rows = rows.to(torch.float32)
     labels = labels.float()
@@ -55,7 +55,7 @@ def kernels(nonzeros: int) -> dict[str, tuple[Kernel, int, int, float]]:
 
 
 def seconds(kernel: Kernel, visits: int, size: int, step: float) -> Iterator[float]:
-    """Yield the seconds of a visit in each part of a pass."""
+    """Yield the seconds of a visit in each part of a pass. A visit is the work on one sample, or on one coordinate."""
     order = torch.randperm(visits, generator=torch.Generator().manual_seed(0)).int()
     model = torch.zeros(size)
     kernel.warm_up(model)
@@ -75,7 +75,7 @@ def best_s(cases: dict[str, tuple[Kernel, int, int, float]]) -> dict[str, float]
 
 
 def without_nonzeros_s(name: str, lengths: list[dict[str, float]], times: list[dict[str, float]]) -> float:
-    """Return the seconds of a visit without nonzeros, on the line through both lengths."""
+    """Extrapolate the seconds of a visit to no nonzeros. Both lists have a dict for each of `LENGTHS`, by kernel."""
     short_s, long_s = (by_name[name] for by_name in times)
     short_length, long_length = (by_name[name] for by_name in lengths)
     nonzero_s = (long_s - short_s) / (long_length - short_length)
@@ -86,8 +86,8 @@ def main() -> None:
     """Print one JSON line."""
     os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
     torch.set_num_threads(1)  # others would have to share the core, and spin on it while they wait for work
-    lengths: list[dict[str, float]] = []  # the nonzeros of a visit; `times` has its seconds
-    times: list[dict[str, float]] = []
+    lengths: list[dict[str, float]] = []  # for each of `LENGTHS`, the nonzeros of a visit by kernel
+    times: list[dict[str, float]] = []  # the same for its seconds
     for nonzeros in LENGTHS:
         cases = kernels(nonzeros)
         lengths.append({name: len(kernel.indices) / visits for name, (kernel, visits, _, _) in cases.items()})

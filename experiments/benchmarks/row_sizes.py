@@ -59,7 +59,7 @@ def parts_s(kernel: SparseLinearKernel, shuffled: bool, seed: int) -> list[float
         begin_s = time.perf_counter()
         kernel(model, samples, 0.01)
         seconds.append((time.perf_counter() - begin_s) / kernel.nonzeros(samples))
-    return seconds[math.ceil(count / PART) : -1]
+    return seconds[math.ceil(count / PART) : -1]  # without the first pass, and the last part, which may be short
 
 
 def measured(shuffled: bool, kernels: dict[int, SparseLinearKernel]) -> dict[int, float]:
@@ -74,13 +74,13 @@ def measured(shuffled: bool, kernels: dict[int, SparseLinearKernel]) -> dict[int
 def latency_s(size: int) -> float:
     """Return the seconds to fetch a cache line from this many bytes, one line at a time."""
     memory = np.zeros(size // 8, np.int64)
-    last = np.zeros(1, np.int64)
-    probes.lay_ring(memory)
+    last = np.zeros(1, np.int64)  # receives the line at which a walk ends
+    probes.lay_ring(memory)  # links the cache lines into a random tour, which `chase_ns` walks
     return 1e-9 * min(float(probes.chase_ns(memory, size // 64, last)) for _ in range(5))
 
 
 def simulated(size: int, constants: dict[str, float]) -> float:
-    """Return the seconds of a nonzero in the third epoch of simulated SGD."""
+    """Return the seconds of a nonzero in the third epoch of simulated SGD. `constants` are settings of the hardware."""
     problem = [f"problem.synthetic_samples={size // ROW_BYTES}", "problem.test_fraction=0", "tracking=none"]
     settings = [f"hardware.{name}={value}" for name, value in constants.items()]
     run_s = []
@@ -91,14 +91,14 @@ def simulated(size: int, constants: dict[str, float]) -> float:
         run_s.append(setup.machine.execute(make_program(setup), lambda samples: None).run_s)
     kernel = setup.problem.kernel
     assert kernel is not None
-    return (run_s[1] - run_s[0]) / len(kernel.indices)
+    return (run_s[1] - run_s[0]) / len(kernel.indices)  # a run of three epochs, less one of two
 
 
 def main() -> None:
     """Print one JSON line."""
     cpu = min(os.sched_getaffinity(0))
     os.sched_setaffinity(0, {cpu})
-    own_bytes = cache_size(cpu, 2)
+    own_bytes = cache_size(cpu, 2)  # the core's own cache, of level 2
     shared_bytes = cache_size(cpu, 3)
     data = kernels()
     largest = SIZES[-1]
@@ -109,8 +109,8 @@ def main() -> None:
         "memory.sequential_rows": min(1.0, stored_s / shuffled_s[largest]),
         "memory.cache_bytes": own_bytes,
         "memory.shared_cache_bytes": shared_bytes,
-        "memory.shared_cache_s": latency_s(4 * own_bytes),
-        "memory.local_memory_s": latency_s(8 * shared_bytes),
+        "memory.shared_cache_s": latency_s(4 * own_bytes),  # more than the core's own cache holds
+        "memory.local_memory_s": latency_s(8 * shared_bytes),  # more than the shared cache holds
         "memory.remote_memory_s": 1.0,  # there is one socket
     }
     curves = {"measured": shuffled_s, "simulated": {size: simulated(size, constants) for size in SIZES}}

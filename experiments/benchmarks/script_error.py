@@ -32,7 +32,7 @@ from harness.commands.launch.setup import set_up
 from harness.records.metrics import Summary
 from harness.terminal.console import Terminal
 
-REAL = {"torchrun": "hardware.pinning=false", "pinned": "hardware.pinning=true"}
+REAL = {"torchrun": "hardware.pinning=false", "pinned": "hardware.pinning=true"}  # the two kinds of real runs
 
 
 def summary(arguments: Sequence[str]) -> Summary:

@@ -28,12 +28,12 @@ from harness.kernels.sparse_linear import LOGISTIC, SparseLinearKernel
 from harness.problems.built_in.synthetic import sparse_rows
 
 ROUNDS = 41
-HOT_COORDINATES = (1024, 4096, 16384)
-Pass = Callable[[int, torch.Tensor], object]  # of a thread's number and its samples
+HOT_COORDINATES = (1024, 4096, 16384)  # the numbers of the most used coordinates of which each thread gets a replica
+Pass = Callable[[int, torch.Tensor], object]  # trains for one pass, given a thread's number and its samples
 
 
 def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
-    """Return the passes that take turns, by name."""
+    """Return the variants of a pass by name. `shared` is the threads' common model, and gcc writes to `folder`."""
     rows, labels = sparse_rows(SAMPLES, FEATURES, NONZEROS, label_noise=0.05, seed=0)
     rows = rows.to(torch.float32)
     labels = labels.float()
@@ -55,7 +55,7 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
     }
     by_name["replicas"] = make_kernel_pass(kernel, shared.clone(), shared.clone())
     for count in HOT_COORDINATES:
-        slots = torch.full((FEATURES,), -1, dtype=torch.int32)
+        slots = torch.full((FEATURES,), -1, dtype=torch.int32)  # each coordinate's place in a replica; -1 for none
         slots[:count] = torch.arange(count, dtype=torch.int32)
         models = (SplitModel(shared, torch.zeros(count), slots, prefix=count) for _ in range(2))
         layout = laid_out(kernel, "as_given", number_bytes=4, seed=0, num_hot=count)  # the hottest come first
@@ -74,9 +74,9 @@ def main() -> None:
     os.sched_setaffinity(0, cores[:1])
     seconds: dict[str, list[float]] = {}
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor(1) as other:
-        other.submit(os.sched_setaffinity, 0, cores[1:2]).result()
+        other.submit(os.sched_setaffinity, 0, cores[1:2]).result()  # pins the second thread to the second core
         turns = list(passes(shared, Path(folder)).items())
-        for name, run in turns * (ROUNDS + 1):
+        for name, run in turns * (ROUNDS + 1):  # the first round warms up, and is left out below
             shared.zero_()
             begin_s = time.perf_counter()
             second = other.submit(run, 1, halves[1])

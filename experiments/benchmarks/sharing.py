@@ -46,23 +46,23 @@ from harness.settings.build import build
 from harness.settings.composing import composed
 
 Figures = dict[str, Any]
-TRIALS = 7  # of each case, after one to warm up
-CALIBRATIONS = 3  # of each case of `model`
+TRIALS = 7  # the trials of each case, after one to warm up
+CALIBRATIONS = 3  # how often the part `model` calibrates the simulator for each case
 STEADY = (0.2, 0.8)  # fractions of a run's samples between which all workers are busy
-MAX_STOLEN = 0.02  # fraction of the workers' time in which other programs had their cores, in a trial that counts
-ATTEMPTS = 6  # for such a trial; then the least disturbed one counts
+MAX_STOLEN = 0.02  # a trial counts if other programs had the workers' cores for at most this fraction of the time
+ATTEMPTS = 6  # the most tries to get a trial that counts; after these, the least disturbed one counts
 REPLICAS = ("sharing=replica_per_worker", "merge=delta_sum")
 SELDOM_MERGED = (*REPLICAS, "merge_every=32768")  # among the fastest for two workers; more of them may diverge
-NEVER_MERGED = (*REPLICAS, "merge_every=1000000000")  # before the end: workers have nothing to do with each other
+NEVER_MERGED = (*REPLICAS, "merge_every=1000000000")  # until the end, so workers have nothing to do with each other
 LOCKINGS = ("none", "atomic", "global_spin", "global_mutex", "per_coordinate", "round_robin")
-SPARSE = ("synthetic_features=1000000", "synthetic_popularity=uniform")
-HOT = ("synthetic_features=1000",)
-CORES_OF_32 = (  # of a socket, which share its memory's 113.1 and 34.3 GB/s (conf/hardware/memory/cascade_lake.yaml)
+SPARSE = ("synthetic_features=1000000", "synthetic_popularity=uniform")  # workers seldom write to the same weights
+HOT = ("synthetic_features=1000",)  # they often do
+CORES_OF_32 = (  # sockets whose 32 cores share 113.1 and 34.3 GB/s (conf/hardware/memory/cascade_lake.yaml)
     "hardware.memory.cores_per_socket=32",
     f"hardware.memory.local_bytes_per_s={113.1e9 / 32}",
     f"hardware.memory.remote_bytes_per_s={34.3e9 / 32}",
 )
-CASES = {  # cases of `model`: settings of the problem, and of hogwild
+CASES = {  # the cases of the part `model`: the settings of the problem, and those of hogwild
     "shared Zipf": ((), ()),
     "shared uniform": (SPARSE, ()),
     "hot adjacent": ((), ("layout=by_heat",)),
@@ -97,9 +97,7 @@ class Case:
 
     Args:
         algorithm: the algorithm's name.
-        settings: its settings.
-        hardware: the machine.
-        problem: the problem.
+        settings: the algorithm's settings, without the prefix "algorithm.".
         epochs: passes over the problem's samples in a trial.
         observed: fractions of a trial's samples after which the model is copied.
     """
@@ -135,7 +133,7 @@ class Case:
         return Watched(algorithm, self.problem, build(node.data, "data"), 0, budget, milestones)
 
     def executed(self, program: Watched) -> Execution:
-        """Run what `program` has returned."""
+        """Execute a program on the case's hardware, and raise the failure if there is one."""
         execution = self.hardware.execute(program, lambda samples: None)
         if execution.failure is not None:
             raise execution.failure
@@ -176,7 +174,7 @@ def hardware_of(name: str, workers: int, *overrides: str, config_dir: Path | Non
 
 
 def in_turn(cases: dict[str, Case], trials: int = TRIALS) -> dict[str, list[float]]:
-    """Return the samples per second of each case, in trials that take turns, after one to warm up."""
+    """Return the samples per second in each trial, by case. The cases take turns, and a first trial only warms up."""
     speeds: dict[str, list[float]] = {name: [] for name in cases}
     for _ in range(trials + 1):
         for name, case in cases.items():
@@ -240,7 +238,7 @@ def crossover() -> Figures:
 
 
 def over(speeds: Sequence[float], others: Sequence[float]) -> list[float]:
-    """Return the ratios of trials that took turns."""
+    """Return the ratio of each trial's figure to that of the other case's trial in the same turn."""
     return [speed / other for speed, other in zip(speeds, others, strict=True)]
 
 

@@ -37,8 +37,8 @@ from harness.terminal.progress import Progress
 LAYERS = 10
 STEPS = 12
 WORKERS = 2
-POINTS = (2, STEPS)
-CASES = {"all_reduce": "cpu", "fsdp": "cpu", "gossip": "sim_ethernet"}
+POINTS = (2, STEPS)  # the numbers of evaluation points that are compared; each point takes a snapshot
+CASES = {"all_reduce": "cpu", "fsdp": "cpu", "gossip": "sim_ethernet"}  # the hardware of each algorithm
 
 
 @dataclass(frozen=True)
@@ -69,19 +69,19 @@ class Unobserved(Program):
     """A program whose workers take no snapshots."""
 
     def run(self, worker: Any) -> None:
-        """Train without them."""
+        """Switch off the observer's snapshots and its check for finite values, and train."""
         worker._observer._snapshot = worker._observer._check_finite = lambda *_: None
         super().run(worker)
 
 
 def train(algorithm: str, width: int, points: int) -> None:
-    """Do one run, or with 0 points only its training."""
+    """Do one run with this many evaluation points. With 0, only train, without snapshots and evaluation."""
     settings = [f"algorithm={algorithm}", f"hardware={CASES[algorithm]}", f"hardware.num_workers={WORKERS}"]
     settings += ["algorithm.batch_size=1", "budget.epochs=1", f"budget.observations={points or 1}", "tracking=none"]
     setup = build_setup(composed([*settings, "target.loss=null", "algorithm.learning_rate=0.001"], as_hydra=True))
     problem = Wide("float32", 0.01, 1, 0.01, target_loss=None, width=width)  # the numbers are default rates and a batch
     setup, _ = check_setup(replace(setup, problem=problem))
-    print("checked", flush=True)
+    print("checked", flush=True)  # `peak_bytes` waits for this line
     if points:
         outcome = execute_setup(setup, describe_run(setup, {}, None), "", Progress(Console(file=io.StringIO())))
         failure = outcome.failure
@@ -91,7 +91,7 @@ def train(algorithm: str, width: int, points: int) -> None:
         raise failure
     if points and outcome.weights is not None:
         with tempfile.TemporaryDirectory() as folder:
-            outcome.weights(Path(folder))
+            outcome.weights(Path(folder))  # writes the final weights, as a recorded run does
 
 
 def tree_bytes(pid: int) -> int:
@@ -111,7 +111,7 @@ def peak_bytes(algorithm: str, width: int, points: int) -> int:
     with subprocess.Popen([sys.executable, "-c", call], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         peak = 0
-        _ = process.stdout.readline()
+        _ = process.stdout.readline()  # waits until `train` has done its checks
         while process.poll() is None:
             peak = max(peak, tree_bytes(process.pid))
             time.sleep(0.01)

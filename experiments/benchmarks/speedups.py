@@ -76,7 +76,7 @@ def compare_runs(runs: dict[str, tuple[str, ...]], num_seeds: int) -> dict[str, 
 
 
 def round_median(ratios: list[float]) -> float | None:
-    """Return the median to two decimals; None for 0."""
+    """Return the median to two decimals, or None if that is 0. A run that misses its target has the speedup 0."""
     return round(statistics.median(ratios), 2) or None
 
 
@@ -110,12 +110,12 @@ def time_gensim(sentences: list[list[str]], num_workers: int) -> float:
 
 
 def compare_with_gensim(num_seeds: int) -> object:
-    """Return how many times as fast as gensim's one worker is in an epoch."""
+    """Return how many times as fast as gensim we train an epoch of word2vec, with one worker each."""
     setup = set_up_run("algorithm=hogwild", "problem=word2vec", "hardware=cpu", "hardware.num_workers=1")
     problem = setup.problem
     assert isinstance(problem, Word2Vec)
     sentences = list_sentences(problem)
-    pairs = problem.num_samples / (1 - problem.test_fraction)
+    pairs = problem.num_samples / (1 - problem.test_fraction)  # with the test set, since gensim gets all sentences
     ratios = []
     for _ in range(num_seeds):
         gensim_s = time_gensim(sentences, num_workers=1)

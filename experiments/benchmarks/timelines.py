@@ -55,7 +55,7 @@ def _make_crew(has_timeline: bool) -> Crew:
 
 @contextmanager
 def _open_place() -> Iterator[ProcessPlace]:
-    """Yield the `Place` that a worker process has, in this process. An imitation would not follow its changes."""
+    """Yield the `Place` that a worker process has, but in this process. A mock would not follow changes to its code."""
     parent, connection = Pipe()
     with parent, connection, ExitStack() as stack:
         launch = Launch(
@@ -87,10 +87,10 @@ def run_s(program: Program, has_timeline: bool) -> float:
 
 
 def step_ns(events_kept: int) -> float:
-    """Return the nanoseconds in which a worker records that it got a batch."""
+    """Return the nanoseconds in which a worker records that it got a batch. `events_kept` is 0 without a timeline."""
     with _open_place() as place:
         place._events_kept = events_kept
-        return _shortest_ns(lambda: place.dealt(1), lambda: place.steps.__delitem__(slice(None)))
+        return _shortest_ns(lambda: place.dealt(1), lambda: place.steps.__delitem__(slice(None)))  # as `del steps[:]`
 
 
 def collective_ns(events_kept: int) -> float:
@@ -101,9 +101,9 @@ def collective_ns(events_kept: int) -> float:
 
     def clear() -> None:
         meter.clear()
-        meter.calls_left = events_kept
+        meter.calls_left = events_kept  # the meter records this many more calls by name
 
-    if events_kept:
+    if events_kept:  # only a run with a timeline describes the call, by its name and its bytes
         return _shortest_ns(lambda: meter.start(log, 8, (call.__name__, 8)), clear)
     return _shortest_ns(lambda: meter.start(log, 8), clear)
 
@@ -116,9 +116,9 @@ def _shortest_ns(call: Callable[[], object], clear: Callable[[], object]) -> flo
 def main() -> None:
     """Print one JSON line."""
     steps = program("all_reduce", [64], STEPS)
-    pairs = [(run_s(steps, True), run_s(steps, False)) for _ in range(PAIRS + 1)][1:]
+    pairs = [(run_s(steps, True), run_s(steps, False)) for _ in range(PAIRS + 1)][1:]  # the first pair warms up
     ratios = sorted(with_s / without_s for with_s, without_s in pairs)
-    costs_ns = {cost.__name__: cost(CALLS) - cost(0) for cost in (step_ns, collective_ns)}
+    costs_ns = {cost.__name__: cost(CALLS) - cost(0) for cost in (step_ns, collective_ns)}  # what a timeline adds
     fastest_ns = 1e9 * min(without_s for _, without_s in pairs) / STEPS
     figures = {
         "ratio": round(statistics.median(ratios), 4),

@@ -28,8 +28,9 @@ from experiments.benchmarks.commands import run_command
 SWEEP = ("-m", "problem=mnist1d", "hardware=sim_ethernet", "hardware.num_workers=8", "hydra.sweeper.n_jobs=2")
 NINE = ("hardware.network.bandwidth_bytes_per_s=1.25e7,1.25e8,1.25e9", "hardware.network.latency_s=5e-5,1e-3,1e-2")
 TWO = ("hardware.network.latency_s=5e-5,1e-2",)
+# A job that trains records a tape of its requests to the simulator. Jobs on other networks play it, and need not train.
 PLAYED = ("all_reduce", "local_sgd", "gossip")
-UNPLAYED = {"parameter_server": NINE, "core_each": TWO}
+UNPLAYED = {"parameter_server": NINE, "core_each": TWO}  # the networks of the cases in which every job trains
 # Jitter changes the order of the pushes. Short jobs without baselines make the cost of tapes weigh more.
 SERVER = ("algorithm=parameter_server", "hardware.compute.jitter=exponential", "baseline=none", "budget.epochs=0.5")
 

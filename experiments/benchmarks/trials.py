@@ -36,11 +36,11 @@ SWEEP = ["algorithm=all_reduce", "problem=digits_mlp", "hardware=sim_ethernet", 
 
 def processor_s() -> float:
     """Return the processor seconds of this process and of its children that have ended."""
-    return time.process_time() + sum(getrusage(RUSAGE_CHILDREN)[:2])
+    return time.process_time() + sum(getrusage(RUSAGE_CHILDREN)[:2])  # the children's user and system time
 
 
 def calls_of(owner: Any, name: str) -> list[float]:
-    """Return a list that receives the processor time at which each call of a function begins."""
+    """Wrap the function `name` of `owner`, and return a list that gets the processor time at which each call begins."""
     function: Callable = getattr(owner, name)
     times_s: list[float] = []
 
@@ -74,6 +74,7 @@ def main(settings: list[str]) -> None:
         return next(time_s for time_s in times_s if time_s > after_s)
 
     check_s = statistics.median(later - earlier for earlier, later in pairwise(checks_s))
+    # A start lasts from the end of a job to the first loss of the next execution.
     start_s = statistics.median(find_next(losses_s, find_next(executions_s, end_s)) - end_s for end_s in ends_s[:-1])
     whole_s = statistics.median(later - earlier for earlier, later in pairwise(ends_s))
     figures = {"start_s": round(check_s + start_s, 3), "whole_s": round(check_s + whole_s, 3)}

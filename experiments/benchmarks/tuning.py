@@ -37,15 +37,15 @@ PROBLEMS = {
     "svm": "problem.synthetic_samples=4000 problem.synthetic_features=1000 target.loss=0.4",
     "digits_mlp": "problem.hidden_sizes=[32,32] algorithm/optimizer=adam target.metric=eval/loss target.loss=0.4",
 }
-FITTED = (8, 32, 128)  # the global batches to which the formula is fitted
+FITTED = (8, 32, 128)  # the global batches to which the formula of the critical batch size is fitted
 PREDICTED = (16, 64)  # the global batches whose steps it predicts
-FAR_BATCH = 32
+FAR_BATCH = 32  # the global batch at which tuning starts again from learning rates that are far off
 SEEDS = range(5)
-GRID = 6  # points on each side of the best: a factor of 8
+GRID = 6  # the grid has this many learning rates on each side of the best, which span a factor of 8
 
 
 def row_of(name: str, batch: int, *more: str) -> Row:
-    """Return the row of a problem and a global batch."""
+    """Return the tuner's `Row`, which is one case to tune, for a problem, a global batch and `more` settings."""
     common = "algorithm=all_reduce hardware=sim_ethernet hardware.num_workers=1 tracking=files"
     settings = f"{common} problem={name} {PROBLEMS[name]} algorithm.batch_size={batch}".split()
     rows, _ = rows_of([*settings, *more], [], None)
@@ -53,7 +53,7 @@ def row_of(name: str, batch: int, *more: str) -> Row:
 
 
 def best_of(row: Row, near: Tuned | None = None) -> Tuned:
-    """Tune a row."""
+    """Tune a row, running its trials one after another. The learning rate of `near` is tried first."""
     return driven(tuned(row.question, near), lambda trials: list(map(run_trial, trials)))
 
 
@@ -63,7 +63,7 @@ def steps_of(name: str, batch: int, rate: float, most_epochs: float) -> list[flo
     row = row_of(name, batch)
     steps = []
     for seed in SEEDS:
-        trial = Trial(row.cheap, ((RATE, rate),), seed, most_epochs)  # `cheap` is the run on hardware for mere counting
+        trial = Trial(row.cheap, ((RATE, rate),), seed, most_epochs)  # `cheap` is the same run, for counting epochs
         steps.append(run_trial(trial).epochs / row.question.step_epochs)
         if steps[-1] == math.inf:
             return [math.inf]
@@ -71,13 +71,13 @@ def steps_of(name: str, batch: int, rate: float, most_epochs: float) -> list[flo
 
 
 def measured(name: str) -> dict[str, Any]:
-    """Return the figures of a problem."""
+    """Tune a problem for each batch, and return its `from_far`, `holds` and `steps_error`."""
     best: dict[int, Tuned] = {}
     for batch in sorted(FITTED + PREDICTED):
         previous = best[max(best)] if best else None  # the tuning of the next smaller batch
         best[batch] = best_of(row_of(name, batch), near=previous)
     steps = {batch: steps_of(name, batch, tuning.best.rate, 5 * tuning.best.epochs) for batch, tuning in best.items()}
-    reached = [batch for batch in steps if math.inf not in steps[batch]]
+    reached = [batch for batch in steps if math.inf not in steps[batch]]  # all seeds have reached the target
     fit = fitted({batch: steps[batch] for batch in FITTED if batch in reached}, partial(student, CONFIDENCE))
     errors: list[float] = []
     if fit:

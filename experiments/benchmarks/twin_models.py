@@ -17,7 +17,7 @@ class LastState(nn.Module):
 
     def forward(self, inputs: torch.Tensor) -> torch.Tensor:
         """Return the output for the last element of each sequence."""
-        return self.cells(inputs)[0][:, -1]
+        return self.cells(inputs)[0][:, -1]  # the cells return their outputs and their final state
 
 
 def make_conv1d() -> nn.Module:
@@ -56,6 +56,6 @@ def make_conv2d() -> nn.Module:
 
 
 def make_dataset() -> TensorDataset:
-    """Return random inputs of the shape (16, 64), whose class is that of their largest of some elements."""
+    """Return random inputs of the shape (16, 64). The class is the argmax of the last row's first 8 elements."""
     inputs = torch.randn(SAMPLES, 16, 64, generator=torch.Generator().manual_seed(0))
     return TensorDataset(inputs, inputs[:, -1, :CLASSES].argmax(dim=1))

@@ -68,7 +68,7 @@ def time_epochs(runs: Runs) -> tuple[float, float]:
     """Run a case and then its sequential baseline, and return the seconds of an epoch in both."""
     setup = replace(runs.setup, settings=replace(runs.setup.settings, baseline="none"))
     runs.setup = setup
-    epoch_s = runs.add()[EPOCH]
+    epoch_s = runs.add()[EPOCH]  # `add` runs `runs.setup` once more, and returns the summary
     runs.setup = make_baseline(setup)
     baseline_s = runs.add()[EPOCH]
     runs.setup = setup
@@ -76,14 +76,14 @@ def time_epochs(runs: Runs) -> tuple[float, float]:
 
 
 def measure_case(case: Case, runs: int, folder: Path) -> dict[str, Any]:
-    """Run a case for real and as a twin, and return the twin's errors."""
+    """Run a case for real, and as a twin, which simulates it on a model of this machine. Return the twin's errors."""
     real = Runs(case, "cpu", folder / "real", 0)
-    pairs_s = [time_epochs(real) for _ in range(runs // 2)]
+    pairs_s = [time_epochs(real) for _ in range(runs // 2)]  # half of the real runs precede the twin's timing
     with_baseline = replace(case, settings=(*case.settings, "baseline=auto"))
     twins = Runs(with_baseline, TWIN, folder / "twins", 0)  # this times the steps of the run and its baseline
     pairs_s += [time_epochs(real) for _ in range(runs - runs // 2)]
     twin_s, twin_baseline_s = time_epochs(twins)
-    twins.setup = replace(twins.setup, scaling=Scaling())
+    twins.setup = replace(twins.setup, scaling=Scaling())  # forgets the timed steps, so only operators' prices count
     priced_s, priced_baseline_s = time_epochs(twins)
     epochs_s = [epoch_s for epoch_s, _ in pairs_s]
     speedups = [baseline_s / epoch_s for epoch_s, baseline_s in pairs_s]

@@ -43,7 +43,8 @@ def serve() -> None:
             with initialize_config_dir(str(Path("conf").resolve()), version_base="1.3"):
                 config = compose("config", line.split(), return_hydra_config=True)
             HydraConfig.instance().set_config(config)
-            setups[line] = check.check(setup.compose(config))[0]  # type: ignore[attr-defined]  # names of all versions
+            # `check.check`, `setup.compose` and `run.program` are old names, which work in all versions.
+            setups[line] = check.check(setup.compose(config))[0]  # type: ignore[attr-defined]
         run = setups[line]
         execution = run.machine.execute(run.program(), lambda samples: None)
         if execution.failure is not None:
@@ -54,6 +55,7 @@ def serve() -> None:
 
 def started(checkout: Path) -> subprocess.Popen[str]:
     """Return a process that serves cases with the code of a checkout."""
+    # -P keeps this file's folder out of the path. The "." only fills the argument `checkout`, which a server ignores.
     command = [sys.executable, "-P", __file__, "--serve", "."]
     pipe = subprocess.PIPE
     environment = os.environ | {"PYTHONPATH": str(checkout.resolve())}
@@ -71,7 +73,7 @@ def ratio(this: subprocess.Popen[str], other: subprocess.Popen[str], settings: s
             print(settings, "hardware.num_workers=2 budget.observations=4", file=process.stdin, flush=True)
             times_s[process] = float(process.stdout.readline())
         ratios.append(times_s[this] / times_s[other])
-    return round(statistics.median(ratios[1:]), 3)
+    return round(statistics.median(ratios[1:]), 3)  # the first pair warms up
 
 
 def main() -> None:

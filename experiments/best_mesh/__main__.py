@@ -13,7 +13,7 @@ from harness.compare.plots.style import BLUE, GREEN, ORANGE, RED, Axis
 
 DEVICES = 512
 GLOBAL_BATCH = 512  # samples of 8,192 tokens: 4M tokens a step, as in Llama 3's first phase
-TENSOR, PIPELINE = (1, 2, 4, 8), (1, 2, 4)
+TENSOR, PIPELINE = (1, 2, 4, 8), (1, 2, 4)  # the sizes of these two axes of the mesh that are tried
 COMMON = (
     "algorithm=parallel_3d",
     "algorithm.sequence_parallel=true",
@@ -37,7 +37,7 @@ COMMON = (
 def case(tensor: int, pipeline: int, checkpointing: bool) -> Case:
     """Return the case of a mesh whose micro-batches are single samples.
 
-    Their number is that of a batch, which a position on the data axis processes in a step.
+    So there are as many micro-batches as one data-parallel replica has samples in a step.
     """
     samples = GLOBAL_BATCH // (DEVICES // (tensor * pipeline))
     layout = (
@@ -60,7 +60,7 @@ def best(rows: Sequence[Row], **labels: object) -> Row | None:
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the MFU of every mesh that fits, the memory of all, and the best mesh."""
+    """Return the model FLOPs utilisation (MFU) of every mesh that fits, the memory of all, and the best mesh."""
     quoted: Figures = {}
     for tensor in TENSOR:
         for pipeline in PIPELINE:

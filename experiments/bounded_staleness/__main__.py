@@ -1,4 +1,7 @@
-"""python -m experiments.bounded_staleness: shows which workers wait, under jitter and with a permanent straggler."""
+"""python -m experiments.bounded_staleness: shows which workers wait, under jitter and with a permanent straggler.
+
+"SSP s" is a stale synchronous server, whose workers may be s pushes ahead. "SSP 0" is bulk synchronous (BSP).
+"""
 
 import sys
 from collections.abc import Sequence
@@ -27,11 +30,11 @@ METHODS["all-reduce"] = ("algorithm=all_reduce",)
 # A method that averages batches multiplies its learning rate by their number (linear scaling).
 AVERAGED = {"backup 1": WORKERS - 1, "AD-PSGD": WORKERS, "all-reduce": WORKERS}
 EPOCHS = 8
-LONGER = 24  # the epochs of the runs that show how much of a head start remains
+LONGER = 24  # the epochs of runs that show how much remains of SSP's head start of s pushes
 
 
 def case(situation: str, method: str, step: float, seed: int, epochs: int = EPOCHS) -> Case:
-    """Return one run. It uses all its epochs, over which its throughput counts."""
+    """Return one run with the learning rate `step`. It uses all its epochs, and all count for its throughput."""
     length = (f"budget.epochs={epochs}", *FEW_ROWS, f"algorithm.batch_size={BATCH}")
     step_size = f"algorithm.learning_rate={AVERAGED.get(method, 1) * step:g}"
     workers = SITUATIONS[situation], f"hardware.num_workers={WORKERS}", f"seed={seed}"
@@ -60,7 +63,7 @@ def speedup(rows: Sequence[Row], situation: str, method: str) -> float:
 
 
 def throughput(rows: Sequence[Row], situation: str, method: str, epochs: int = EPOCHS) -> float:
-    """Return the throughput over that of BSP."""
+    """Return a method's throughput divided by that of BSP, both with the learning rate `SAME` and the seed 0."""
     method_rate, bsp_rate = (
         mean(rows, "perf/samples_per_s", situation=situation, method=name, step=SAME, seed=0, epochs=epochs)
         for name in (method, "SSP 0")
@@ -69,7 +72,7 @@ def throughput(rows: Sequence[Row], situation: str, method: str, epochs: int = E
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return the speedups; under jitter the best rates and the updates over those of BSP; and the throughputs.
+    """Return the speedups and throughputs. Under jitter, add the best rates, and the updates relative to BSP's.
 
     With a straggler, a longer run shows how much of a head start remains.
     """

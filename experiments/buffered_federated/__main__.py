@@ -26,15 +26,15 @@ COMMON = (
     "algorithm/partition=dirichlet",
     *FEW_ROWS,
 )
-BUFFER = 10
+BUFFER = 10  # K
 FEDAVG = "FedAvg"
 FEDBUFF = f"FedBuff, K = {BUFFER}"
 METHODS = {
     FEDAVG: ("algorithm=federated",),
     FEDBUFF: ("algorithm=fedbuff", f"algorithm.buffer_size={BUFFER}", "algorithm.staleness_exponent=0.5"),
 }
-DEVICES = ("classes",)
-# The length of a run, by concurrency and method, leaves room to decide the crossing of the target.
+DEVICES = ("classes",)  # options of `algorithm/devices`, which sets the speeds of the clients
+# The epochs of a run, by concurrency and method. They leave room to decide whether it has crossed the target.
 EPOCHS = {10: {FEDAVG: 15, FEDBUFF: 15}, 50: {FEDAVG: 39, FEDBUFF: 30}}
 SERVER_RATES = (1.4, 2.0, 3.0)  # each method uses its best at each concurrency
 
@@ -56,7 +56,7 @@ CASES = [
 
 
 def choose_runs(rows: Sequence[Row], devices: str, method: str, concurrency: int = BUFFER) -> list[Row]:
-    """Return the rows of the server's learning rate that needs the fewest client trips, with these as `trips`."""
+    """Return the rows of the server's learning rate that needs the fewest client trips. Each gets the key `trips`."""
     key = "stat/steps_to_target"
     best = choose_best(where(rows, devices=devices, method=method, concurrency=concurrency), "server_rate", key)
     trips_per_step = concurrency if method == FEDAVG else BUFFER

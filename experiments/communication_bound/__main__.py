@@ -12,7 +12,7 @@ from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, GREY, RED, Axis, seconds
 
 GLOBAL_BATCH = 256
-SAMPLE_S = 1e-4
+SAMPLE_S = 1e-4  # the computing time of a sample
 PARAMETER_BYTES = 4 * 4810  # the size of digits_mlp
 BYTES_PER_S = 0.941 * 1.25e9  # a port's payload rate
 WORKERS = (1, 2, 4, 8, 16, 32, 64)
@@ -66,7 +66,7 @@ def figures(rows: Sequence[Row]) -> Figures:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return a picture of simulated points on the curves of the closed form."""
     curves = [Line([1, 26], [1, 26], "ideal", GREY, "dot")]
-    fine = [2 ** (step / 8) for step in range(6 * 8 + 1)]
+    fine = [2 ** (step / 8) for step in range(6 * 8 + 1)]  # 1 to 64 workers, with 8 points for each doubling
     for latency_s, colour in zip(LATENCIES_S, (BLUE, GREEN, RED), strict=True):
         curves.append(Line(fine, [predicted(latency_s, workers) for workers in fine], colour=colour, width=1))
         measured = [speedup(rows, latency_s, workers) for workers in WORKERS]

@@ -22,7 +22,7 @@ COMMON = f"""problem=reviews problem.dtype=float64 hardware=sim_ethernet data.or
     budget.epochs=1 budget.observations=1 algorithm/optimizer=adamw algorithm.optimizer.weight_decay=0.01
     algorithm/schedule=torch algorithm.schedule.name=torch.optim.lr_scheduler.OneCycleLR
     +algorithm.schedule.options.max_lr={LEARNING_RATE}"""
-ALGORITHMS = {
+ALGORITHMS = {  # each divides a batch of 16 in another way
     "sgd": "hardware.num_workers=1 algorithm.batch_size=16 algorithm.accumulate=4",
     "ddp": "hardware.num_workers=2 algorithm.batch_size=8 algorithm.accumulate=2",
     "fsdp": "hardware.num_workers=2 algorithm.batch_size=8 algorithm.accumulate=3",
@@ -37,7 +37,7 @@ def plain_loop() -> dict[str, float]:
     torch.manual_seed(0)  # the head is new
     dropouts: dict = dict.fromkeys(("dropout", "attention_dropout", "seq_classif_dropout"), 0.0)
     model = transformers.AutoModelForSequenceClassification.from_pretrained(NAME, **dropouts).double().train()
-    criterion = torch.nn.CrossEntropyLoss(torch.tensor([1.0, 3.0]).double())
+    criterion = torch.nn.CrossEntropyLoss(torch.tensor([1.0, 3.0]).double())  # with weights of the two classes
     optimizer = torch.optim.AdamW(model.parameters(), LEARNING_RATE, weight_decay=0.01)
     scheduler = torch.optim.lr_scheduler.OneCycleLR(optimizer, LEARNING_RATE, total_steps=len(train) // BATCH)
 
@@ -53,7 +53,7 @@ def plain_loop() -> dict[str, float]:
     with torch.no_grad():
         scores, labels = score_samples(test)
         losses = {"train/loss": criterion(*score_samples(train)), "eval/loss": criterion(scores, labels)}
-    f1 = f1_score(labels[labels >= 0], scores[labels >= 0].argmax(1), zero_division=0.0)
+    f1 = f1_score(labels[labels >= 0], scores[labels >= 0].argmax(1), zero_division=0.0)  # without the label -100
     return {key: float(value) for key, value in losses.items()} | {"eval/f1": f1}
 
 

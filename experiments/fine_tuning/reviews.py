@@ -5,7 +5,7 @@ import random
 from transformers import AutoTokenizer
 
 THINGS = ("film", "book", "meal", "concert", "hotel room", "second season", "lecture", "new album")
-OPINIONS = (
+OPINIONS = (  # by label: unfavourable, then favourable
     ("dull", "a waste of time", "far too long", "hard to sit through", "badly made", "not worth the price"),
     ("wonderful", "a real pleasure", "better than I had hoped", "beautifully made", "worth every minute"),
 )
@@ -13,7 +13,7 @@ OPENINGS = ("", "Honestly, ", "My sister and I agree that ", "After thinking abo
 
 
 def tokenized(name: str, count: int, seed: int) -> list[dict]:
-    """Return samples that are not padded. A quarter is favourable, and a tenth has the label -100."""
+    """Return unpadded samples for the model `name`. A quarter is favourable, and a tenth has the ignored label -100."""
     tokenizer = AutoTokenizer.from_pretrained(name)
     draw = random.Random(seed)
     samples = []

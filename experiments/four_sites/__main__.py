@@ -14,9 +14,9 @@ from harness.compare.plots.style import BLUE, GREEN, RED, Axis
 
 GIGABIT = 1.25e8  # bytes/s
 GIGABITS = (1, 3, 10, 30, 100, 400)
-TRAINED_GIGABITS = 10
+TRAINED_GIGABITS = 10  # this and the next two are for the runs that train; the other runs only predict a step
 TRAINED_PERIOD = 20
-TRAINED_S = 150
+TRAINED_S = 150  # their budget of virtual seconds
 SITES = ("hardware=sim_sites", "hardware/compute=h100", "algorithm/optimizer=adamw")
 REPLICAS = ("algorithm/inner=fsdp", "algorithm.evaluate=mean")
 METHODS = {  # DDP itself does not fit: each site shards the model, and all sites average every step's gradient
@@ -29,7 +29,7 @@ LENGTH = (f"budget.seconds={TRAINED_S}", "budget.observations=12", "target.loss=
 
 
 def settings(method: str, gigabits: float, period: int, fragments: int) -> tuple[str, ...]:
-    """Return the settings of a method on the sites."""
+    """Return the settings of a method on the sites. Both DiLoCos use `period`, and only Streaming `fragments`."""
     bandwidth = f"hardware.network.site_bandwidth_bytes_per_s={gigabits * GIGABIT}"
     periods = [f"algorithm.period={period}"] if "DiLoCo" in method else []
     if "Streaming" in method:
@@ -56,9 +56,9 @@ CASES += [  # these only predict a step of the large model
 
 
 def utilisations(rows: Sequence[Row], method: str) -> list[float]:
-    """Return for each bandwidth the time of the fastest step of all, over that of the method's mean step.
+    """Return for each bandwidth the fastest step of any method and bandwidth, divided by this method's mean step.
 
-    So computing that a collective in flight slows down does not count as useful.
+    So where a concurrent collective slows the computation down, the extra time does not count as useful.
     """
     fastest_s = min(row["predicted/step_s"] for row in where(rows, trains=False))
     return [fastest_s / row["predicted/step_s"] for row in where(rows, method=method, trains=False)]

@@ -71,13 +71,13 @@ def speedup(rows: Sequence[Row], method: str, latency_s: float, bandwidth: float
 
 
 def _compute_time_s(rows: Sequence[Row], method: str, place: Row) -> float:
-    """Return the time to the target on one network, with the all-reduce that averages the workers' own models."""
+    """Return the time to the target on the network with the labels `place`, plus the final average of the models."""
     (timed,) = where(rows, method=method, **place)
     return timed["perf/time_per_epoch_s"] * epochs(rows, method) + timed.get(EXCHANGE, 0.0)
 
 
 def crossings(places: Sequence[float], gains: Sequence[float]) -> list[float]:
-    """Return where a curve passes 1, interpolated between the logarithms of `places`."""
+    """Return the x at which the curve of `gains` over `places` passes 1, interpolated on a logarithmic x axis."""
     crossed_at = []
     for (left, before), (right, after) in pairwise(zip(places, gains, strict=True)):
         if (before < 1) != (after < 1):

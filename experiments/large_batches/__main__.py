@@ -15,7 +15,7 @@ WORKERS, BATCH = 8, 8
 COMMON = (f"hardware.num_workers={WORKERS}", *TO_TARGET)
 PERIODS = (1, 2, 4, 8, 16)  # batches of a worker between two messages
 STEPS = {"all-reduce": (0.4, 0.8, 1.13, 1.6), "local SGD": (0.4, 0.8)}  # learning rates tried; the best one counts
-METHODS = {
+METHODS = {  # the settings of each method, given the period
     "all-reduce": lambda period: (
         "algorithm=all_reduce",
         f"algorithm.batch_size={BATCH * period}",
@@ -49,7 +49,7 @@ def best(rows: Sequence[Row], method: str, period: int) -> tuple[float, float]:
 
 
 def efficiency(rows: Sequence[Row], method: str, period: int) -> float:
-    """Return the epochs to the target of all-reduce at every batch, over those of this method."""
+    """Return the epochs to the target of all-reduce with the period 1, divided by those of this method and period."""
     baseline_epochs, _ = best(rows, "all-reduce", period=1)
     epochs, _ = best(rows, method, period)
     return baseline_epochs / epochs

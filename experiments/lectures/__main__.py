@@ -55,10 +55,10 @@ def give(name: str, settings: list[str]) -> int:
     lecture = import_module(f"{__package__}.{name}").LECTURE
     folder = new_folder(name)
     status = lecture.run(folder, settings)
-    if not folder.exists():
+    if not folder.exists():  # the sweep has written nothing
         return status
     finished = rows(folder)
-    shown = where(finished, "time/clock", "wall") or finished
+    shown = where(finished, "time/clock", "wall") or finished  # the real runs, or all if none is real
     words = lecture.words(shown)
     if len(shown) < len(finished):
         words += "\nThe simulated runs are left out, since real and virtual times have no mean."

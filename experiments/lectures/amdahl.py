@@ -33,7 +33,7 @@ def speedups(rows: Sequence[Row]) -> dict[int, float]:
 
 
 def fitted(rows: Sequence[Row]) -> Law | None:
-    """Return Amdahl's law for the speedups; None if there are too few, or if they do not follow it."""
+    """Return Amdahl's law, whose `contention` is the serial fraction; None if the speedups are too few or do not fit."""
     measured = speedups(rows)
     law = amdahl(list(measured), list(measured.values()))
     if law is None or law.contention >= 1 or not law.is_close(list(measured), list(measured.values()), TOLERANCE):
@@ -58,7 +58,7 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
         ticks = [*counts, ends[1]]
         curve = np.geomspace(ends[0], ends[1], 60)
         name = f"Amdahl's law, {law.contention:.1%} serial"
-        # The speedups refer to the law's one worker, since the fewest that ran may be more.
+        # The fewest workers that ran may be several, so divide by the speedup that the law gives one worker.
         measured = {workers: speedup / law.rate for workers, speedup in measured.items()}
         drawn.append(Line(curve, [law.speedup(count) / law.rate for count in curve], name, ORANGE))
         limit = 1 / law.contention
@@ -71,7 +71,7 @@ def _draw_speedups(rows: Sequence[Row]) -> go.Figure:
 def _draw_steps(rows: Sequence[Row]) -> go.Figure:
     """Return a bar for the time of a step with each number of workers, divided by what the workers do."""
     updates_per_s = dict(sorted(by(rows, WORKERS, "perf/updates_per_s").items()))
-    name, size = unit([1 / rate for rate in updates_per_s.values()])
+    name, size = unit([1 / rate for rate in updates_per_s.values()])  # a unit of time, and its seconds
     steps = {}
     for workers, rate in updates_per_s.items():
         computing = by(where(rows, WORKERS, workers), WORKERS, "perf/compute_frac").get(workers)

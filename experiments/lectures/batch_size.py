@@ -47,6 +47,7 @@ def _fit_critical_batch(rows: Sequence[Row]) -> CriticalBatch | None:
 
 
 def _is_known(fit: CriticalBatch) -> bool:
+    """Return whether the formula fits, and the runs bound the critical batch size on both sides."""
     return fit.holds and fit.low > 0 and fit.high < math.inf
 
 

@@ -30,7 +30,7 @@ from harness.compare.plots.timelines import FILE
 
 COUNT = "algorithm.micro_batches"
 IDLE = "perf/idle_frac"
-BUBBLE = "pipeline/bubble_frac"
+BUBBLE = "pipeline/bubble_frac"  # the idle share by the formula
 
 
 class Work(NamedTuple):
@@ -56,7 +56,7 @@ def _read_first_step(row: Row) -> list[Work]:
     if not path.exists():
         return []
     events = json.loads(gzip.decompress(path.read_bytes()))["traceEvents"]
-    ends_us = {}
+    ends_us = {}  # by rank, which a trace calls "pid"; "ts" and "dur" are an event's start and duration in µs
     for event in events:
         if event.get("name") == "step 0":
             ends_us[event["pid"]] = event["ts"] + event["dur"]
@@ -91,7 +91,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 
 
 def _list_timelines(rows: Sequence[Row]) -> dict[str, list[tuple[str, float, float]]]:
-    """Return a lane for each worker with the fewest micro-batches, and with the fastest number of them."""
+    """Return the work as (lane, begin_ms, end_ms), for the fewest micro-batches and for the fastest number of them."""
     throughputs = _average_by_count(rows, THROUGHPUT)
     timelines: dict[str, list[tuple[str, float, float]]] = {}
     if not throughputs:

@@ -32,11 +32,11 @@ def exact_goodput(work_s: float, save_s: float, restart_s: float, mtbf_s: float)
 
 
 def _read_costs(row: Row) -> tuple[float, float, float] | None:
-    """Return C, R and M of a run's settings; None if it has no random faults, or free saves."""
+    """Return the seconds to save (C), to restart (R) and between faults (M); None without random faults or if C is 0."""
     if not row.get("faults.mtbf_s") or not row.get("checkpoint.save_s"):
         return None
     restart_s = row["faults.detect_s"] + row["faults.restart_s"]
-    return row["checkpoint.save_s"], restart_s, row["faults.mtbf_s"] / row["goodput/hosts"]
+    return row["checkpoint.save_s"], restart_s, row["faults.mtbf_s"] / row["goodput/hosts"]  # the setting is per host
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:

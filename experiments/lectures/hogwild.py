@@ -107,14 +107,14 @@ def measure_data_sets(rows: Sequence[Row]) -> dict[str, dict[str, Scaling]]:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return the speedups above the statistical efficiencies, with a column for each problem."""
     counts = sorted({row[WORKERS] for row in rows})
-    styles = dict(zip(list_methods(rows), zip(cycle(COLOURS), cycle(SYMBOLS)), strict=False))
+    styles = dict(zip(list_methods(rows), zip(cycle(COLOURS), cycle(SYMBOLS)), strict=False))  # (colour, symbol)
     ideal = Line(counts, [workers / counts[0] for workers in counts], "ideal", GREY, "dot", width=1, is_guide=True)
     x = Axis("workers", log=True, ticks=counts)
     data_sets = measure_data_sets(rows)
     limits = _find_limits(data_sets, ideal)
     speedup_axis = Axis(f"speedup in {name_clock(rows)} time", log=True, limits=limits, suffix="x")
     efficiency_axis = Axis("statistical efficiency", limits=(0, None), suffix="x")
-    upper = []
+    upper = []  # the upper row of panels
     lower = []
     for data, scalings in data_sets.items():
         speedups = []

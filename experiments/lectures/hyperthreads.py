@@ -24,9 +24,10 @@ TIE = 1.05  # throughputs that differ by a smaller factor count as equal
 
 def pace(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
     """Return the throughput by how the model is shared, and by where the workers run."""
+    # Simulated and real hardware have this setting under different names.
     key = next(name for name in ("hardware.memory.pin_policy", "hardware.pin_policy") if name in rows[0])
     throughputs = {}
-    for sharing in by(rows, "algorithm.sharing", "run/num_workers"):
+    for sharing in by(rows, "algorithm.sharing", "run/num_workers"):  # each kind; the means are not used
         rates = by(where(rows, "algorithm.sharing", sharing), key, "perf/samples_per_s")
         throughputs[MODELS.get(sharing, sharing)] = {PLACES[policy]: rate for policy, rate in rates.items()}
     return throughputs

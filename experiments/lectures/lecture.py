@@ -29,13 +29,13 @@ COMMON = ("tracking=files", "baseline=none")
 WORKERS = "run/num_workers"
 THROUGHPUT = "perf/samples_per_s"
 REAL_TIMES = "Real times vary, so trust only large differences, and only if no run was disturbed."
-Row = Mapping[str, Any]
+Row = Mapping[str, Any]  # the settings and the summary of one run; see `rows`
 
 
 def draw_panels(rows: Sequence[Row]) -> go.Figure:
     """Return the first panels of the sweep's report as one figure."""
     table = _rank_rows(rows)
-    needless = () if table.key == TARGET else ("speedup", "statistical_efficiency")  # nothing is to be learned
+    needless = () if table.key == TARGET else ("speedup", "statistical_efficiency")  # no lesson without a target
     plots = [plot for plot in list_plots(table) if plot.is_panel and plot.setting and plot.quantity not in needless]
     return overview({plot.name: figure for plot, figure in draw_plots(table, plots)})
 
@@ -49,7 +49,7 @@ def conclude_sweep(rows: Sequence[Row]) -> str:
 def _rank_rows(rows: Sequence[Row]) -> Table:
     """Return the table of a lecture's runs. A lecture without a target is about throughput."""
     runs, _ = read_runs(row["run/directory"] for row in rows)
-    return tables(runs, chooses_targets=False)[0]
+    return tables(runs, chooses_targets=False)[0]  # there is a table for each problem
 
 
 @dataclass(frozen=True)
@@ -101,7 +101,10 @@ class Lecture:
         return 0
 
     def choose_parts(self, settings: Sequence[str]) -> list[str]:
-        """Return the parts that the user's settings are meant for."""
+        """Return the names of the parts to run, which are all unless the user's settings change the problem or target.
+
+        Then they are the parts with a `problem=...` that the user has typed, or else the general parts.
+        """
         if not any(re.match(r"[+~]*(problem|target)\b", setting) for setting in settings):
             return list(self.parts)
         problems = {setting for setting in settings if setting.startswith("problem=")}
@@ -165,10 +168,10 @@ def rows(folder: Path) -> list[Row]:
 
 
 def _make_row(run: Run) -> Row:
-    algorithm, hardware, problem = run.manifest["tags"][:3]
+    algorithm, hardware, problem = run.manifest["tags"][:3]  # the first tags of every run
     choices = {"algorithm": algorithm, "hardware": hardware, "problem": problem}
-    varied = {"varied": run.manifest.get("varied", {})}
-    start = {}
+    varied = {"varied": run.manifest.get("varied", {})}  # the settings that the sweep varies, with this run's values
+    start = {}  # the evaluation before training
     if run.rows and run.rows[0].get("progress/sample") == 0:
         start = run.rows[0]
     return {

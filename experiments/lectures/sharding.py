@@ -25,7 +25,7 @@ SENT = "comm/bytes_per_update"
 UPDATES = "perf/updates_per_s"
 MIB = 2**20
 LAYERS = 32  # of Llama 3 8B
-SHRUNK = (
+SHRUNK = (  # the settings of a small model that really trains
     "problem.fake=false",
     "problem.dtype=float32",
     "problem.layers=4",
@@ -44,10 +44,10 @@ SHRUNK = (
 
 
 def kept(rows: Sequence[Row]) -> dict[str, dict[str, float]]:
-    """Return the MiB that a worker keeps, by algorithm and kind, for the algorithms that measure them."""
+    """Return the MiB that a worker keeps in memory, by algorithm and part, for the algorithms that report all parts."""
     by_part = {name: by(rows, "algorithm", f"mem/{part}_bytes_max") for part, name in PARTS.items()}
     mebibytes = {}
-    for algorithm in by(rows, "algorithm", "run/num_workers"):
+    for algorithm in by(rows, "algorithm", "run/num_workers"):  # each algorithm; the means are not used
         if all(algorithm in sizes for sizes in by_part.values()):
             mebibytes[algorithm] = {name: sizes[algorithm] / MIB for name, sizes in by_part.items()}
     return mebibytes
@@ -62,7 +62,7 @@ def _measure_steps_s(rows: Sequence[Row]) -> dict[str, float]:
 def draw(rows: Sequence[Row]) -> go.Figure:
     """Return what a worker keeps in memory, what all workers send for a step, and the time of a step."""
     mebibytes = kept(rows)
-    name, size = unit([sum(parts.values()) * MIB for parts in mebibytes.values()], BYTES)
+    name, size = unit([sum(parts.values()) * MIB for parts in mebibytes.values()], BYTES)  # a unit, and its bytes
     memory = {}
     totals = {}
     for algorithm, parts in mebibytes.items():

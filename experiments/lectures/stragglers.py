@@ -63,7 +63,7 @@ LECTURE = Lecture(
         "hardware.num_workers=8",
     ),
     sweep=(
-        f"{STRAGGLERS}={{}},{{3: 5.0}}",
+        f"{STRAGGLERS}={{}},{{3: 5.0}}",  # two values: no straggler, and worker 3 five times as slow
         "algorithm=parameter_server",
         f"{CONSISTENCY}=synchronous,asynchronous",
         "algorithm.batch_size=16",

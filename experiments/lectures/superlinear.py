@@ -50,7 +50,7 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 
 
 def lesson(rows: Sequence[Row]) -> str:
-    """Return the number of workers with the greatest gain for each; simulated ones can gain only by caches."""
+    """Return which number of workers has the highest speedup per worker. In a simulation, only caches can raise it."""
     measured = speedups(rows)
     fewest = min(measured)
     best = max(measured, key=lambda workers: measured[workers] / workers)

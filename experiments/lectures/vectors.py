@@ -26,7 +26,7 @@ _HARDWARE = REAL if len(supported()) > 1 else SIMULATED
 
 
 def paces(rows: Sequence[Row]) -> dict[str, list[float]]:
-    """Return the throughputs by the width of vectors, which the peak identifies for a simulated core."""
+    """Return the throughputs by the width of vectors. The width of a simulated core follows from its peak flop/s."""
     throughputs: dict[str, list[float]] = {}
     for row in rows:
         peak = row.get(PEAK)

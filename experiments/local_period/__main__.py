@@ -27,8 +27,9 @@ COMMON = (
     "hardware.num_workers=8",
     "hardware.network.latency_s=1e-6",
 )
-SHORT = (f"budget.epochs={128 * 64 / 1438}", "budget.observations=1")  # 128 steps of every worker: whole periods
-WHOLE = ("target.resolution=null",)
+# A short run has 128 steps, which are whole periods. A step takes 64 of the 1,438 training samples.
+SHORT = (f"budget.epochs={128 * 64 / 1438}", "budget.observations=1")
+WHOLE = ("target.resolution=null",)  # a whole run has no extra evaluations to locate the target
 SKEWED = "dirichlet"  # the workers' data differ, so their models drift apart
 IID = "partitioned"  # a control, in which the first average of the longest period already meets the target
 
@@ -61,7 +62,7 @@ def by_step(rows: Sequence[Row], period: int) -> dict[float, float]:
 
 
 def choose_runs(rows: Sequence[Row], period: int, data: str = SKEWED) -> list[Row]:
-    """Return the rows of the learning rate that needs the fewest averages, with their number as `averages`."""
+    """Return the rows of the learning rate that reaches the target in the fewest averages, with the key `averages`."""
     key = "stat/steps_to_target"  # this is interpolated between two averages, of which the later one counts
     runs = where(rows, data=data, period=period)
     counted = [row | {"averages": math.ceil(row[key] / period)} if key in row else row for row in runs]

@@ -21,7 +21,7 @@ EXACT = {"float32": 2**24, "float64": 2**53}  # the largest number up to which f
 
 @dataclass(frozen=True)
 class Counting(Problem):
-    """A problem with another one's samples and model, all parameters 0, and a kernel that counts."""
+    """A problem with the samples and the model of `counted`, but all parameters 0, and a kernel that counts."""
 
     counted: Problem
 
@@ -68,13 +68,13 @@ def count(setup: Setup) -> dict[str, object]:
     Raises:
         UserError: if counters would not be exact for this setup.
     """
-    additions = int(expected(setup).sum())
+    additions = int(expected(setup).sum())  # this also refuses a setup that cannot be counted
     counting = replace(setup.algorithm, learning_rate=1.0, schedule=CONSTANT)  # type: ignore[call-arg]  # checked above
     setup = replace(setup, algorithm=counting, problem=Counting.of(setup.problem))
     execution = setup.hardware.execute(make_program(setup), lambda samples: None)
     if execution.failure is not None:
         raise execution.failure
-    lost = additions - int(execution.observations[-1].parameters.double().sum())
+    lost = additions - int(execution.observations[-1].parameters.double().sum())  # what the final counters lack
     simulated = {key: value for key, value in execution.metrics.items() if key == "async/lost_frac"}
     return {"additions": additions, "lost": lost, "lost_frac": lost / additions, **simulated}
 

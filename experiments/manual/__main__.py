@@ -61,9 +61,9 @@ def output_of(example: Example, folder: Path) -> str:
         done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
         if done.returncode:
             raise UserError(f"this example failed: {done.stderr}")
-    for line in re.findall(r"^ *(?:disturbed|warning)\b.*", done.stdout + done.stderr, re.M):
+    for line in re.findall(r"^ *(?:disturbed|warning)\b.*", done.stdout + done.stderr, re.M):  # pass its warnings on
         print(line)
-    return done.stderr + done.stdout if arguments[0] == "launch" else done.stdout  # stdout is then the script's
+    return done.stderr + done.stdout if arguments[0] == "launch" else done.stdout  # in a launch, stdout is the script's
 
 
 def figure_of(report: Path, heading: str) -> go.Figure:
@@ -106,7 +106,7 @@ def refresh(page: Path, kinds: list[str]) -> None:
                 continue
             excerpt = example.excerpt(output_of(example, folder))
             print(excerpt, flush=True)
-            before = f"{example.commands}\n```\n```text\n"
+            before = f"{example.commands}\n```\n```text\n"  # the page's text just before the example's output
             text = page.read_text(encoding="utf-8").replace(before + example.shown, before + excerpt)
             page.write_text(text, encoding="utf-8")
             if example.is_lecture:
@@ -115,12 +115,12 @@ def refresh(page: Path, kinds: list[str]) -> None:
             if page.name == "README.md" and "sim_here" in example.commands:
                 pictures.append(ROOT / FIRST_PICTURE)
             for picture in pictures:
-                report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)
+                report = max(folder.rglob("report.html"), key=lambda path: path.stat().st_mtime)  # the newest
                 save(draw_picture(picture.stem, report), picture)
 
 
 def main(kinds: list[str]) -> int:
-    """Run the command with these kinds of examples and names of pages; return the exit status."""
+    """Run the command, and return its exit status. `kinds` are its words: kinds of examples, and names of pages."""
     if not kinds or {"-h", "--help"} & set(kinds):
         print(__doc__)
         return 0

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-EXAMPLE = re.compile(
+EXAMPLE = re.compile(  # its groups are the commands, their output, and the links of the pictures that follow
     r"^```sh\n((?:twinclock|python run.py|make run) [^`]*)\n```\n```text\n([^`]*)```\n((?:!\[.*\)\n|\n)*)", re.M
 )
-FILE = re.compile(r"^`(my_study/\S+)`\n```\w+\n(.*?)```", re.M | re.S)
-LABEL = re.compile(r"  (\S+(?: \S+)*?)  ")  # of a line of a summary
+FILE = re.compile(r"^`(my_study/\S+)`\n```\w+\n(.*?)```", re.M | re.S)  # a file's name, and the code block below it
+LABEL = re.compile(r"  (\S+(?: \S+)*?)  ")  # the label with which a line of a summary begins
 MAKEFILE = Path(__file__).parents[2] / "Makefile"
 CUT = ", ..."  # A page ends a line of speedup with this in place of the baseline's long name.
 
@@ -50,7 +50,7 @@ class Example(NamedTuple):
             if line.startswith("make run"):
                 (settings,) = re.findall(r"^ARGS \?= (.+)", MAKEFILE.read_text(encoding="utf-8"), re.M)
                 line = f"twinclock run {settings}"
-            words = shlex.split(line.replace("python run.py", "twinclock run"), comments=True)[1:]
+            words = shlex.split(line.replace("python run.py", "twinclock run"), comments=True)[1:]  # drops `twinclock`
             arguments: list[str] = []
             for word in words:  # a pattern that matches no file stays as it is
                 arguments += sorted(glob.glob(word, root_dir=folder)) or [word]
@@ -86,7 +86,7 @@ def write_files(page: str, folder: Path) -> None:
 def _excerpt_paragraph(shown: list[str], output: str) -> str:
     """Return the lines of the output that correspond to one paragraph of the page."""
     word = shown[0].split()[0]
-    match = re.search(rf"^ *{re.escape(word)}(?: .*)?$(?:\n.+)*", output, re.M)
+    match = re.search(rf"^ *{re.escape(word)}(?: .*)?$(?:\n.+)*", output, re.M)  # from that word to the next blank line
     if match is None:
         raise ValueError(f"no line of this output begins with {word}:\n{output}")
     heading, *body = (line.rstrip() for line in match[0].splitlines())

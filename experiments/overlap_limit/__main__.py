@@ -13,7 +13,7 @@ from harness.compare.plots.style import BLUE, GREEN, GREY, RED, SKY, Axis
 
 WORKERS, STEPS, BATCH = 4, 4, 4
 SHAPE = {"layers": 6, "width": 128, "hidden": 384, "heads": 4, "key_value_heads": 4, "context": 64, "vocabulary": 256}
-PARAMETERS = 2 * 256 * 128 + 6 * (4 * 128 * 128 + 3 * 128 * 384 + 2 * 128) + 128
+PARAMETERS = 2 * 256 * 128 + 6 * (4 * 128 * 128 + 3 * 128 * 384 + 2 * 128) + 128  # of the model with this shape
 BANDWIDTHS = (4e9, 2e9, 1e9, 5e8, 2.5e8, 1.25e8)  # bytes/s
 METHODS = {
     "FSDP": ("algorithm=fsdp",),
@@ -56,7 +56,7 @@ def computing_s(rows: Sequence[Row]) -> float:
 def ratio(rows: Sequence[Row], bandwidth: float) -> float:
     """Return the time of FSDP's communication over that of computing.
 
-    It sends 3 (P - 1) / P of the model's bytes, one after the other.
+    With P workers, FSDP sends 3 (P - 1) / P of the model's bytes in a step, one collective after the other.
     """
     return 3 * (WORKERS - 1) / WORKERS * 4 * PARAMETERS / bandwidth / computing_s(rows)
 
@@ -73,7 +73,7 @@ def hidden(rows: Sequence[Row], method: str, bandwidth: float) -> float:
 
 
 def figures(rows: Sequence[Row]) -> Figures:
-    """Return steps over computing, and what is hidden, by method and ratio of communication to computing."""
+    """Return `stretch` and `hidden` of each method, by the ratio of FSDP's communication to computing."""
     ratios = {bandwidth: f"{ratio(rows, bandwidth):.2g}" for bandwidth in BANDWIDTHS}
     quoted: Figures = {}
     for method in METHODS:
@@ -85,9 +85,9 @@ def figures(rows: Sequence[Row]) -> Figures:
 
 
 def draw(rows: Sequence[Row]) -> go.Figure:
-    """Return a picture of steps over computing, between two bounds, and of the communication that is hidden."""
+    """Return a picture of `stretch`, between the bounds of full and of no overlap, and of `hidden`."""
     ratios = [ratio(rows, bandwidth) for bandwidth in BANDWIDTHS]
-    fine = [ratios[0] * (ratios[-1] / ratios[0]) ** (step / 40) for step in range(41)]
+    fine = [ratios[0] * (ratios[-1] / ratios[0]) ** (step / 40) for step in range(41)]  # evenly on a log axis
     all_hidden = [max(1, x) for x in fine]
     nothing_hidden = [1 + x for x in fine]
     steps = [Line(fine, bound, colour=GREY, stroke="dot") for bound in (all_hidden, nothing_hidden)]

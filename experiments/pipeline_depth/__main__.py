@@ -30,7 +30,7 @@ FEW = "budget.epochs=1.4"  # two batches
 MANY = "budget.epochs=28"  # forty batches, for which PipeDream fills and drains the pipeline once
 DEEPEST = 8  # the workers on which the schedules are compared
 BUSY = 16  # the micro-batches with which they are compared
-ORDERS = {
+ORDERS = {  # the schedules that are compared, with their settings
     "model parallel": ("algorithm=model_parallel", FEW),
     "GPipe": ("algorithm/pipeline_schedule=gpipe", FEW),
     "1F1B": ("algorithm/pipeline_schedule=one_f_one_b", FEW),
@@ -73,12 +73,13 @@ def speedup(rows: Sequence[Row], workers: int, micro_batches: int) -> float:
 
 
 def predicted(rows: Sequence[Row], workers: int, micro_batches: int) -> float:
-    """Return the speedup in closed form: m + p - 1 turns, each with a p-th of one worker's passes and two messages.
+    """Return the speedup in closed form. With m micro-batches and p workers, a batch takes m + p - 1 turns.
 
-    A message takes two latencies, since its sender waits for the receiver's notice.
+    A turn is a p-th of a micro-batch's passes on one worker, and two messages. A message takes two latencies, since its
+    sender waits for the receiver's notice.
     """
-    alone_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=1)
-    pieces_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=micro_batches)
+    alone_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=1)  # one worker's batch, in one piece
+    pieces_s = BATCH / mean(rows, "perf/samples_per_s", workers=1, micro_batches=micro_batches)  # and in micro-batches
     message_s = (2 * LATENCY_S + BATCH / micro_batches * 4 * WIDTH / BYTES_PER_S) if workers > 1 else 0
     turn_s = pieces_s / micro_batches / workers + 2 * message_s
     return alone_s / ((micro_batches + workers - 1) * turn_s)

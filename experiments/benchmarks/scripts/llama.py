@@ -35,6 +35,7 @@ def main() -> None:
     with torch.device("meta"):
         model = AutoModelForCausalLM.from_config(config, dtype=torch.float32)
     policy = MixedPrecisionPolicy(param_dtype=torch.bfloat16, reduce_dtype=torch.float32)
+    # An embedding and a head with the same weight are sharded together, with the whole model.
     ends = () if config.tie_word_embeddings else (model.model.embed_tokens, model.lm_head)
     for module in (*model.model.layers, model.model.norm, *ends, model):  # the blocks of algorithm=fsdp
         fully_shard(module, mp_policy=policy)
