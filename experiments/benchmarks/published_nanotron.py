@@ -120,7 +120,8 @@ class NanotronLlama(Llama):
         block = {"qkv": "column", "output": "row", "gate_up": "column", "down": "row"}
         block |= {"attention_norm": "sequence", "feed_forward_norm": "sequence"}
         plan = {f"{layer}.{name}": style for layer in range(1, self.layers + 1) for name, style in block.items()}
-        return plan | {"0": "row", f"{self.layers + 1}.norm": "sequence", f"{self.layers + 1}.output": "column"}
+        head = self.layers + 1  # the last layer; layer 0 is the embedding
+        return plan | {"0": "row", f"{head}.norm": "sequence", f"{head}.output": "column"}
 
 
 @dataclass(frozen=True)

@@ -189,9 +189,8 @@ def main(
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("table", type=Path)
     parser.add_argument("settings", nargs="*")
-    parser.add_argument(
-        "--set", action="append", default=[], type=_parse_pair, help="a value for rows that lack a column"
-    )
+    set_help = "a value for rows that lack a column"
+    parser.add_argument("--set", action="append", default=[], type=_parse_pair, help=set_help)
     parser.add_argument("--only", action="append", default=[], type=_parse_pair, help="take only rows with this value")
     parser.add_argument("--within", type=float, help="take only steps at most this much slower than their sweep's best")
     parser.add_argument("--every", type=int, default=1, help="take every N-th of these rows")

@@ -129,9 +129,8 @@ def gossip(own: Process) -> None:
         weights = own.flat()
 
 
-LOOPS: dict[str, Callable[[Process], None]] = {
-    loop.__name__: loop for loop in (all_reduce, local_sgd, parameter_server, gossip)
-}
+_ALL_LOOPS = (all_reduce, local_sgd, parameter_server, gossip)
+LOOPS: dict[str, Callable[[Process], None]] = {loop.__name__: loop for loop in _ALL_LOOPS}
 
 
 def seconds(name: str, workers: int, servers: int, steps: int) -> float:

@@ -48,11 +48,8 @@ def passes(shared: torch.Tensor, folder: Path) -> dict[str, Pass]:
             sys.exit("this benchmark needs gcc")
         return lambda thread, samples: loop(samples, shared)
 
-    by_name = {
-        "c": make_c_pass(False),
-        "c_prefetching": make_c_pass(True),
-        "shared": make_kernel_pass(kernel, shared, shared),
-    }
+    by_name = {"c": make_c_pass(prefetch_model=False), "c_prefetching": make_c_pass(prefetch_model=True)}
+    by_name["shared"] = make_kernel_pass(kernel, shared, shared)
     by_name["replicas"] = make_kernel_pass(kernel, shared.clone(), shared.clone())
     for count in HOT_COORDINATES:
         slots = torch.full((FEATURES,), -1, dtype=torch.int32)  # each coordinate's place in a replica; -1 for none

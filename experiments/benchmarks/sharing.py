@@ -324,9 +324,8 @@ def rate(nonzeros: int) -> float:
     return round(statistics.median(rates[1:]))
 
 
-PARTS: dict[str, Callable[[], Figures]] = {
-    part.__name__: part for part in (whole_run, locks, crossover, model, sockets)
-}
+_ALL_PARTS = (whole_run, locks, crossover, model, sockets)
+PARTS: dict[str, Callable[[], Figures]] = {part.__name__: part for part in _ALL_PARTS}
 
 
 def main(names: list[str]) -> None:

@@ -64,11 +64,8 @@ def speedup(rows: Sequence[Row], situation: str, method: str) -> float:
 
 def throughput(rows: Sequence[Row], situation: str, method: str, epochs: int = EPOCHS) -> float:
     """Return a method's throughput divided by that of BSP, both with the learning rate `SAME` and the seed 0."""
-    method_rate, bsp_rate = (
-        mean(rows, "perf/samples_per_s", situation=situation, method=name, step=SAME, seed=0, epochs=epochs)
-        for name in (method, "SSP 0")
-    )
-    return method_rate / bsp_rate
+    runs = where(rows, situation=situation, step=SAME, seed=0, epochs=epochs)
+    return mean(runs, "perf/samples_per_s", method=method) / mean(runs, "perf/samples_per_s", method="SSP 0")
 
 
 def figures(rows: Sequence[Row]) -> Figures:

@@ -10,9 +10,8 @@ from harness.errors import UserError
 from harness.terminal.commands import typed
 from harness.terminal.console import status_of
 
-NAMES = sorted(
-    path.stem for path in Path(__file__).parent.glob("*.py") if path.stem not in ("lecture", "__init__", "__main__")
-)
+_NOT_LECTURES = ("lecture", "__init__", "__main__")
+NAMES = sorted(path.stem for path in Path(__file__).parent.glob("*.py") if path.stem not in _NOT_LECTURES)
 
 
 def title(name: str) -> str:

@@ -68,9 +68,8 @@ def lesson(rows: Sequence[Row]) -> str:
     if costs is not None:
         save_s, _, mtbf_s = costs
         young_s = math.sqrt(2 * save_s * mtbf_s)
-        sentences.append(
-            f"A save takes {save_s:g} {unit}, and the job fails every {written(mtbf_s)} {unit} on average."
-        )
+        mtbf = written(mtbf_s)
+        sentences.append(f"A save takes {save_s:g} {unit}, and the job fails every {mtbf} {unit} on average.")
         exact = exact_goodput(young_s, *costs)
         sentences.append(f"So Young's optimum is {written(young_s)} {unit}, where the exact goodput is {exact:.0%}.")
     return "\n".join(sentences)

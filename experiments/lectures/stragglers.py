@@ -50,9 +50,8 @@ def lesson(rows: Sequence[Row]) -> str:
                 f"as long to the target: {format_time(time_s, rows)} against {format_time(alike_s[name], rows)}."
             )
     if not sentences:
-        return (
-            "No server reached its target both with and without stragglers: see hardware.stragglers and budget.epochs."
-        )
+        advice = "see hardware.stragglers and budget.epochs"
+        return f"No server reached its target both with and without stragglers: {advice}."
     return "\n".join(sentences)
 
 
