@@ -56,10 +56,10 @@ def make_dataset() -> torch.utils.data.TensorDataset:
 def time_checks(script: Path) -> tuple[float, float]:
     """Return the CPU seconds of the tests of assumptions on a script, and those of its other dry runs."""
     name = script.stem
-    names = vars(import_module(name))
+    script_globals = vars(import_module(name))
     settings = [f"problem.model={name}.Net", f"problem.dataset={name}.dataset"]
-    settings.append(f"problem.loss={name}.criterion" if "criterion" in names else "problem.loss=model")
-    if "collate" in names:
+    settings.append(f"problem.loss={name}.criterion" if "criterion" in script_globals else "problem.loss=model")
+    if "collate" in script_globals:
         settings.append(f"problem.collate_fn={name}.collate")
     if name == "bag_of_words":
         settings.append("problem.target=0")  # its batches have the labels first

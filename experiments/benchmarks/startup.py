@@ -31,10 +31,10 @@ def seconds(arguments: list[str]) -> float:
 def start_delay_s() -> float:
     """Return the host seconds that a new Python takes to execute `twinclock.pth`, as its module `site` does."""
     line = Path(sysconfig.get_path("purelib"), "twinclock.pth").read_text()
-    timed = f"import site, time; begin = time.perf_counter(); exec({line!r}); print(time.perf_counter() - begin)"
+    time_line = f"import site, time; begin = time.perf_counter(); exec({line!r}); print(time.perf_counter() - begin)"
     path = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r})"
     # With -S, Python has not executed the line already, and lacks the folder of packages, which `path` adds.
-    return float(subprocess.check_output([sys.executable, "-ISc", f"{path}; {timed}"]))
+    return float(subprocess.check_output([sys.executable, "-ISc", f"{path}; {time_line}"]))
 
 
 def main() -> None:

@@ -115,8 +115,8 @@ def _shortest_ns(call: Callable[[], object], clear: Callable[[], object]) -> flo
 
 def main() -> None:
     """Print one JSON line."""
-    steps = program("all_reduce", [64], STEPS)
-    pairs = [(run_s(steps, True), run_s(steps, False)) for _ in range(PAIRS + 1)][1:]  # the first pair warms up
+    training = program("all_reduce", [64], STEPS)
+    pairs = [(run_s(training, True), run_s(training, False)) for _ in range(PAIRS + 1)][1:]  # the first pair warms up
     ratios = sorted(with_s / without_s for with_s, without_s in pairs)
     costs_ns = {cost.__name__: cost(CALLS) - cost(0) for cost in (step_ns, collective_ns)}  # what a timeline adds
     fastest_ns = 1e9 * min(without_s for _, without_s in pairs) / STEPS

@@ -114,8 +114,8 @@ def draw(rows: Sequence[Row]) -> go.Figure:
     by_latency = _make_curves(rows, LATENCIES_S, [(latency_s, BANDWIDTHS[0]) for latency_s in LATENCIES_S])
     by_bandwidth = _make_curves(rows, BANDWIDTHS, [(1e-6, bandwidth) for bandwidth in BANDWIDTHS])
     latency = Axis("latency of a link, at 10 Gb/s", log=True, ticks={s: seconds(s) for s in (1e-6, 1e-5, 1e-4, 1e-3)})
-    width = {b: bits_per_s(b) for b in (1.25e9, 1.25e8, 1.25e7, 1.25e6)}
-    bandwidth = Axis("bandwidth of a port, at 1 µs", log=True, ticks=width, reverse=True)
+    ticks = {b: bits_per_s(b) for b in (1.25e9, 1.25e8, 1.25e7, 1.25e6)}
+    bandwidth = Axis("bandwidth of a port, at 1 µs", log=True, ticks=ticks, reverse=True)
     gain = Axis("speedup over ring all-reduce", log=True, ticks=(1, 2, 5, 10), suffix="x")
     return side_by_side(
         lines(by_latency, latency, gain, "A step waits for 1 message, not for 14"),

@@ -39,16 +39,16 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 def lesson(rows: Sequence[Row]) -> str:
     """Return the throughput without a lock, and how much of it the fastest and the slowest lock keep."""
     throughputs = by(rows, "algorithm.locking", THROUGHPUT)
-    free = throughputs.pop("none", 0.0)
-    if not free or not throughputs:
+    lock_free = throughputs.pop("none", 0.0)
+    if not lock_free or not throughputs:
         return "Compare algorithm.locking=none with a lock to see what the lock costs."
     best = max(throughputs, key=throughputs.__getitem__)
     worst = min(throughputs, key=throughputs.__getitem__)
-    sentences = [f"Without a lock, the workers process {format_throughput(free, rows)}."]
-    sentences.append(f"With {LOCKS[best]}, they reach {throughputs[best] / free:.0%} of that.")
+    sentences = [f"Without a lock, the workers process {format_throughput(lock_free, rows)}."]
+    sentences.append(f"With {LOCKS[best]}, they reach {throughputs[best] / lock_free:.0%} of that.")
     if worst != best:
         sentences[-1] += " No other lock is faster."
-        sentences.append(f"With {LOCKS[worst]}, the most costly way, they reach {throughputs[worst] / free:.0%}.")
+        sentences.append(f"With {LOCKS[worst]}, the most costly way, they reach {throughputs[worst] / lock_free:.0%}.")
     return "\n".join(sentences)
 
 

@@ -41,13 +41,13 @@ def draw(rows: Sequence[Row]) -> go.Figure:
 def lesson(rows: Sequence[Row]) -> str:
     """Return by how much stragglers delay each server."""
     slow_s = by([row for row in rows if row[STRAGGLERS]], CONSISTENCY, TIME)
-    alike_s = by([row for row in rows if not row[STRAGGLERS]], CONSISTENCY, TIME)
+    usual_s = by([row for row in rows if not row[STRAGGLERS]], CONSISTENCY, TIME)
     sentences = []
     for name, time_s in slow_s.items():
-        if name in alike_s:
+        if name in usual_s:
             sentences.append(
-                f"With stragglers, the {name.replace('_', ' ')} server needs {format_factor(time_s / alike_s[name])} "
-                f"as long to the target: {format_time(time_s, rows)} against {format_time(alike_s[name], rows)}."
+                f"With stragglers, the {name.replace('_', ' ')} server needs {format_factor(time_s / usual_s[name])} "
+                f"as long to the target: {format_time(time_s, rows)} against {format_time(usual_s[name], rows)}."
             )
     if not sentences:
         advice = "see hardware.stragglers and budget.epochs"
