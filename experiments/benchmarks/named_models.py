@@ -4,9 +4,9 @@ from typing import Any
 
 
 def _make_dense(
-    kind: str, layers: int, width: int, hidden: int, heads: int, kv_heads: int, tokens: int
+    kind: str, layers: int, width: int, hidden: int, heads: int, kv_heads: int, vocab: int
 ) -> dict[str, Any]:
-    sizes = {"num_hidden_layers": layers, "hidden_size": width, "intermediate_size": hidden, "vocab_size": tokens}
+    sizes = {"num_hidden_layers": layers, "hidden_size": width, "intermediate_size": hidden, "vocab_size": vocab}
     attention = {"num_attention_heads": heads, "num_key_value_heads": kv_heads, "head_dim": width // heads}
     return {"model_type": kind, "tie_word_embeddings": False, "max_position_embeddings": 2**20} | sizes | attention
 
@@ -16,8 +16,8 @@ def _make_qwen3_moe(layers: int, width: int, heads: int, hidden: int) -> dict[st
     return _make_dense("qwen3_moe", layers, width, 3 * width, heads, 4, 151936) | experts | {"head_dim": 128}
 
 
-def _make_deepseek(heads: int, tokens: int, experts: int, dense_layers: int, groups: tuple[int, int]) -> dict[str, Any]:
-    config = _make_dense("deepseek_v3", 61, 7168, 18432, heads, heads, tokens)
+def _make_deepseek(heads: int, vocab: int, experts: int, dense_layers: int, groups: tuple[int, int]) -> dict[str, Any]:
+    config = _make_dense("deepseek_v3", 61, 7168, 18432, heads, heads, vocab)
     del config["head_dim"]
     config |= {"q_lora_rank": 1536, "kv_lora_rank": 512}
     config |= {"qk_nope_head_dim": 128, "qk_rope_head_dim": 64, "v_head_dim": 128}

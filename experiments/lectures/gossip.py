@@ -79,15 +79,15 @@ def lesson(rows: Sequence[Row]) -> str:
     return "\n".join(sentences)
 
 
-def _compare_steps(place: str, rows: Sequence[Row]) -> str:
+def _compare_steps(opening: str, rows: Sequence[Row]) -> str:
     """Return a sentence that compares the fastest algorithm on one network with the slowest."""
     steps_s = _measure_steps_s(rows)
     fast = min(steps_s, key=steps_s.__getitem__)
     slow = max(steps_s, key=steps_s.__getitem__)
     if steps_s[slow] < TIE * steps_s[fast]:
-        return f"{place}, {join_words(list(steps_s))} tie: a step takes about {format_time(steps_s[fast], rows)}."
+        return f"{opening}, {join_words(list(steps_s))} tie: a step takes about {format_time(steps_s[fast], rows)}."
     return (
-        f"{place}, {fast} is {format_factor(steps_s[slow] / steps_s[fast])} as fast as {slow}: a step takes "
+        f"{opening}, {fast} is {format_factor(steps_s[slow] / steps_s[fast])} as fast as {slow}: a step takes "
         f"{format_time(steps_s[fast], rows)} against {format_time(steps_s[slow], rows)}."
     )
 
