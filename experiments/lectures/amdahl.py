@@ -33,7 +33,7 @@ def speedups(rows: Sequence[Row]) -> dict[int, float]:
 
 
 def fitted(rows: Sequence[Row]) -> Law | None:
-    """Return Amdahl's law, whose `contention` is the serial fraction; None if the speedups are too few or do not fit."""
+    """Fit Amdahl's law, whose `contention` is the serial fraction; None if the speedups are too few or do not fit."""
     measured = speedups(rows)
     law = amdahl(list(measured), list(measured.values()))
     if law is None or law.contention >= 1 or not law.is_close(list(measured), list(measured.values()), TOLERANCE):

@@ -32,7 +32,7 @@ def exact_goodput(work_s: float, save_s: float, restart_s: float, mtbf_s: float)
 
 
 def _read_costs(row: Row) -> tuple[float, float, float] | None:
-    """Return the seconds to save (C), to restart (R) and between faults (M); None without random faults or if C is 0."""
+    """Return the seconds of a save (C), a restart (R) and between faults (M); None without random faults or C."""
     if not row.get("faults.mtbf_s") or not row.get("checkpoint.save_s"):
         return None
     restart_s = row["faults.detect_s"] + row["faults.restart_s"]
