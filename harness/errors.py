@@ -9,7 +9,7 @@
     └── WorkerFailed             a worker raised, was killed or hung; what was observed until then is kept
         ├── RanOutOfMemory       an allocation failed, or a process was killed as Linux does when memory runs out
         ├── TooManyFaults        injected faults killed workers more often than faults.max_restarts allows
-        ├── WaitedInVain         it timed out waiting for other workers, or lost the connection to one
+        ├── WaitedInVain         it timed out waiting for other workers, or lost the connection to one (LostConnection)
         └── Unexpected           any other error: a bug in this project or in a user's own component
 
 The command line prints the message, after the traceback that `WorkerFailed` errors carry.

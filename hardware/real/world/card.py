@@ -27,7 +27,7 @@ SIOCGIFADDR = 0x8915  # the ioctl that reads the address of a network interface;
 
 @dataclass(frozen=True)
 class Card:
-    """What one rank reports about itself before the run: its host, cores and device.
+    """The host, the cores and the device that one rank reports about itself before the run.
 
     Args:
         host: the host's name, for messages.

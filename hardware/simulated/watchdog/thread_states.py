@@ -19,7 +19,7 @@ _OWNER_OFFSET_BYTES = 8  # where glibc keeps the id of the thread that holds a p
 
 
 class ThreadState(NamedTuple):
-    """What a thread does at one moment. If two states are equal and blocked, the thread has not run in between.
+    """A thread's state at one moment. If two states are equal and blocked, the thread has not run in between.
 
     Args:
         call: "running", "futex" or "write"; "other" for all other system calls.

@@ -17,7 +17,7 @@ MAX_RANKS = 4096  # each is a process of this machine
 
 
 class Layout(NamedTuple):
-    """Where a spawn runs: hardware with a worker for each rank, each rank's environment and process, and notes."""
+    """A spawn's hardware, which has a worker for each rank, each rank's environment and process, and notes."""
 
     hardware: Simulated
     environments: list[dict[str, str]]
