@@ -4,8 +4,9 @@
     the runs          an array for the jobs that ask for the same nodes, tasks and GPUs
     the baselines     one job for each. It follows its runs if it needs their lengths
 
-A baseline trains whole unless its model is large, and its job also times the algorithms on one worker. An extension of
-the sweep keeps the recorded time, unless other programs have disturbed the baseline.
+The calibration and the baselines are "support" jobs, which have their own journal. A job is "open" while Slurm may
+still have it. A baseline trains whole unless its model is large, and its job also times the algorithms on one worker.
+An extension of the sweep keeps the recorded time, unless other programs have disturbed the baseline.
 
 No job needs this process. Ctrl-C cancels them, while SIGTERM and a hang-up only end the wait.
 """
@@ -73,7 +74,7 @@ class SlurmSweep:
         self._width = config.hydra.callbacks.report.width
 
     def run(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
-        """Submit the jobs that are left and not queued yet, with all that they lack, and wait for the whole sweep."""
+        """Submit the jobs in `left` that are not queued yet, with their support jobs, and wait for the whole sweep."""
         cluster = read_cluster(self._directory)
         if not self._list_open_ids():  # only then may the sweep move to another cluster
             cluster = os.environ.get("SLURM_CLUSTERS", cluster)
@@ -96,6 +97,7 @@ class SlurmSweep:
             Terminal().say(f"note: {_ONE_TASK}")
 
     def _submit_and_wait(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
+        """Submit and wait. Whatever ends that early tells the user what has become of the jobs on Slurm."""
         new = self._select_new(left)
         earlier_ids = {job.job_id for job in self._list_jobs() if not job.is_open}
         self._note_resources(new)
@@ -113,7 +115,7 @@ class SlurmSweep:
             job_ids = self._list_open_ids()
             states.cancel_jobs(job_ids)
             for alive in states.keep_asking(lambda: settle_sweep(self._directory)):
-                if not alive:  # running jobs save first, and a resume would wait for them instead of submitting them
+                if not alive:  # wait while jobs save, or else a resume would wait for them instead of submitting them
                     break
             raise KeyboardInterrupt(f"in mid-sweep, and cancelled {counted(len(job_ids), 'job')} on Slurm") from None
         except QueueFull as full:
@@ -136,14 +138,14 @@ class SlurmSweep:
         return "so repeat the search " + (f"with hydra.sweeper.n_jobs={num_jobs}" if job_ids else "later")
 
     def _submit_runs(self, jobs: Sequence[Job], at_once: int | None) -> None:
-        """Submit jobs with equal resources as arrays. If only some may run at once, each waits for the one before."""
-        copy = self._directory / COPY
+        """Submit jobs with equal resources as arrays. If only some may run at once, each array follows the last one."""
+        copy = self._directory / COPY  # the sweep's copy of the calibration
         arrays: dict[tuple[str, bool], list[Job]] = {}
         for job in jobs:
             settings = fit_resources(self._launcher.params, job.needs.ranks, job.needs.gpus)
             kind = json.dumps(settings, sort_keys=True, default=str), job.needs.calibration and not copy.is_file()
             arrays.setdefault(kind, []).append(job)
-        after_batch: list[str] = []
+        after_batch: list[str] = []  # Slurm's dependencies on the arrays that were submitted last
         is_limited = at_once or self._launcher.params["array_parallelism"] < len(jobs)
         for (_, lacks_calibration), array in arrays.items():
             after = []
@@ -197,6 +199,7 @@ class SlurmSweep:
     def _submit_support(
         self, kind: type[SupportTask], name: str, label: str, jobs: Sequence[Job], after: Sequence[str] = ()
     ) -> str:
+        """Submit a calibration or a baseline for some jobs, and return Slurm's id. Such jobs count down from -1."""
         entry = Ended(min(journal.read(self._support), default=0) - 1, label, name, "queued", 0.0, "")
         settings = fit_resources(self._launcher.params, most_gpus=max(job.needs.support_gpus for job in jobs))
         task = kind(self._launcher, self._support, entry, jobs)
@@ -217,7 +220,7 @@ class SlurmSweep:
         return [job.job_id for job in self._list_jobs() if job.is_open]
 
     def _wait(self, waiting: Sequence[Ended]) -> None:
-        """Print each job's id, and its line once it has ended."""
+        """Print a line with each job's id, and wait. Print another line for each job once it has ended."""
         if not waiting:
             return
         width = max(self._width, *(len(job.label) for job in waiting))

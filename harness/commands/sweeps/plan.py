@@ -51,8 +51,8 @@ class Job:
         refusal: why the job cannot run, in one sentence; "" if it can.
         runs_alone: whether no other job may run beside it.
         is_new: whether the sweep's folder does not know the job yet.
-        avoids_devices: whether the job leaves the sweep's process if that sees the GPUs.
-        training: what the job may share with others; None if it always trains by itself.
+        avoids_devices: whether the job runs in another process if the sweep's own process sees the GPUs.
+        training: the identity of its training, which other jobs may reuse; None if it always trains by itself.
         needs: what the job needs of Slurm.
         measures_cores: whether it is a real run, or a twin that times its step.
     """
@@ -79,7 +79,7 @@ class Job:
 
 
 class JobChecks:
-    """Builds the jobs of a sweep as their runs would, and keeps what it has learnt about each, by its overrides.
+    """Builds the jobs of a sweep as their runs would, and keeps the future fields of each `Job` by its overrides.
 
     Args:
         sweep: the configuration of the sweep itself.
@@ -91,14 +91,14 @@ class JobChecks:
         self.sweep = sweep
         self.loader = loader
         self.is_resumed = is_resumed
-        self.folders: dict[tuple[str, ...], tuple[int, str]] = {}  # the number in its check, and the folder for that
+        self.folders: dict[tuple[str, ...], tuple[int, str]] = {}  # the job's number when checked, and its folder then
         self.runs_alone: dict[tuple[str, ...], bool] = {}
         self.measures_cores: dict[tuple[str, ...], bool] = {}
         self.avoids_devices: dict[tuple[str, ...], bool] = {}
         self.trainings: dict[tuple[str, ...], Training | None] = {}
         self.needs: dict[tuple[str, ...], Needs] = {}
-        self.settings: dict[tuple[str, ...], Settings] = {}
-        self._options: dict[tuple[str, ...], Mapping[str, str]] = {}
+        self.settings: dict[tuple[str, ...], Settings] = {}  # to recognise saved jobs; only filled for a resumed sweep
+        self._options: dict[tuple[str, ...], Mapping[str, str]] = {}  # the names of the algorithm and the problem
 
     def check(self, overrides: Sequence[str], number: int) -> Mapping[str, str]:
         """Build a job unless it has been built, and return its options. Raise one of `MISTAKES` if it is refused."""
@@ -169,7 +169,10 @@ def plan(
 
 
 def fit_jobs(checks: JobChecks, overrides: Sequence[str], saved: SavedSweep | None) -> list[Fitted]:
-    """Return the checked combinations of a sweep. One of an earlier version keeps them all until it is extended."""
+    """Return the checked combinations of a sweep, each without the settings that its options lack.
+
+    A sweep that an earlier version began keeps all its combinations as they were typed, until it is extended.
+    """
     may_omit = saved is None or saved.fits_settings or not saved.is_repeated_by(overrides)
     with closing(_show_progress(combinations(overrides, checks.loader))) as everything:
         return fit_settings(everything, checks.check, may_omit)
@@ -178,7 +181,7 @@ def fit_jobs(checks: JobChecks, overrides: Sequence[str], saved: SavedSweep | No
 def match_saved_jobs(
     checks: JobChecks, saved: SavedSweep, fitted: Sequence[Fitted], overrides: Sequence[str]
 ) -> tuple[list[SavedJob], dict[int, int]]:
-    """Return the jobs of a saved sweep, and by their numbers the indices of their combinations in `fitted`.
+    """Return the jobs of a saved sweep, and a mapping from their numbers to the indices of their matches in `fitted`.
 
     Raises:
         UserError: if the combinations lack one of these jobs.
@@ -187,6 +190,7 @@ def match_saved_jobs(
     trusted = [f"--config-dir={path}" for path in Invocation(checks.sweep).config_dirs]
 
     def check_code(stored: Sequence[str]) -> None:
+        """Refuse saved overrides that name code inside the sweep's folder, unless the user has typed them again."""
         saved.command.refuse_enclosed_code([word for word in stored if word not in current], trusted, Path.cwd())
 
     def find_settings(stored: Sequence[str]) -> Settings | None:
@@ -230,7 +234,7 @@ def _continue_jobs(
         folder = (saved.directory / job.folder).resolve()
         has_begun = folder.is_dir() and saved.directory.resolve() in folder.parents
         jobs.append(replace(_make_job(checks, number, combination, job.folder if has_begun else ""), is_new=False))
-    taken = {job.folder: job.number for job in jobs}
+    taken = {job.folder: job.number for job in jobs}  # the owner of each folder
     first_folders = {tuple(job.overrides): job.folder for job in reversed(jobs)}
     only_like = _list_wanted_settings(checks.sweep, jobs)
     for index in sorted(set(range(len(fitted))) - set(indices.values())):
@@ -266,7 +270,7 @@ def _separate_repetition(job: Job, first_folders: dict[tuple[str, ...], str]) ->
     """Add the number to the folder of a job that repeats another, if `hydra.sweep.subdir` gives both the same one.
 
     Args:
-        first_folders: the folder of the first job with some overrides. This job is entered if it is the first.
+        first_folders: for each set of overrides, the folder of the first job that had it. A first job is added here.
     """
     overrides = tuple(job.overrides)
     if first_folders.get(overrides) == job.folder:
@@ -356,7 +360,7 @@ def _check_job(checks: JobChecks, overrides: tuple[str, ...], number: int) -> Ma
 
 def _explain_problems(sweep: DictConfig, fitted: Sequence[Fitted[Mapping[str, str]]]) -> list[str]:
     """Return a note if the swept algorithms have different default problems. Each job keeps the one it has alone."""
-    algorithms: dict[str, dict[str, None]] = {}
+    algorithms: dict[str, dict[str, None]] = {}  # by problem; the inner dict is an ordered set
     for options in (combination.built for combination in fitted if combination.built):
         algorithms.setdefault(options["problem"], {})[options["algorithm"]] = None
     if len(algorithms) < 2 or {"problem", "experiment"} & set(sweep.hydra.callbacks.report.varies):

@@ -18,11 +18,12 @@ class Probe:
     """Tells whether one command line extends saved sweeps. It builds each job once, and writes nothing."""
 
     def __init__(self) -> None:
-        self._checks: dict[tuple[tuple[str, ...], Path | None], JobChecks] = {}
+        self._checks: dict[tuple[tuple[str, ...], Path | None], JobChecks] = {}  # by the `kind` in `extends`
 
     def extends(self, saved: SavedSweep, arguments: Sequence[str]) -> bool:
-        """Return whether the arguments, which resume this sweep, have all of its jobs. A mistake makes it False."""
-        # Only its version and its calibration let a sweep's folder change the settings of a job.
+        """Return whether a command line that resumes `saved` has all of that sweep's jobs; False if it is invalid."""
+        # A saved sweep changes a job's settings only through its version's rules for defaults (`marks`) and its copy of
+        # the calibration. Sweeps that agree in both can therefore share the jobs that were built.
         kind = saved.marks, saved.directory if (saved.directory / COPY).is_file() else None
         try:
             if kind not in self._checks:

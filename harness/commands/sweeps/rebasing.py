@@ -25,12 +25,12 @@ from harness.runner.resume.lock import has_live_holder
 def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
     """Rewrite the summary of each job whose baseline is not the best one, also on W&B; yield lines for the user.
 
-    A job with `baseline=none` stays without speedups. W&B also gets the speedups from a baseline's job on Slurm.
+    A job with `baseline=none` stays without speedups. W&B also gets the speedups that a baseline's job on Slurm added.
 
     Args:
         announces: whether a line says that summaries were rewritten.
     """
-    recorded = {run.directory: run for run in runs}
+    recorded = {run.directory: run for run in runs}  # as in the files; the tables have copies with the new speedups
     ranked = tables(runs, chooses_targets=False)  # a target that depends on other jobs stays out of a job's summary
     ranked_runs = (run for table in ranked for line in table.lines for run in (*line.cell.runs, *line.cell.replaced))
     joined = []  # the folders of the runs that have got their speedups from a baseline's job
@@ -57,7 +57,7 @@ def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
 
 
 def _has_new_baseline(run: Run, recorded: Run) -> bool:
-    """Return whether the table has another baseline than a job's record, or another timing of it."""
+    """Return whether a job has another baseline in the table (`run`) than in its files, or another timing of it."""
     if ID not in recorded.summary or ID not in run.summary:
         return False
     if any(recorded.summary.get(key, False) != run.summary.get(key, False) for key in (ID, TUNED)):

@@ -1,4 +1,7 @@
-"""Continues a sweep that was interrupted or had failures, or extends it: `twinclock run -m resume=last`."""
+"""Continues a sweep that was interrupted or had failures, or extends it: `twinclock run -m resume=last`.
+
+A command "extends" a sweep if it has all of that sweep's jobs, and perhaps more.
+"""
 
 import os
 import shlex
@@ -21,11 +24,11 @@ from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
 
 FILE = SWEEP_FILE
-RESUMES = "hydra.sweeper.resume=true"
+RESUMES = "hydra.sweeper.resume=true"  # ends the command line of a resumed sweep
 
 
 def begin(directory: Path, arguments: Sequence[str], continues: bool, jobs: Sequence[SavedJob] = ()) -> None:
-    """Create the folder of a sweep, and save its arguments and jobs. The folder of a resumed sweep stays unchanged.
+    """Create the folder of a sweep, and save its arguments and jobs. Do nothing if the command `continues` a sweep.
 
     Raises:
         UserError: if the folder has another sweep, or cannot be written.
@@ -40,12 +43,12 @@ def begin(directory: Path, arguments: Sequence[str], continues: bool, jobs: Sequ
 
 
 def extend(saved: SavedSweep, arguments: Sequence[str], jobs: Sequence[SavedJob]) -> None:
-    """Replace a sweep's command and jobs by larger ones, with which `resume=` goes on from now.
+    """Save the command and the jobs of an extended sweep, so that any later `resume=` continues the larger sweep.
 
     Raises:
         UserError: if the folder cannot be written.
     """
-    if RESUMES in arguments[-1:]:
+    if RESUMES in arguments[-1:]:  # the overrides that resuming has appended are not saved
         arguments = arguments[: -len(_list_resume_overrides(saved.directory))]
     save_sweep(saved.directory, arguments, jobs, saved.marks)
 
@@ -84,7 +87,8 @@ def sweep_restarted(arguments: Sequence[str], is_asked: bool) -> list[str]:
 def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     """Return the arguments that resume the sweep in the folder `name`, or the newest sweep if `name` is "last".
 
-    If `rest` has other overrides than that sweep, they replace its own. The sweeper checks that they keep all its jobs.
+    `rest` is what was typed beside `resume=`. If it has other overrides than the sweep, they replace the sweep's own,
+    and the sweeper later checks that they keep all its jobs.
 
     Raises:
         UserError: if there is no such sweep, or `rest` lacks one of its values.
@@ -96,10 +100,10 @@ def sweep_continued(name: str, rest: Sequence[str]) -> list[str]:
     is_same = _is_repeated(saved, rest)
     if not is_same and (difference := explain_lost_value(saved.typed, rest)):
         raise saved.refuse_extension(difference)
-    arguments, rest = saved.command.entered(rest)
+    arguments, rest = saved.command.entered(rest)  # changes to the sweep's working directory
     if not is_same:
         arguments = _replace_overrides(arguments, rest)
-    pairs = zip(["", *rest], rest, strict=False)
+    pairs = zip(["", *rest], rest, strict=False)  # each word after the one that precedes it
     # Hydra's own overrides, such as a launcher, and --config-dir with its folder are added to the saved command.
     hydra_words = [word for before, word in pairs if of_hydra(word) or {before, word} & set(CONFIG_DIR)]
     retyped_keys = {override.partition("=")[0] for override in hydra_words if is_override(override)}
@@ -123,14 +127,14 @@ def _find_for_auto(arguments: Sequence[str]) -> SavedSweep | None:
     for saved in _read_sweeps(directories):
         if _has_same_options(saved, arguments) and not _has_other_variables(saved):
             candidates.append(saved)
-    candidates.sort(key=lambda saved: saved.content.get("command") != identity)
+    candidates.sort(key=lambda saved: saved.content.get("command") != identity)  # the sweeps of this command go first
     return next(_filter_extended(candidates, arguments), None)
 
 
 def _find_last(arguments: Sequence[str]) -> SavedSweep:
-    """Return the newest sweep with the same overrides or with any if none are given, else the newest that they extend.
+    """Return the sweep that `resume=last` means: the newest one with the typed overrides, or of all if none are typed.
 
-    If they extend none, the result is the sweep whose refusal will say what differs.
+    Failing that, return the newest sweep that the overrides extend, or else one whose refusal will say what differs.
     """
     sweeps = []
     for saved in _read_sweeps(_list_sweep_folders(arguments)):
@@ -148,7 +152,7 @@ def _find_last(arguments: Sequence[str]) -> SavedSweep:
 
 
 def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> Iterator[SavedSweep]:
-    """Yield the sweeps that a command extends. Its jobs are built only if the overrides leave that open."""
+    """Yield the sweeps that a command extends. A `Probe` builds its jobs only if the overrides alone cannot tell."""
     probe = None
     for saved in sweeps:
         if explain_lost_value(saved.typed, arguments):
@@ -179,7 +183,7 @@ def _is_repeated(saved: SavedSweep, arguments: Sequence[str]) -> bool:
 
 def _has_same_options(saved: SavedSweep, arguments: Sequence[str]) -> bool:
     """Return whether a command line names the same folders of options as a sweep, which may have moved with them."""
-    then = folders(saved.command.arguments)[1:]
+    then = folders(saved.command.arguments)[1:]  # the first is the built-in conf/
     now = folders(arguments)[1:]
     return then == now or list(map(saved.command.places.found, then)) == [Path(os.path.abspath(path)) for path in now]
 
@@ -201,7 +205,7 @@ def _list_resume_overrides(directory: Path) -> list[str]:
 
 
 def _identify_command(arguments: Sequence[str]) -> Command:
-    """Return the `Command` by which a restarted job finds its sweep. It has no jobs if another sweeper is used."""
+    """Return the `Command` by which a restart finds its sweep. With another sweeper, it lists no launcher's jobs."""
     jobs = jobs_of(os.environ) if _has_our_sweeper(arguments) else []
     runs_dir = _find_runs_dir(arguments) if jobs else Path()
     identity = [identify_sweep(arguments), _read_last_value(arguments, "hydra.sweep.dir"), os.getcwd()]

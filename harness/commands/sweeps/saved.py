@@ -27,7 +27,7 @@ from harness.settings.saved_command import SavedCommand
 
 KEY = "resume="
 ONLY_LIKE = "hydra.sweeper.only_like"  # limits an extension to further seeds of some jobs
-FITS = "settings_fit_options"  # a key of the file, which the sweeps of earlier versions lack
+FITS = "settings_fit_options"  # the key for `SavedSweep.fits_settings`, which the files of earlier versions lack
 HYDRA_FILE = "multirun.yaml"  # the configuration of the sweep itself, which Hydra's own sweeper writes too
 
 
@@ -49,7 +49,7 @@ class SavedSweep:
 
     directory: Path
     command: SavedCommand
-    content: Mapping[str, Any]
+    content: Mapping[str, Any]  # all of `sweep.json`
 
     @classmethod
     def read(cls, directory: Path) -> Self | None:
@@ -61,12 +61,12 @@ class SavedSweep:
 
     @property
     def fits_settings(self) -> bool:
-        """Whether jobs run without the settings that they lack. Earlier versions numbered every combination."""
+        """Whether a job drops the settings that its options lack. Earlier versions numbered every combination."""
         return FITS in self.content
 
     @property
     def marks(self) -> tuple[str, ...]:
-        """The keys that say which rules for defaults existed when the sweep began. All its jobs follow only these."""
+        """The file's flags for the rules for defaults that existed when the sweep began. Its jobs follow only these."""
         return tuple(mark for mark in SWEEP_MARKS if mark in self.content)
 
     @cached_property
@@ -120,8 +120,8 @@ def save_sweep(
     values = []
     for argument in arguments:
         values += [value.strip("'\"") for value in re.split("[=,]", argument)[1:]]
-    content |= places_entry(directory, folders(arguments)[1:], values)
-    # Hydra has resolved the environment variables in `hydra.sweeper.params`.
+    content |= places_entry(directory, folders(arguments)[1:], values)  # to find the paths after the project has moved
+    # Hydra has resolved the environment variables in `hydra.sweeper.params`, so the jobs are scrubbed of secrets.
     content["jobs"] = [asdict(SavedJob(list(map(scrubbed, job.overrides)), scrubbed(job.folder))) for job in jobs]
     path = directory / SWEEP_FILE
     try:

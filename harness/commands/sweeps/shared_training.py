@@ -1,6 +1,7 @@
 """Finds the jobs of a sweep that differ only in their timing, so that one of them trains for all.
 
-No job ever waits for a tape: without one, it trains. `taped_job.py` records and plays the tapes.
+That job records a "tape" of its training, which the others play on their own machines to get their times. No job ever
+waits for a tape: without one, it trains. `taped_job.py` records and plays the tapes.
 """
 
 from collections import Counter
@@ -83,11 +84,11 @@ def order_jobs(numbers: Sequence[int], keys: Mapping[int, str], num_cores: int) 
     >>> order_jobs(range(8), dict(enumerate("aabbccdd")), num_cores=2)
     [0, 2, 4, 1, 6, 3, 5, 7]
     """
-    first_places: dict[str | int, int] = {}
+    first_places: dict[str | int, int] = {}  # by training, the place in the queue of the job that records it
     places: dict[int, float] = {}
     for number in numbers:
         training = keys.get(number, number)
-        if training in first_places:
+        if training in first_places:  # it starts after `num_cores` further trainings; the half breaks the tie
             places[number] = first_places[training] + num_cores + 0.5
         else:
             first_places[training] = len(first_places)
@@ -97,8 +98,8 @@ def order_jobs(numbers: Sequence[int], keys: Mapping[int, str], num_cores: int) 
 
 def suggest_setting(directory: Path, trainings: Mapping[int, Training | None], num_cores: int) -> str:
     """Return a sentence if jobs with a user's code have spent minutes on repeating a training; otherwise ""."""
-    keys = group_jobs(trainings, True)
-    shared = group_jobs(trainings, "auto")
+    keys = group_jobs(trainings, True)  # the jobs that could have shared a training
+    shared = group_jobs(trainings, "auto")  # the jobs that were allowed to
     entries = journal.read(directory)
     trained = set()
     repetitions_s = []

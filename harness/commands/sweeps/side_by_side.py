@@ -33,7 +33,7 @@ _DIED = "its process {}: see its log.txt, or resume the sweep with hydra.sweeper
 def run_side_by_side(
     config: DictConfig, launch_job: LaunchJob, jobs: Sequence[Job], cores: list[int], order: Sequence[int] = ()
 ) -> list[JobReturn]:
-    """Run jobs on these cores, print their lines in their order, and return the results of those that did not die.
+    """Run jobs on these cores, print a line for each in the order of `jobs`, and return the survivors' results.
 
     Args:
         order: the numbers of the jobs in the order in which they begin, if that is another one.
@@ -51,7 +51,7 @@ def run_side_by_side(
     ):
         update(0)
         by_number = {job.number: job for job in jobs}
-        results = {number: pool.run_in_order([by_number[number]]) for number in order or by_number}
+        results = {number: pool.run_in_order([by_number[number]]) for number in order or by_number}  # queues all jobs
         for num_ended, job in enumerate(jobs, start=1):
             try:
                 returned.append(next(results[job.number]))
@@ -78,7 +78,7 @@ def _record_death(directory: Path, job: Job, death: ProcessDied) -> None:
 
 @contextmanager
 def _pass_on_interrupt(pool: ProcessPool, stop_s: float) -> Iterator[None]:
-    """Let the running jobs end as they would in turn. Ctrl-C does not reach them, and they ignore SIGTERM."""
+    """Pass an interrupt on to the running jobs, which Ctrl-C does not reach and which ignore SIGTERM."""
     try:
         yield
     except KeyboardInterrupt:

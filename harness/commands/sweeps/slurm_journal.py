@@ -20,7 +20,7 @@ def read_cluster(directory: Path) -> str:
 
 
 def ask_about_sweep(directory: Path) -> dict[str, State]:
-    """Return the states of all open jobs of a sweep, from one question to Slurm."""
+    """Return by Slurm's id the states of a sweep's open jobs, which are those that Slurm may still have. Ask once."""
     jobs = [*journal.read(directory).values(), *journal.read(directory / SUPPORT).values()]
     with set_variables({"SLURM_CLUSTERS": read_cluster(directory)}):
         return ask_states([job.job_id for job in jobs if job.is_open], directory.stat().st_uid)
@@ -40,6 +40,7 @@ def read_jobs(directory: Path, states: Mapping[str, State]) -> dict[int, Ended]:
 
 
 def _apply_state(job: Ended, state: State, sweep: Path) -> Ended:
+    """Return an open job's entry as Slurm sees it. If Slurm has ended the job, the entry is failed and settled."""
     if state.is_alive:
         status: Status = "running" if state.text.startswith(("RUNNING", "COMPLETING")) else "queued"
         return replace(job, status=status, result=f"Slurm's job {job.job_id} is {state.text}")

@@ -32,7 +32,7 @@ from harness.settings.invocation import BASELINE_PART, RUN_PART
 from harness.settings.mistakes import MISTAKES, sentence
 from harness.settings.own_folder import keep_runs_together
 
-_PART = "++hydra.callbacks.report.part="
+_PART = "++hydra.callbacks.report.part="  # tells a job whether to do only its run, or only its baselines
 
 
 class Task(ABC):
@@ -65,7 +65,7 @@ class Task(ABC):
         self._start_s = time.monotonic()
         try:
             self._work()
-        except UncompletedJobError:
+        except UncompletedJobError:  # recorded as Slurm's time limit, unless the run had already finished
             if journal.read(self._directory).get(self._entry.number, self._entry).status != "finished":
                 self._record_end("failed", TIME_LIMIT)
             raise

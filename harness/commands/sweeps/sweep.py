@@ -66,7 +66,7 @@ def sweep(
     shared_training.read_setting(config)  # this refuses a wrong value before the folder exists
     directory = Path(config.hydra.sweep.dir)
     continues = config.hydra.sweeper.resume
-    with ExitStack() as lock:
+    with ExitStack() as lock:  # a resumed sweep locks its folder before planning, and a new one once the folder exists
         if continues:
             lock.enter_context(lock_folder(directory, "sweep"))
         saved = SavedSweep.read(directory) if continues else None
@@ -83,7 +83,7 @@ def sweep(
         if saved is not None and (not saved.is_repeated_by(overrides) or has_new_jobs):
             _extend(saved, arguments, jobs, finished)
         elif saved is not None and saved.fits_settings and is_slurm(config.hydra):
-            extend(saved, arguments, _describe_jobs(jobs))  # the printed resume is to keep this launcher and its nodes
+            extend(saved, arguments, _describe_jobs(jobs))  # so that a later `resume=` keeps this launcher and nodes
         OmegaConf.save(config, directory / HYDRA_FILE)
         finished_folders = [directory / ended.folder for ended in finished.values()]
         if note := explain_changed_files(finished_folders, _read_runs_dir(config)):
@@ -94,7 +94,7 @@ def sweep(
 
 
 def _check_cluster(config: DictConfig, directory: Path) -> None:
-    """Record the jobs that Slurm has lost. Refuse another launcher beside its jobs, and note other numbers of nodes."""
+    """Record the jobs that Slurm has lost. Refuse another launcher while jobs remain there; note a change of nodes."""
     job_ids = settle_sweep(directory)
     if job_ids and not is_slurm(config.hydra):
         if cluster := read_cluster(directory):
@@ -130,7 +130,7 @@ def _find_finished(directory: Path, jobs: Sequence[Job]) -> dict[int, Ended]:
         elif job.number in entries and entries[job.number].job_id:
             continue  # Slurm has told whether it runs
         elif (directory / job.folder).is_dir():  # a launcher's job may outlive the command that has started it
-            with lock_folder(directory / job.folder, "job"):
+            with lock_folder(directory / job.folder, "job"):  # raises if a running job holds the lock
                 pass
     return finished
 
@@ -165,14 +165,14 @@ def _launch_jobs(
     finished: Mapping[int, Ended],
     holds_devices: bool,
 ) -> list[JobReturn]:
-    """Run the jobs that are left: all on Slurm, or else those that suit a pool, and then the others by the launcher."""
+    """Run the jobs that are left. Slurm gets them all; otherwise a pool takes those it can, and `launcher` the rest."""
     directory = Path(config.hydra.sweep.dir)
     _report_skipped_jobs(config, jobs, finished)
     left = [job for job in jobs if job.number not in finished and not job.refusal]
     returned: list[JobReturn] = []
     trainings = {job.number: job.training for job in left}
     train_once = shared_training.read_setting(config)
-    keys = shared_training.group_jobs(trainings, train_once)
+    keys = shared_training.group_jobs(trainings, train_once)  # by number, for the jobs that share a training
     if is_slurm(config.hydra):
         from harness.commands.sweeps.on_slurm import SlurmSweep  # noqa: PLC0415 - other sweeps need none of it
 

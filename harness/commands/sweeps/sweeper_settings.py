@@ -1,6 +1,6 @@
 """Checks the settings of a command's sweeper and launcher before Hydra starts. It imports nothing heavy.
 
-Hydra makes both before it chooses among swept options, so it ignores what the files of these options say about them.
+Hydra builds the sweeper and the launcher before it picks among swept options, so these options cannot configure them.
 """
 
 import itertools
@@ -38,7 +38,7 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
     except (*MISTAKES, ValueError):  # the sweep reports these mistakes
         return
     expected = _read_settings(sweep)
-    separate = {}  # the choices of each group that needs several commands
+    separate = {}  # the choices of each swept group that would lose a setting, and so needs a command for each choice
     for override in overrides:
         if not override.is_discrete_sweep() or not loader.get_group_options(override.key_or_group):
             continue
@@ -62,7 +62,7 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
 
 
 def _find_ignored_setting(arguments: Sequence[str], expected: Mapping[str, Any], typed_keys: Container[str]) -> str:
-    """Return a setting of the sweeper or the launcher that differs in a job, unless a typed value replaces it."""
+    """Return "key=value" for a setting of the sweeper or launcher that a job changes and nobody has typed; else ""."""
     with suppress(*MISTAKES):  # the job reports these mistakes
         for key, value in _read_settings(load_command(arguments, RunMode.MULTIRUN)[1]).items():
             if value != expected.get(key) and _get_key(key.partition(".params.")[2]) not in typed_keys:

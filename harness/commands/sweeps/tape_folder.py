@@ -1,4 +1,4 @@
-"""The hidden folder through which the jobs of a sweep pass tapes to each other. It ends with the jobs.
+"""The hidden folder through which the jobs of a sweep pass tapes, which are recorded trainings. It ends with the jobs.
 
 It has a file `waiting/<training>/<number>` for each job that shares its training and has not begun. So a job knows
 whether a tape would be of use to any other.
@@ -49,7 +49,7 @@ def delete_tape_folders(directory: Path) -> None:
 
 
 def begin_job(number: int) -> Path | None:
-    """Strike a job off those that wait, and return their folder; None if it shares its training with no other."""
+    """Delete a job's file in `waiting/<training>`, and return that folder; None if the job shares no training."""
     if VARIABLE in os.environ:
         for file in Path(os.environ[VARIABLE]).glob(f"waiting/*/{number}"):
             file.unlink()

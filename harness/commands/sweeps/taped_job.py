@@ -1,6 +1,7 @@
 """Lets a job time the training of an earlier job, or record its own for later ones; see `hardware/simulated/tapes/`.
 
-A play writes no row and logs nothing to W&B, until it has held to the end. If it fails, the job trains as usual.
+The recording is a "tape", and timing it on a job's own machine is a "play". A play writes no row and logs nothing to
+W&B until it has reached its end. If a true run might have differed from the tape, the job trains as usual.
 """
 
 import pickle
@@ -60,7 +61,7 @@ class TapedJob:
     """A job that shares its training with others.
 
     Args:
-        waiting: the folder with a file for each of these that has not begun.
+        waiting: the folder with a file for each of these jobs that has not begun; see `tape_folder.py`.
 
     Attributes:
         trained_by: the number of the job whose training this one has timed; None if it has trained itself.
@@ -72,8 +73,8 @@ class TapedJob:
         self.trained_by: int | None = None
 
     def train(self, setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
-        """Return what `train_and_evaluate` would, from a tape if there is one that holds."""
-        folder = self._waiting.parents[1] / f"{self._waiting.name}-{_name_tape(setup)}"
+        """Return what `train_and_evaluate` would. Play a valid tape, or record the first one if other jobs wait."""
+        folder = self._waiting.parents[1] / f"{self._waiting.name}-{_name_tape(setup)}"  # where the tape is published
         if folder.is_dir():
             recorded = pickle.loads((folder / FILE).read_bytes())
             changed = collect_dependencies(setup).changed(Record(folder))
@@ -152,7 +153,7 @@ def play_training(
 
 
 def _intercept_evaluations(live: Any, evaluate: Callable[[Hashable, Callable[[], Any]], Any]) -> None:
-    """Pass each evaluation of a run to `evaluate`, with a key that does not depend on any time."""
+    """Replace each evaluation of a run by `evaluate(key, original)`. The key does not depend on any time."""
 
     def evaluate_point(method: Callable[..., Any], point: Point, *rest: Any) -> Any:
         snapshots = frozenset(
@@ -181,7 +182,7 @@ def _name_tape(setup: Setup) -> str:
 
 
 def _publish_training(recorded: RecordedTraining, dependencies: Dependencies, folder: Path, progress: Progress) -> None:
-    """Give later jobs a whole recording or none. Of jobs that have recorded side by side, the first one counts."""
+    """Write a recording and rename it into place, so that later jobs never see a part. The first such job wins."""
     unfinished = folder.with_name(f"job-{recorded.job}")
     try:
         unfinished.mkdir()

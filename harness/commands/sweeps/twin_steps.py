@@ -1,6 +1,7 @@
 """Times the steps of a sweep's twins before any job begins, since only this part of a twin needs idle cores.
 
-The times go into the sweep's file of shared steps, where the jobs find them, also after a resume.
+A twin here is a simulated job that measures a step on this machine. The times go into the sweep's file of shared steps,
+where the jobs find them, also after a resume.
 """
 
 from collections.abc import Sequence

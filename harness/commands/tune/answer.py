@@ -46,15 +46,15 @@ Entry = dict[str, Any]
 
 @dataclass(frozen=True)
 class Measured:
-    """A row's best settings, with the results of their runs with fresh seeds."""
+    """A row's best settings, with the results of their runs with fresh seeds, which the search has not used."""
 
     winner: Winner
 
     @cached_property
     def summaries(self) -> dict[int, Summary]:
-        """The summaries of the runs that reached and held the target, by seed.
+        """The summaries of the runs that reached the target and held it, which means that they did not lose it again.
 
-        The records decide, since the results in a tuning of an earlier version do not say whether a run held it.
+        The keys are seeds. The records decide, since the results of an earlier version do not say if a run held it.
         """
         records = {seed: Record(Path(run.record)) for seed, run in self.winner.runs.items() if run.reached}
         summaries = {seed: judge_crossing(record, record.summary()) for seed, record in records.items()}
@@ -79,7 +79,7 @@ class Measured:
 
     @property
     def batch_size(self) -> int:
-        """The batch size of one worker."""
+        """The batch size of one worker. A setting of 0 stands for the whole training set."""
         default = 1 if self.winner.row.case.is_sequential else self.winner.row.setup.algorithm.batch_size
         return int(dict(self.winner.settings).get(BATCH, default)) or self.winner.row.setup.problem.num_samples
 
@@ -122,9 +122,9 @@ class Measured:
         return judge(self.times, other.times)
 
     def rate_against(self, other: "Measured") -> str:
-        """Return the outcome against another row. The one that holds the target with more seeds wins.
+        """Return `WON`, `TIED`, `UNDECIDED` or `LOST`. The row that holds the target with more seeds wins.
 
-        But no row beats a baseline that is faster with the seeds with which it holds the target.
+        The exception is a baseline that holds it with fewer seeds but is faster with those: that is undecided.
         """
         verdict = self.judge_against(other)
         if verdict:
@@ -143,7 +143,7 @@ class Contest:
 
     Attributes:
         rows: the tuned rows, the fastest first.
-        baseline: the tuned sequential run, or None if none reached the target.
+        sequential: the tuned sequential run. `baseline` is the same, but None if none of its seeds reached the target.
     """
 
     def __init__(self, winners: Sequence[Winner], slurm_overrides: Sequence[str] = ()) -> None:
@@ -239,7 +239,7 @@ def describe_repeating_call(winner: Winner) -> str:
 
 def _list_winning_settings(winner: Winner) -> list[str]:
     """Return the overrides that turn a row of a tuning into its winner's run with the first seed."""
-    seed, *_ = winner.runs
+    seed, *_ = winner.runs  # the keys are the seeds
     settings = winner.row.setup.settings
     run = stop_at_target(winner.row.setup, seed, max(final.spent_epochs for final in winner.runs.values()))
     overrides = as_overrides(winner.settings)

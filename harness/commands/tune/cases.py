@@ -81,7 +81,8 @@ class Row:
     Args:
         setup: the row's run with the user's settings; a baseline has the setup of a row that it belongs to.
         varied: the row's overrides that other rows do not have, except algorithm, hardware and workers.
-        cheap: the same run on the hardware of trials that only count epochs.
+        cheap: the same run on the hardware that is quickest to simulate, for trials that count epochs and need no time.
+        question: what the search has to find for this row, and where it starts.
     """
 
     case: Case
@@ -143,7 +144,7 @@ def rows_of(
         else:
             rows.setdefault(digest([combination.built.series, combination.built.setup.num_workers]), combination.built)
     if not rows:
-        first = min(refused, key=lambda label: "did you mean" not in refused[label])
+        first = min(refused, key=lambda label: "did you mean" not in refused[label])  # prefer a refusal of a typo
         is_alike = len(set(refused.values())) == 1
         raise UserError(refused[first] if is_alike else f"no combination can run: with {first}, {refused[first]}")
     tunable_keys = {key for row in rows.values() for key, _ in row.question.others}
@@ -158,10 +159,10 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
     baselines: dict[object, Row] = {}
     for row in sorted(rows, key=lambda row: row.setup.num_workers):
         sequential = make_matching_baseline(row.setup)
-        kind = (
+        kind = (  # what tells baselines apart; the rate and the batch size are left out, since they are tuned
             replace(sequential.algorithm, learning_rate=1.0, batch_size=1),
-            sequential.algorithm.releases_gil(sequential.problem),
-            why_length_matters(sequential) and sequential.epochs,
+            sequential.algorithm.releases_gil(sequential.problem),  # whether it runs a native kernel
+            why_length_matters(sequential) and sequential.epochs,  # the epochs, but only if they affect the steps
         )
         if (key := (row.contest, repr(kind), repr(describe_hardware(sequential)))) not in baselines:
             case = replace(row.case, is_sequential=True)
@@ -190,6 +191,7 @@ def _expand_settings(settings: Sequence[str]) -> list[list[str]]:
 
 
 def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> Row:
+    """Check that a case can be tuned, and return its row. `distinctive` are the overrides that not all rows have."""
     setup, _ = set_up_trial(case.config())
     reason = describe_lack_of_losses(setup) if setup.problem.is_fake else why_not_tunable(setup)
     if reason:
@@ -204,7 +206,7 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> R
 
 
 def _find_cheapest_case(case: Case, setup: Setup) -> Case:
-    """Return the quickest case that trains to the same values; `case` itself if, for one, a GPU computes them."""
+    """Return the quickest case that trains to the same values; `case` itself if there is none, as on a real GPU."""
     hardware = setup.hardware
     on_own_gpus = case.is_real and hardware.has_gpus
     has_own_host = any(word.startswith("hardware.values_on=") for word in case.overrides)
@@ -221,7 +223,7 @@ def _find_cheapest_case(case: Case, setup: Setup) -> Case:
             other, _ = set_up_trial(cheap.config())
         except UserError:
             continue
-        if describe_run(other, {}, None).pair_id == describe_run(setup, {}, None).pair_id:
+        if describe_run(other, {}, None).pair_id == describe_run(setup, {}, None).pair_id:  # they train the same
             return cheap
     return case
 

@@ -16,7 +16,7 @@ from harness.settings.folders import shown
 
 
 def check_files(rows: Sequence[Row], folder: Path) -> list[str]:
-    """Record the stamps of a tuning that has no trial yet. For any other, return a note if its files have changed.
+    """Return a note if the trials' files have changed. Before the first trial, record their stamps for that check.
 
     Raises:
         UserError: if a file that the trials read has been edited since the first trial.

@@ -38,7 +38,7 @@ class Cluster:
         return cls(config) if is_slurm(config.hydra) else None
 
     def choose_caller(self, settings: Sequence[str], config_dir: Path | None) -> Callable[[Callable], Any] | None:
-        """Return a function that calls another in a job, if the rows of these settings depend on a compute node."""
+        """Return a function that runs its argument as a job on Slurm; None unless the rows depend on a compute node."""
         config = _find_measuring_config(settings, config_dir)
         if config is None:
             return None
@@ -57,6 +57,7 @@ class Cluster:
                 yield trials[index], result
 
     def _call_all(self, folder: Path, functions: Sequence[Callable[[], Any]], most_gpus: int | None = None) -> Any:
+        """Call each function in a job of its own, and yield pairs of its index and its result."""
         with read_write(self._hydra):
             self._hydra.sweep.dir = str(folder.absolute())
         settings: Any = OmegaConf.to_container(self._hydra.launcher, resolve=True)

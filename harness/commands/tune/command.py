@@ -54,11 +54,11 @@ from harness.tuning.trials import RATE, Result, Search, Trial, driven, together
 RESULTS = "results.json"
 REPORT = "report.html"
 
-Answered = tuple[Contest, list[Scaling]]
+Answered = tuple[Contest, list[Scaling]]  # the ranking of one problem and clock, and how its algorithms scale
 
 
 def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tuple[list[Entry], bool]:
-    """Run a new tuning, or resume the tuning in `folder`.
+    """Run a new tuning, or resume the tuning in `folder`. `given` is the parsed form of the command line `arguments`.
 
     Returns:
         the entries of --json, and whether every combination has a result.
@@ -73,7 +73,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
     cluster = Cluster.chosen_by(list(filter(of_hydra, given.settings)))
     with ExitStack() as stack:
         keeps_files = "tracking=none" not in settings
-        hidden = []
+        hidden = []  # overrides that the printed commands leave out
         if not keeps_files:  # the nodes of a cluster do not see this host's temporary files
             temporary = TemporaryDirectory(prefix="twinclock-", dir=Path.cwd() if cluster else None)
             hidden.append(f"runs_dir={stack.enter_context(temporary)}")
@@ -94,7 +94,7 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         stack.enter_context(lock_folder(folder, "tuning"))
         stack.enter_context(share_steps(folder))
         try:
-            # A job makes the rows again, since only so does it learn which files they read.
+            # A job on a node makes the rows again, since that is how it learns which files they read.
             messages = on_node(lambda: _prepare(make_rows()[0], folder)) if on_node else _prepare(rows, folder)
             for line in messages:
                 console.say(line)
@@ -137,7 +137,7 @@ def _print_answers(console: Terminal, answers: Sequence[Answered], options: Name
 def _make_rows(
     settings: Sequence[str], keys: Sequence[str], config_dir: Path | None, hidden: Sequence[str], is_for_recipe: bool
 ) -> tuple[list[Row], list[str], bool]:
-    """Return the result of `rows_of`, and whether a recipe's rows have lost their schedule."""
+    """Return the rows, the notes on what was left out, and whether --recipe has replaced a learning rate schedule."""
 
     def make_rows(overrides: Sequence[str]) -> list[Row]:
         return rows_of(overrides, keys, config_dir, hidden)[0]
@@ -170,6 +170,7 @@ def _prepare(rows: Sequence[Row], folder: Path) -> list[str]:
 def _run_study(
     rows: Sequence[Row], options: Namespace, folder: Path, progress: Progress, cluster: Cluster | None
 ) -> list[Answered]:
+    """Run all trials of a tuning, add the speedups to the records, and store each tuned baseline for later runs."""
     forecast = Forecast()
     slurm_overrides = select_slurm_overrides(options.settings)
 
@@ -213,7 +214,7 @@ def _answer_trials(
     """Return the results of trials, and run none that repeats another. A trial in the journal keeps its own result."""
     results: dict[Trial, Result] = {}
     journalled = [trial for trial in trials if journal.get(trial)]
-    pending = journalled or repeats.choose_new(trials)
+    pending = journalled or repeats.choose_new(trials)  # `run` only looks up journalled trials, which may answer others
     while pending:
         for trial, result in zip(pending, run(pending), strict=True):
             results[trial] = result
@@ -237,7 +238,7 @@ def _run_trials(
         forecast.end(trial)
     real = [trial for trial in missing if isinstance(trial.case, Case) and trial.case.is_real]
     simulated = [trial for trial in missing if trial not in real]
-    simulated.sort(key=lambda trial: -trial.stop_epochs)
+    simulated.sort(key=lambda trial: -trial.stop_epochs)  # the longest first
     real.sort(key=lambda trial: trial.seed)
     for run, batch in zip(pools, (simulated, real), strict=True):
         originals = {journal.keep_definition(trial): trial for trial in batch}
@@ -277,6 +278,7 @@ def _ask_for_seeds(console: Terminal, contests: Sequence[Contest], num_seeds: in
 def _write_results(
     answers: Sequence[Answered], entries: list[Entry], folder: Path | None, options: Namespace, console: Terminal
 ) -> None:
+    """Write the JSON, the report and the figures, and upload them to W&B. `folder` is None if no files are kept."""
     from harness.commands.tune.page import page, write_figures  # noqa: PLC0415 - plotly takes a second
 
     _save(options.json, to_json(entries, indent=1) + "\n")

@@ -50,13 +50,13 @@ def run_trial(trial: Trial) -> Result:
         config = case.config(*overrides)
         setup, notices = set_up_trial(config)
         setup = replace(setup, problem=keep_definition(setup.problem, {KEY: case.mixed_loss}))
-        setup = recall_own_steps(setup)
+        setup = recall_own_steps(setup)  # the step times that the tuning has measured for its twins
         baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:
         return Result(error=scrubbed(str(error)), is_refused=True)
-    if case.steps:
+    if case.steps:  # it only times some steps, for a prediction
         return _time_budget(setup)
-    if not case.folder:
+    if not case.folder:  # a trial of the search; the final runs below leave records
         return try_setup(baseline or setup, trial.seed, trial.stop_epochs)
     setup = replace(setup, tracking=Files())  # W&B gets the record at the end of the tuning, with its speedups
     if baseline is not None:
@@ -67,6 +67,7 @@ def run_trial(trial: Trial) -> Result:
 
 
 def _run_and_record(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
+    """Run a winner with a fresh seed, and record it in `folder`, with a `config` that shows the budget it had."""
     budget = setup.settings.budget
     config["budget"] |= {
         "epochs": budget.epochs,

@@ -65,5 +65,5 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
     for word in rest:
         is_kept = "=" not in word or word.startswith(("-", *MAY_CHANGE)) or word in command.arguments
         require(is_kept, f"resume={name}", "continues with its own settings: leave out others, or resume=", word)
-    saved, rest = command.entered(rest)
+    saved, rest = command.entered(rest)  # changes to the tuning's working directory
     return [*saved, *rest], command.places.now

@@ -6,11 +6,9 @@ from collections.abc import Hashable, Sequence
 from harness.commands.tune.cases import Case, Row
 from harness.tuning.trials import Trial
 
-# The usual numbers of trials: for a learning rate, for one that starts from that of fewer workers, and for each further
-# setting.
-FIRST = 18
-NEAR = 13
-OTHER = 15
+FIRST = 18  # the usual number of trials in the search for a learning rate
+NEAR = 13  # that number if the search starts from the best rate of fewer workers
+OTHER = 15  # the further trials for each other setting that is tuned
 UNFINISHED = 3  # a search that has exceeded its usual number is expected to need this many more
 
 
@@ -53,7 +51,7 @@ class Forecast:
     def total(self) -> int:
         """The estimated number of all trials. Rows that share their trials count once."""
         num_asked = Counter(trial.case for trial in self._asked)
-        left: dict[Hashable, int] = {
+        left: dict[Hashable, int] = {  # the trials that each search has yet to ask for
             row.cheap: max(UNFINISHED, expected - num_asked[row.cheap]) for row, expected in self._searches
         }
         final_runs = sum(count for case, count in num_asked.items() if isinstance(case, Case) and case.folder)

@@ -34,7 +34,7 @@ class Journal:
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / TRIALS
-        self._command = SavedCommand.read(folder, ARGUMENTS)
+        self._command = SavedCommand.read(folder, ARGUMENTS)  # the command that began the tuning, if it was saved
         self._results: dict[Trial, Result] = {}
         for trial, result in read_lines(self._path, _parse_line).entries:
             record = self._find_record(trial, result.record) if result.record else ""
@@ -49,7 +49,7 @@ class Journal:
         return self._results.get(_drop_locations(self._restore_paths(trial)))
 
     def keep_definition(self, trial: Trial) -> Trial:
-        """Return a trial that evaluates its loss as the earlier trials of this tuning did."""
+        """Return a copy of a trial that evaluates a loss of means and sums as this tuning's earlier trials did."""
         if self._command is None or not isinstance(trial.case, Case):
             return trial
         return replace(trial, case=replace(trial.case, mixed_loss=read_mixed_loss(self._path.parent)))

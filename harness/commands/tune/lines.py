@@ -13,9 +13,9 @@ from harness.terminal.numbers import format_ratio, seconds, written
 from harness.tuning.critical_batch import CriticalBatch
 from harness.tuning.trials import RATE
 
-Cells = dict[str, str]
+Cells = dict[str, str]  # the texts of a table's row, by their headings
 MARKS = {TIED: "=", UNDECIDED: "?"}  # these replace the rank of a row that the first one does not beat
-LEFT = ("algorithm", "hardware", "tuned")
+LEFT = ("algorithm", "hardware", "tuned")  # the columns that are aligned to the left
 
 
 def title(contest: Contest) -> str:
@@ -65,6 +65,7 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
 
 
 def _list_caveats(contest: Contest) -> Iterator[tuple[str, str]]:
+    """Yield a label and a sentence for each row without a result, each warning, and each doubt about the times."""
     for row in contest.rows:
         warnings = [summary["run/warning"] for summary in row.summaries.values() if "run/warning" in summary]
         if not row.summaries:
@@ -105,7 +106,7 @@ def name_of(scaling: Scaling, among: Sequence[Scaling]) -> str:
 
 
 def table(contest: Contest) -> list[Cells]:
-    """Return a row of cells for each winner. Those that the first does not beat have one of `MARKS`."""
+    """Return a row of cells for each winner. A row that the first does not beat has one of `MARKS` for its rank."""
     rows = []
     for rank, row in enumerate(contest.rows, 1):
         entry = contest.entry(row)
@@ -162,7 +163,7 @@ def aligned(rows: Sequence[Cells]) -> Iterator[str]:
 
 
 def _describe_fastest(contest: Contest) -> str:
-    """Return which run is fastest, which may be the baseline, and how it stands against the other of the two."""
+    """Return a sentence that names the faster of the best row and the baseline, and its lead over the other."""
     best = contest.rows[0]
     baseline = contest.baseline
     held_text = f"held the target with {len(best.summaries)} of {len(best.winner.runs)} seeds"
@@ -177,7 +178,7 @@ def _describe_fastest(contest: Contest) -> str:
 
 
 def _describe_lead(first: Measured, second: Measured, name: str) -> str:
-    """Return how much faster the first row is than the second, which has a name, and whether that is a win."""
+    """Return how much faster `first` is than `second`, which the text calls `name`, and whether that is a win."""
     verdict = first.judge_against(second)
     lead = verdict.lead if verdict else second.over(first)
     phrase = f"{describe_ratio(lead)} as fast as {name}"

@@ -36,13 +36,13 @@ APART = 1.025  # the factor between the marks of two algorithms at one x, whose 
 CRITICAL_WIDTH = 3  # the width in pixels of the interval of a critical batch size
 HEADLINES = ("fastest", "baseline")  # the labels of the sentences above the panels; the others follow the table
 
-Answered = tuple[Contest, Sequence[Scaling]]
+Answered = tuple[Contest, Sequence[Scaling]]  # the ranking of one problem and clock, and how its algorithms scale
 
 
 def page(answers: Sequence[Answered]) -> str:
     """Return the report of a tuning as one HTML page. The two clocks of a problem share their panels."""
     body: list[str] = []
-    drawn: list[str] = []
+    drawn: list[str] = []  # `report` collects the page's figures here
     for of_problem in _group_by_problem(answers):
         contests = [contest for contest, _ in of_problem]
         table = rank_winners(contests)
@@ -72,7 +72,7 @@ def write_figures(answers: Sequence[Answered], folder: Path) -> None:
 
 
 def _group_by_problem(answers: Sequence[Answered]) -> list[list[Answered]]:
-    return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])
+    return grouped(answers, lambda answer: answer[0].rows[0].winner.row.contest[:2])  # by problem and target, not clock
 
 
 def _list_headlines(answers: Sequence[Answered], table: Table | None) -> Iterator[tuple[str, str]]:
@@ -98,7 +98,7 @@ def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -
 
 
 def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
-    """Return the `figures` of a problem's contests with their readings, by names that differ from the panels'."""
+    """Return the `figures` of a problem's contests with their captions, renamed so that none has a panel's name."""
     captioned = {}
     for contest, scalings in answers:
         clock = f"_{contest.setup.hardware.kind}" if len(answers) > 1 else ""
@@ -178,6 +178,7 @@ def _describe_lines(shown: Sequence[Line]) -> list[str]:
 def _draw_speedups(
     contest: Contest, scaling: Scaling, name: str, colour: str, shape: str, shift: float
 ) -> Iterator[Line]:
+    """Yield an algorithm's measured speedups over its workers, and then the predicted ones as hollow marks."""
     if contest.baseline is None:
         return
     speedups = [contest.baseline.over(row) for row in scaling.rows]
@@ -200,6 +201,7 @@ def _draw_intervals(x: Sequence[int], means: Sequence[Interval], name: str, colo
 
 
 def _draw_rates(scaling: Scaling, name: str, colour: str, shape: str) -> Iterator[Line]:
+    """Yield for each number of workers the epochs of the rates that held the target, and a ring around the best."""
     for number, row in enumerate(reversed(scaling.rows)):
         best = row.winner.tuned.best
         shade = pale(colour, 0.6 * number / len(scaling.rows))
@@ -217,7 +219,7 @@ def _draw_steps(scaling: Scaling, name: str, colour: str, shape: str, shift: flo
     row_batches = sorted({row.global_batch for row in scaling.rows})
     marks = _draw_intervals(row_batches, [means[batch] for batch in row_batches], name, colour, shift)
     yield replace(marks, symbol=shape)
-    for batch in means.keys() - row_batches:
+    for batch in means.keys() - row_batches:  # a batch that no row has is the baseline's
         yield _draw_intervals([batch], [means[batch]], "tuned baseline", INK, 1.0)
     if (fit := scaling.fit) is None or not fit.holds:
         return

@@ -1,4 +1,4 @@
-"""The panels with which a tuning's report begins: those of a comparison, of the runs with fresh seeds."""
+"""The panels that begin a tuning's report. They are a comparison's main figures, drawn for the fresh seeds' runs."""
 
 from collections.abc import Sequence
 from pathlib import Path

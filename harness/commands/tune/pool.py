@@ -64,6 +64,7 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
     loader, config = compose_launcher(overrides)
 
     def run(trials: Sequence[Trial]) -> Iterator[tuple[Trial, Result]]:
+        """Launch a job for each trial. The trials are pickled into one file, and a job gets only its trial's index."""
         folder.mkdir(exist_ok=True)
         batch_folder = Path(mkdtemp(dir=folder)).absolute()
         (batch_folder / "trials.pickle").write_bytes(pickle.dumps(list(trials)))
@@ -80,7 +81,7 @@ def launcher(overrides: Sequence[str], folder: Path) -> Pool:
 
 
 def compose_launcher(overrides: Sequence[str]) -> tuple[ConfigLoaderImpl, DictConfig]:
-    """Return a configuration with overrides of Hydra's own section, after its loader. A mistake is a `UserError`."""
+    """Return Hydra's loader, and the configuration with overrides of Hydra's own section. Mistakes raise UserError."""
     setup_globals()
     loader = ConfigLoaderImpl(create_config_search_path(str(CONF)))
     arguments = [*overrides, "hydra.sweep.subdir=${hydra.job.num}"]

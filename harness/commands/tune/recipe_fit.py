@@ -35,7 +35,7 @@ class Findings:
 
     Args:
         best: the fastest sequential training with minibatches.
-        law: the fit of the steps to the target.
+        law: the fit of the steps to the target over the global batch. `law.batch` is the critical batch size.
         rates: the learning rate for each global batch, with rising batches.
         sample_rate: the best rate of the problem's native kernel; None if the baseline has none.
         steps: the measured steps to the target for each global batch.
@@ -88,8 +88,8 @@ class Findings:
     def epochs(self) -> float:
         """The budget of the fastest sequential training.
 
-        It grows with the batch by the law, and must then cover the measured steps of every batch, however far off
-        the law these are.
+        A recipe lets this budget grow with the batch, by `law`. The grown budget must cover the measured steps of every
+        batch, however far these are from the law.
         """
         by_law = Recipe("sgd", self.learning_rate, self.exponent, self.law.batch, epochs=1.0)
         samples = 0.0
@@ -101,7 +101,7 @@ class Findings:
     def largest_batch(self) -> int:
         """The global batch beyond which a larger one hardly saves steps, or was not tuned.
 
-        A tuned batch is preferred, since its rate and its steps are measured. The fastest sequential batch always pays.
+        A tuned batch is preferred, since its rate and steps are measured. It is at least the fastest sequential batch.
         """
         with_fewest_steps = min(self.steps, key=lambda batch: self.steps[batch])
         saturated = [batch for batch in self.steps if batch >= SATURATED * self.law.batch]
@@ -126,6 +126,7 @@ def fit_recipe(contest: Contest) -> Findings:
     rows = [row for row in rows if not _runs_kernel(row)]
     # A native kernel has no batch to tune, so the row that is fastest with minibatches stands in for the baseline.
     best = min(rows, key=lambda row: (row.num_workers, row.order()), default=baseline) if has_kernel else baseline
+    # If several rows have one batch, the last entry wins: that is `best`, or else the fastest row.
     by_batch = {row.global_batch: row for row in [*reversed(rows), best] if has_same_optimizer(row, best)}
     by_batch = dict(sorted(by_batch.items()))
 
@@ -157,7 +158,7 @@ def limit_rates(best_rates: Mapping[int, float], failed_rates: Mapping[int, floa
     rates = {}
     for batch, rate in best_rates.items():
         limit = min(failed for other, failed in failed_rates.items() if other >= batch)
-        rates[batch] = rate if rate < limit else rate_at(point_of(limit) - 1)
+        rates[batch] = rate if rate < limit else rate_at(point_of(limit) - 1)  # the next lower rate of the grid
     return rates
 
 

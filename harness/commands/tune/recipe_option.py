@@ -29,9 +29,9 @@ from harness.terminal.commands import typed
 
 USUAL_FOLDER = Path("recipes")  # takes the place of --config-dir for a tuning that has none
 _OPTION = "algorithm/optimizer"
-# The file takes the place of these overrides.
+# The written file holds these settings, so the command that uses it need not repeat them.
 _IN_FILE = ("problem", "target.loss", OPTIMIZER, "algorithm.schedule.warmup_epochs")
-_MEASURED = ("problem.minibatch_size", "problem.learning_rate", "problem.recipe")
+_MEASURED = ("problem.minibatch_size", "problem.learning_rate", "problem.recipe")  # the file's results of the tuning
 _OF_TUNING = ("budget", "runs_dir")  # the overrides that later runs should not repeat
 
 Line = tuple[str, Any, str]  # a key, its value and its comment
@@ -63,7 +63,7 @@ def format_usage(findings: Findings, folder: Path, file: Path) -> str:
     words = [f"--config-dir={shown(folder)}", f"problem={option}", "algorithm=all_reduce"]
     setup = findings.setup
     of_presets = find_preset_settings(setup)
-    measured = _override_presets(file, of_presets)
+    measured = _override_presets(file, of_presets)  # the command types these, so that they win over the presets
     for override in setup.invocation.overrides:
         key = get_key(override)
         is_in_file = is_inside(key, _IN_FILE) and not override.startswith("~")
@@ -80,7 +80,7 @@ def format_usage(findings: Findings, folder: Path, file: Path) -> str:
 
 
 def find_preset_settings(setup: Setup) -> set[str]:
-    """Return the keys that a run's presets set. These go before the written option, unless they are typed."""
+    """Return the keys that a run's presets set. A preset takes precedence over the written option, unless typed."""
     presets = [merged for merged in list_merged_files(setup.invocation) if merged.is_preset]
     return find_written_settings(presets) - {"problem"}
 
@@ -138,7 +138,7 @@ def _list_typed_values(setup: Setup, config: DictConfig) -> list[Line]:
 
 
 def _list_problem_values(findings: Findings, config: DictConfig) -> list[Line]:
-    """Return the problem's own settings that the tuning has measured, or that would go before the recipe."""
+    """Return the problem's own settings that the tuning has measured, or that would otherwise override the recipe."""
     setup = findings.setup
     optimizer_names = [name.lower() for name in list_optimizer_names(setup)]
     lines: list[Line] = [("minibatch_size", findings.best.global_batch, "samples per worker and step")]
@@ -149,7 +149,7 @@ def _list_problem_values(findings: Findings, config: DictConfig) -> list[Line]:
         lines.append(("learning_rate", findings.sample_rate, "the best rate of the native kernel"))
 
     hints = get_hints(setup.problem)
-    outdated: dict[str, None] = {}
+    outdated: dict[str, None] = {}  # the hints that the file sets to null
     if any(name.lower() in optimizer_names for name in hints.learning_rates or {}):
         outdated["learning_rates"] = None
     if hints.measured_on and not optimizer_names:

@@ -35,7 +35,7 @@ def add_recipe_settings(settings: Sequence[str], make_rows: Callable[[Sequence[s
 
 
 def choose_batches(minibatch_size: int, num_samples: int) -> list[int]:
-    """Return three batches from the problem's own on, or smaller ones if the last would exceed half of the samples.
+    """Return three batches that start at the problem's own, or lower if the last would exceed half of the samples.
 
     Raises:
         UserError: if the training set is too small for three batches.
@@ -77,7 +77,7 @@ def check_recipe_rows(rows: Sequence[Row], folder: Path) -> None:
     """Refuse a tuning that cannot give each of its problems a recipe in a folder.
 
     Raises:
-        UserError: with the command that can.
+        UserError: with the command that would give a recipe, or if the folder cannot be written.
     """
     for contest in grouped(rows, lambda row: row.contest):
         useful = [row for row in contest if is_large_batch_training(row.setup)]

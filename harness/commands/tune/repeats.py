@@ -21,7 +21,7 @@ class Repeats:
 
     def __init__(self, rows: Sequence[Row]) -> None:
         self._shared: dict[Hashable, tuple[Hashable, int]] = {}  # for each case, what it trains and with which batch
-        self._longest: dict[Hashable, tuple[Trial, Result]] = {}
+        self._longest: dict[Hashable, tuple[Trial, Result]] = {}  # by the key from `_identify`
         all_rows = [*rows, *baselines_of(rows)]
         timed_cases = {row.case for row in all_rows}
         for row in all_rows:

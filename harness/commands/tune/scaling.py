@@ -52,9 +52,10 @@ def scalings(contest: Contest) -> Search[list[Scaling]]:
 
 
 def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
+    """Fit the critical batch size of one algorithm's rows, and predict the powers of two of workers that they lack."""
     setup = rows[0].winner.row.setup
     steps = dict[int, list[float]]()
-    if not setup.algorithm.synchronous or setup.algorithm.takes == "own":
+    if not setup.algorithm.synchronous or setup.algorithm.takes == "own":  # "own": it picks its samples itself
         return Scaling(rows, {}, None)
     for row in [*rows, *_select_comparable_baseline(rows[0], contest.baseline)]:
         epochs = [epoch for (epoch,) in row.samples("stat/epochs_to_target")]
@@ -84,6 +85,7 @@ def _select_comparable_baseline(row: Measured, baseline: Measured | None) -> lis
 def _predict_entry(
     count: int, rows: Sequence[Measured], fit: CriticalBatch, baseline: Measured | None
 ) -> Search[Entry]:
+    """Predict the entry for `count` workers: the fit gives the steps, and one simulated trial gives their time."""
     row = rows[0].winner.row
     batch = count * rows[0].batch_size
     steps = fit.steps(batch)
@@ -91,7 +93,7 @@ def _predict_entry(
     epochs = steps * batch / row.setup.problem.num_samples
     if not row.case.is_real:
         rate = min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2
-        settings = (*rows[0].winner.settings[:-1], (RATE, rate))
+        settings = (*rows[0].winner.settings[:-1], (RATE, rate))  # the rate is always the last setting
         case = replace(row.case.with_workers(count), steps=math.ceil(steps))
         (timed,) = yield [Trial(case, settings, SEEDS[0], math.inf)]
         time_s = timed.time_s * epochs / timed.epochs if timed.reached else None

@@ -1,5 +1,7 @@
 """The whole tuning as one search: tune all rows and their baselines, then run the winners with fresh seeds.
 
+A `Search` is a generator that yields lists of trials, and is sent their results.
+
 The values of a synchronous algorithm do not depend on the hardware. So its trials run once for all machines, on the
 quickest simulation, and only the best are timed on each machine. Asynchronous algorithms, native kernels and real GPUs
 have all their trials on their own machine.
@@ -96,6 +98,7 @@ def _tune_in_turn(rows: Sequence[Row], report: Callable[[Row, Tuned], None]) -> 
 
 
 def _run_fresh_seeds(row: Row, best: Tuned, num_seeds: int, folder: Path, say: Callable[[str], None]) -> Search[Winner]:
+    """Run a row's best settings with fresh seeds. After a miss, retreat to the next lower rate of the search's grid."""
     if best.time_s == math.inf:
         return Winner(row, best, best.settings, {})
     case = replace(row.case, folder=str(folder.absolute()))

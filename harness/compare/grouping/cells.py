@@ -125,4 +125,5 @@ def least_disturbed(runs: Sequence[Run]) -> Cell:
 
 
 def _rate_disturbance(run: Run) -> tuple[bool, bool]:
+    """Return a key that is smallest for the least disturbed run. Its own disturbance outweighs its baseline's."""
     return run.is_disturbed, run.has_disturbed_baseline

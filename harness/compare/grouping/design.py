@@ -1,7 +1,7 @@
 """The design of a study: the settings that it varies on purpose, which are its factors.
 
-The factors with the role of a method tell methods apart, and the others tell conditions apart. Other settings vary too,
-but only follow the factors:
+A method is an algorithm with its settings, and a condition is what methods compete under, such as the hardware. Each
+factor tells either methods or conditions apart. Other settings vary too, but only follow the factors:
 
 - the defaults of each algorithm and each hardware, such as a learning rate that grows with the workers;
 - what a sweep computes from the swept values, such as `batch_size=${per_worker:64}`;
@@ -27,8 +27,8 @@ from harness.compare.reading.settings import COLUMNS, HOSTS, UNSET, VERSIONS, WO
 if TYPE_CHECKING:
     import pandas as pd
 
-ALWAYS_FOLLOWING = ("budget.", "target.resolution", "measured.")
-# An algorithm decides these conditions itself, as a server takes a worker's core, and still meets its rivals.
+ALWAYS_FOLLOWING = ("budget.", "target.resolution", "measured.")  # prefixes of settings that only follow the factors
+# An algorithm may change these conditions itself, as when its server takes a worker's core, and yet keep its rivals.
 CHOSEN_BY_ALGORITHM = (WORKERS, "data", "hardware.transport", "hardware.calibration", "host.gpu")
 OF_MACHINE = ("hardware.", "host.", "loader.")
 
@@ -45,7 +45,7 @@ class Design:
 
     def __init__(self, cells: Sequence[Cell]) -> None:
         self._cells = cells
-        self._places = {id(cell): place for place, cell in enumerate(cells)}
+        self._places = {id(cell): place for place, cell in enumerate(cells)}  # each cell's row in `frame`
 
     @cached_property
     def frame(self) -> pd.DataFrame:
@@ -110,7 +110,7 @@ class Design:
 
         An algorithm that lacks a setting is in the groups of all its values.
         """
-        lacking = {}
+        lacking = {}  # by a cell's id, the factors that its algorithm does not have
         for cell in cells:
             names = [name for name in factors if name.startswith("algorithm.") and not self.has_setting(cell, name)]
             if names:
@@ -214,7 +214,7 @@ class Design:
         """Return whether a setting has several values that neither an option nor a sweep explains."""
         if setting.startswith(ALWAYS_FOLLOWING):
             return False
-        scope = [CLOCK] if setting == "hardware" else []
+        scope = [CLOCK] if setting == "hardware" else []  # the columns whose values may explain the setting's
         if setting.startswith("algorithm."):
             scope = ["problem", "algorithm"]
         elif setting == HOSTS:
@@ -232,14 +232,14 @@ class Design:
         return any(len(values) > 1 for values in values_by_scope.values())
 
     def _find_followers(self, setting: str) -> set[int]:
-        """Return the ids of the cells in which a setting is a default that gave way, or is computed by their sweep."""
+        """Return the ids of the cells in which a setting follows others: as an adapted default, or by their sweep."""
         followers = set()
         cells_by_sweep: dict[str, list[Cell]] = {}
         for cell in self._cells:
             manifest = cell.first_run.manifest
             if setting in COLUMNS or setting == CHANGES or setting in manifest.get(VERSIONS, {}):
                 continue
-            if any(f"{setting}.".startswith(f"{name}.") for name in manifest.get("suited", ())):
+            if any(f"{setting}.".startswith(f"{name}.") for name in manifest.get("suited", ())):  # adapted defaults
                 followers.add(id(cell))
             elif manifest.get("group") and setting in cell.first_run.settings:
                 cells_by_sweep.setdefault(manifest["group"], []).append(cell)
@@ -249,8 +249,11 @@ class Design:
         return followers
 
     def _is_computed(self, setting: str, jobs: Sequence[Cell], swept: Collection[str]) -> bool:
-        """Return whether a setting varies among a sweep's jobs because of swept ones. Conditions follow conditions."""
-        if len({self.get_value(cell, setting) for cell in jobs}) < 2 or "experiment" in swept:  # a preset is free
+        """Return whether a setting varies among a sweep's jobs only as a consequence of the `swept` settings.
+
+        A condition counts only if the swept conditions determine its value, or if an algorithm may choose it.
+        """
+        if len({self.get_value(cell, setting) for cell in jobs}) < 2 or "experiment" in swept:  # presets set anything
             return False
         if self._get_role(setting) == METHOD or setting.startswith(CHOSEN_BY_ALGORITHM):
             return True
@@ -262,7 +265,7 @@ class Design:
         return not setting.startswith("host.") and all(len(values) == 1 for values in values_by_cause.values())
 
     def _find_missing_factor(self, factors: Sequence[str]) -> str:
-        """Return a setting that tells two cells apart which agree in all factors; "" if there are no such cells."""
+        """Return a setting that differs between two cells which agree in all `factors`; "" if there is none."""
         for places in group_rows(self.frame, [CLOCK, *factors]):
             for setting, column in self._columns.items():
                 if len({column[place] for place in places}) > 1:

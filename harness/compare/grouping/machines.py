@@ -1,4 +1,4 @@
-"""Tells which machines are equal, and a model of the machine that a real run had from a model of another machine.
+"""Tells which runs had equal machines, and whether a simulated run models the machine that a real run had.
 
 Only a model of the same machine shows the simulator's error. `sim_numa2`, for example, has the cores of a data sheet,
 so its times differ from those of `numa2` even if the simulator is exact.
@@ -13,7 +13,7 @@ from harness.records.canonical import digest, find_class_name
 from harness.settings.folders import CONF
 
 ANOTHER = "another machine"
-# These settings of a simulated machine say where its workers and tensors are, how many fit, and how uneven they are.
+# These settings only place workers and tensors, limit their number or add jitter. They do not make another machine.
 _PLACEMENT = ("pin_policy", "memory_policy", "sockets", "cores_per_socket", "oversubscribe", "jitter")
 
 

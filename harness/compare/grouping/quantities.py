@@ -80,7 +80,7 @@ def _infer_global_batch(run: Run) -> int | None:
     if not samples or not updates:
         return None
     batch_size = run.config.get("algorithm", {}).get("batch_size") or 1
-    for batches in (run.num_workers, math.ceil(samples / updates / batch_size)):
+    for batches in (run.num_workers, math.ceil(samples / updates / batch_size)):  # two guesses of batches per update
         full_batch = batches * batch_size
         if (updates - 1) * full_batch < samples <= updates * full_batch:  # the last batch may be smaller
             return full_batch
@@ -113,7 +113,7 @@ def period(cell: Cell) -> str:
     return "step" if cell.first_run.is_script else "epoch"
 
 
-QUANTITIES: dict[str, Sequence[Measure]] = {  # the first measure that both twins have is used
+QUANTITIES: dict[str, Sequence[Measure]] = {  # of a quantity's measures, twins use the first that both of them have
     "time_per_epoch": [partial(value, key="perf/time_per_epoch_s")],
     "time_per_step": [partial(value, key="perf/step_s")],
     "time_to_target": [partial(value, key="target/time_s")],

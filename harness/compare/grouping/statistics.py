@@ -186,7 +186,7 @@ def student(probability: float, freedom: int) -> float:
     >>> round(student(0.95, freedom=2), 3)
     4.303
     """
-    low = 0.0
+    low = 0.0  # bisect over the angle of t = sqrt(freedom) tan(angle), whose range is finite
     high = math.pi / 2
     for _ in range(60):
         middle = (low + high) / 2

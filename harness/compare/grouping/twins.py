@@ -39,9 +39,9 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
     Twins share an identity, the target, the budget with its evaluations, the schedule of checkpoints and faults, the
     number of hosts, and the values of all hardware settings that both have.
 
-    The twin of `numa2` is `sim_numa2` if there is one, and the twins of `cpu` are `sim_cpu` and `sim_here`. Otherwise a
-    real cell is paired with every simulated machine that has no such namesake, and always with a model of its own
-    machine if its namesake models another one. A simulated cell is paired once: with the most similar real one.
+    Namesakes are paired first: `numa2` with `sim_numa2`, and `cpu` with `sim_cpu` and `sim_here`. A real cell without a
+    namesake is paired with every simulated machine that is left. One whose namesake models another machine is also
+    paired with a model of its own machine. A simulated cell is paired once: with the most similar real one.
     """
     identities = {id(cell): _list_identities(cell) for cell in cells}
     real_cells = [cell for cell in cells if cell.kind == "real"]
@@ -81,6 +81,7 @@ def _pair_cells(
             continue
         free = []
         for real in candidates[id(simulated)]:
+            # A model of another machine needs a real cell without any twin. A true model needs one without a true twin.
             taken = paired if Twins(real, simulated).is_another_machine else with_true_twin
             if id(real) not in taken and (not by_name or _are_namesakes(real, simulated)):
                 free.append(real)
@@ -99,7 +100,7 @@ def _collect_cell_ids(pairs: Sequence[Twins]) -> set[int]:
 
 
 def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
-    """Return the hardware settings that both cells have but with different values, as (name, value, value)."""
+    """Return the hardware settings that both cells have but with different values, as (name, real, simulated)."""
     real_settings = settings(real.first_run.manifest, "hardware")
     simulated_settings = settings(simulated.first_run.manifest, "hardware")
     if real_settings.get("hardware.network") == "Links" and simulated_settings.get("hardware.network") == "Switch":
@@ -115,7 +116,7 @@ def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
 
 
 def _compare_hosts(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
-    """Return the difference if a model of CPUs spreads its workers and servers over hosts otherwise than a real run."""
+    """Return the difference if a simulation of CPUs spreads its ranks over hosts differently from the real run."""
     # Network namespaces of one machine differ only in their addresses. A run on one host may have recorded none.
     addresses = real.manifest.get("facts", {}).get("addresses") or [""] * real.num_workers
     hardware = simulated.config.get("hardware", {})

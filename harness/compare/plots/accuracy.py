@@ -1,4 +1,7 @@
-"""Plots the simulator's accuracy: predicted against measured times, and the signed error against workers."""
+"""Plots the simulator's accuracy: predicted against measured times, and the signed error against workers.
+
+A `Look` is a cell with its name and style in figures. Each one here stands for a pair of twins.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -133,7 +136,7 @@ def _label_point(look: Look, do_workers_vary: bool) -> str:
 
 
 def _is_undisturbed(look: Look) -> bool:
-    return _choose_quantity(look) in look.row.errors
+    return _choose_quantity(look) in look.row.errors  # a row has no error if all its real runs were disturbed
 
 
 def _select_cells(table: Table, shown: Sequence[Look]) -> Selection:
@@ -162,6 +165,6 @@ def _read_epoch_times(look: Look) -> tuple[float, float] | None:
     if real is None or simulated is None:
         return None
     error = look.row.errors.get(name)
-    if error:
+    if error:  # take the real time from the error's ratio, which leaves out disturbed runs
         return simulated.value / error.ratio.value, simulated.value
     return real.value, simulated.value

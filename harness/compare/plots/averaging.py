@@ -19,7 +19,7 @@ class Curve(NamedTuple):
 
     x: np.ndarray
     y: np.ndarray
-    low: tuple[np.ndarray, np.ndarray]
+    low: tuple[np.ndarray, np.ndarray]  # the x and the y values of the band's lower edge
     high: tuple[np.ndarray, np.ndarray]
 
 
@@ -34,12 +34,12 @@ def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
         over, key: the columns of the table of evaluations for the x axis and the y axis.
     """
     progress = "progress/update" if cell.first_run.is_script else "progress/epoch"
-    runs = _read_columns(cell, [progress, over, key])
+    runs = _read_columns(cell, [progress, over, key])  # each of shape (rows, 3): the epochs, x and y
     if min(map(len, runs)) < 2:
         return None
     if all(map(_has_ended_at_target, cell.runs)):
-        runs = [run / [run[-1, 0] or 1, 1, 1] for run in runs]
-    epochs = min(runs, key=lambda run: run[-1, 0])[:, 0]
+        runs = [run / [run[-1, 0] or 1, 1, 1] for run in runs]  # the epochs become fractions of the run's last one
+    epochs = min(runs, key=lambda run: run[-1, 0])[:, 0]  # those of the shortest run
     epochs = epochs[epochs >= max(run[0, 0] for run in runs)]  # a script may log its first value late
     if len(epochs) < 2:
         return None
@@ -64,7 +64,7 @@ def smooth_if_noisy(values: np.ndarray) -> np.ndarray | None:
 
 
 def _read_columns(cell: Cell, names: list[str]) -> list[np.ndarray]:
-    """Return for each run the evaluations that have finite values in all of some columns, of shape (rows, names)."""
+    """Return for each run an array (evaluations, names) of these columns, without rows that have a non-finite value."""
     frame = cell.evaluations
     if not all(name in frame and frame[name].dtype.kind in "iufb" for name in names):
         return [np.empty((0, len(names)))]

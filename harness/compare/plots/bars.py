@@ -82,7 +82,7 @@ class Bar(NamedTuple):
     """A bar of `draw_paired_bars`: its name, its clock, its length with the ends of its error bar, and its label."""
 
     name: str
-    kind: str
+    kind: str  # "real" or "simulated"
     value: float
     low: float
     high: float
@@ -110,7 +110,7 @@ def draw_paired_bars(
     kinds = sorted(bars_by_kind)
     width = THICKNESS / len(kinds)
     longest = max(baseline or 0, *(bar.high for bar in drawn))
-    end = ROOM * longest or 1
+    end = ROOM * longest or 1  # the axis needs a length even if all bars are 0
     label_style = {"showarrow": False, "xanchor": "left", "xshift": 8, "x": end}
     traces: list[dict[str, Any]] = []
     notes = []
@@ -247,7 +247,7 @@ def _build_figure(
     title: str,
     barmode: str = "stack",
 ) -> go.Figure:
-    """Return a bar chart with names on the left, the first on top, and labels at the ends of the bars."""
+    """Return a bar chart with the keys of `ends` as names on the left, the first on top, and labels at those ends."""
     names = []
     longest_line = 0
     most_breaks = 0
@@ -265,7 +265,7 @@ def _build_figure(
     if labels:
         layout["margin"]["r"] = 10 + CHARACTER * max(map(len, labels.values()))
         layout["annotations"] = _place_labels(ends, labels, x)
-    pitch = BAR_PIXELS + 12 * most_breaks
+    pitch = BAR_PIXELS + 12 * most_breaks  # the pixels from one bar to the next
     in_legend = [trace["name"] for trace in traces if "name" in trace]
     room = legend_height(in_legend, margins=sum(layout["margin"].values()))
     layout["height"] = max(MIN_HEIGHT, 100 + pitch * len(ends)) + room

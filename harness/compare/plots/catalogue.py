@@ -107,18 +107,18 @@ PLOTS = (
     Plot(accuracy.error_over_workers, "Above 0%, the prediction is too slow."),
     Plot(timelines.first_steps, ""),
 )
-MEANS = ""  # the curves of a metric need no advice on how to read them
+MEANS = ""  # the `reading` of a metric's curves, which need no advice
 OVER_SETTING = "If the best point is at an end of the axis, try further values."
 WINNERS = Plot(winners.winners, "", is_panel=True)
 OVER_BYTES = Plot(curves.loss_over_bytes, "A curve that improves sooner learns more from the same traffic.")
-AT_TARGET = (
+AT_TARGET = (  # these figures show times to the target, so their captions get the caveats about such times
     winners.winners,
     curves.loss_over_time,
     scaling.time_speedup,
     tradeoffs.efficiency_plane,
     tradeoffs.time_and_bytes,
 )
-AGAINST_BASELINE = (winners.winners, scaling.time_speedup, tradeoffs.efficiency_plane)
+AGAINST_BASELINE = (winners.winners, scaling.time_speedup, tradeoffs.efficiency_plane)  # these show speedups too
 OVERVIEW = 4  # the most panels of the figure for a paper
 
 
@@ -130,7 +130,7 @@ def drawn(table: Table) -> Iterator[tuple[Plot, go.Figure]]:
 
 def list_plots(table: Table) -> list[Plot]:
     """Return the plots that a table may have data for, the panels first."""
-    sweeps = find_sweeps(table)
+    sweeps = find_sweeps(table)  # each is a setting that can be an x axis, with its rows
     plots = [_plan_plot(sweeps[0], quantity)._replace(is_panel=True) for quantity in QUANTITIES]
     plots.append(WINNERS)
     for sweep in sweeps[1:]:
@@ -198,7 +198,7 @@ def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
 
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
-    """Draw those of some plots for which a table has data. The reading of each is then its whole caption."""
+    """Yield each plot for which a table has data, with its figure. The plot's `reading` is then the whole caption."""
     races = _describe_races(table)
     for plot in plots:
         figure = plot.draw(table)
