@@ -143,8 +143,9 @@ class SlurmSweep:
         arrays: dict[tuple[str, bool], list[Job]] = {}
         for job in jobs:
             settings = fit_resources(self._launcher.params, job.needs.ranks, job.needs.gpus)
-            kind = json.dumps(settings, sort_keys=True, default=str), job.needs.calibration and not copy.is_file()
-            arrays.setdefault(kind, []).append(job)
+            resources = json.dumps(settings, sort_keys=True, default=str)
+            lacks_calibration = job.needs.calibration and not copy.is_file()
+            arrays.setdefault((resources, lacks_calibration), []).append(job)
         after_batch: list[str] = []  # Slurm's dependencies on the arrays that were submitted last
         is_limited = at_once or self._launcher.params["array_parallelism"] < len(jobs)
         for (_, lacks_calibration), array in arrays.items():

@@ -71,11 +71,8 @@ class Job:
 
     def for_launcher(self) -> list[str]:
         """Return the job's overrides with its folder and number, since launchers number their jobs anew."""
-        return [
-            *self.overrides,
-            f"hydra.sweep.subdir='{self.folder}'",
-            f"hydra.callbacks.report.number={self.number}",
-        ]
+        place = [f"hydra.sweep.subdir='{self.folder}'", f"hydra.callbacks.report.number={self.number}"]
+        return [*self.overrides, *place]
 
 
 class JobChecks:
@@ -153,9 +150,8 @@ def plan(
     fitted = fit_jobs(checks, overrides, saved)
     if saved is None:
         numbers = sweep.hydra.sweeper.get("only_like")
-        require(
-            numbers is None, ONLY_LIKE, "names jobs of an earlier sweep: add resume=FOLDER, or leave it out", numbers
-        )
+        rule = "names jobs of an earlier sweep: add resume=FOLDER, or leave it out"
+        require(numbers is None, ONLY_LIKE, rule, numbers)
         jobs = []
         first_folders: dict[tuple[str, ...], str] = {}
         for number, combination in enumerate(fitted):

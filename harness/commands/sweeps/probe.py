@@ -24,7 +24,8 @@ class Probe:
         """Return whether a command line that resumes `saved` has all of that sweep's jobs; False if it is invalid."""
         # A saved sweep changes a job's settings only through its version's rules for defaults (`marks`) and its copy of
         # the calibration. Sweeps that agree in both can therefore share the jobs that were built.
-        kind = saved.marks, saved.directory if (saved.directory / COPY).is_file() else None
+        calibrated_folder = saved.directory if (saved.directory / COPY).is_file() else None
+        kind = saved.marks, calibrated_folder
         try:
             if kind not in self._checks:
                 self._checks[kind] = _compose_sweep(arguments)

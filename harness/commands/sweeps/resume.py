@@ -142,9 +142,8 @@ def _find_last(arguments: Sequence[str]) -> SavedSweep:
             return saved
         sweeps.append(saved)
     if not sweeps:
-        raise UserError(
-            f"{KEY}last: no sweep in {_find_runs_dir(arguments) / 'sweeps'} can go on: start one without {KEY}last"
-        )
+        folder = _find_runs_dir(arguments) / "sweeps"
+        raise UserError(f"{KEY}last: no sweep in {folder} can go on: start one without {KEY}last")
     candidates = [saved for saved in sweeps if not explain_lost_value(saved.typed, arguments)]
     if len(candidates) > 1:
         return next(_filter_extended(candidates, arguments), candidates[0])

@@ -156,10 +156,8 @@ def _intercept_evaluations(live: Any, evaluate: Callable[[Hashable, Callable[[],
     """Replace each evaluation of a run by `evaluate(key, original)`. The key does not depend on any time."""
 
     def evaluate_point(method: Callable[..., Any], point: Point, *rest: Any) -> Any:
-        snapshots = frozenset(
-            (snapshot.member, snapshot.is_probe, snapshot.milestone, snapshot.samples) for snapshot in point
-        )
-        return evaluate((method.__name__, snapshots), partial(method, point, *rest))
+        identities = {(snapshot.member, snapshot.is_probe, snapshot.milestone, snapshot.samples) for snapshot in point}
+        return evaluate((method.__name__, frozenset(identities)), partial(method, point, *rest))
 
     def evaluate_initial(method: Callable[..., Any], seeds: list[int]) -> Any:
         return evaluate("initial", partial(method, seeds))
@@ -171,14 +169,10 @@ def _intercept_evaluations(live: Any, evaluate: Callable[[Hashable, Callable[[],
 
 def _name_tape(setup: Setup) -> str:
     """Return the key of a checked job's training. An algorithm may read the ranks' hosts, which the network decides."""
-    return key(
-        {
-            "training": identify_training(setup),
-            "hosts": list(setup.machine.hosts),
-            "data": [setup.problem.data_version(), *setup.settings.weights.version()],
-            "own_step": repr(setup.own_step),
-        }
-    )
+    training = identify_training(setup)
+    hosts = list(setup.machine.hosts)
+    data_versions = [setup.problem.data_version(), *setup.settings.weights.version()]
+    return key({"training": training, "hosts": hosts, "data": data_versions, "own_step": repr(setup.own_step)})
 
 
 def _publish_training(recorded: RecordedTraining, dependencies: Dependencies, folder: Path, progress: Progress) -> None:

@@ -10,7 +10,8 @@ from harness.terminal.console import status_of
 def main() -> int:
     """Tune and print the answer; return 0, or 1 if some row has no result."""
     handle_interrupts()
-    return int(not tuned_as_typed(sys.argv[1:])[1])
+    _, has_all_results = tuned_as_typed(sys.argv[1:])
+    return 0 if has_all_results else 1
 
 
 if __name__ == "__main__":

@@ -212,9 +212,11 @@ class Contest:
 
     def amend_records(self) -> None:
         """Add to each run's record its speedups over the baseline's run with the same seed."""
-        for row in self.rows if self.baseline else ():
+        if self.baseline is None:
+            return
+        for row in self.rows:
             for seed, summary in row.summaries.items():
-                if self.baseline and (baseline := self.baseline.summaries.get(seed)):
+                if baseline := self.baseline.summaries.get(seed):
                     amended = summary | compare(summary, baseline) | {"speedup/baseline_tuned": True}
                     Record(Path(row.winner.runs[seed].record)).finish(amended, summary["run/status"])
 

@@ -164,7 +164,8 @@ def baselines_of(rows: Sequence[Row]) -> list[Row]:
             sequential.algorithm.releases_gil(sequential.problem),  # whether it runs a native kernel
             why_length_matters(sequential) and sequential.epochs,  # the epochs, but only if they affect the steps
         )
-        if (key := (row.contest, repr(kind), repr(describe_hardware(sequential)))) not in baselines:
+        key = row.contest, repr(kind), repr(describe_hardware(sequential))
+        if key not in baselines:
             case = replace(row.case, is_sequential=True)
             cheap = _find_cheapest_case(case, row.setup) if sequential.problem.kernel is None else case
             baselines[key] = Row(case, cheap, row.setup, row.varied, pose_baseline_question(row.setup, case, cheap))
@@ -199,7 +200,7 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> R
     case = replace(case, is_real=setup.hardware.kind == "real")
     algorithm = setup.algorithm
     has_own_values = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
-    cheap = case if has_own_values else _find_cheapest_case(case, setup)
+    cheap = case if has_own_values else _find_cheapest_case(case, setup)  # "own": its values depend on its machine
     starts = _read_start_values(setup, keys)
     question = Question(case, cheap, algorithm.learning_rate, starts, compute_step_epochs(setup))
     return Row(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)

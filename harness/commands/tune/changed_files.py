@@ -31,10 +31,8 @@ def check_files(rows: Sequence[Row], folder: Path) -> list[str]:
     changed = FileChanges(Path(rows[0].setup.settings.runs_dir)).find(folder, content)
     edited = [file for file in changed if file.is_edited]
     if edited:
-        raise UserError(
-            f"resume={shown(folder)} has trials from before an edit of {name_files(edited)}: undo the edit, or start "
-            "a new tuning without resume="
-        )
+        fix = "undo the edit, or start a new tuning without resume="
+        raise UserError(f"resume={shown(folder)} has trials from before an edit of {name_files(edited)}: {fix}")
     if not changed:
         return []
     fix = "if that changes a result, start a new tuning without resume="

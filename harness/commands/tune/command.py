@@ -81,9 +81,11 @@ def tune(given: Namespace, arguments: Sequence[str], folder: Path | None) -> tup
         is_for_recipe = given.recipe and (folder is None or began_with(folder, "--recipe"))
         make_rows = partial(_make_rows, settings, keys, given.config_dir, hidden, is_for_recipe)
         on_node = cluster.choose_caller([*settings, *hidden], given.config_dir) if cluster else None
-        rows, refused, was_scheduled = on_node(lambda: _drop_data(*make_rows())) if on_node else make_rows()
         if on_node:
-            rows[-1].case.config()  # this makes it current, as making the rows here would have done
+            rows, refused, was_scheduled = on_node(lambda: _drop_data(*make_rows()))
+            rows[-1].case.config()  # sets Hydra's current configuration, as making the rows here would have done
+        else:
+            rows, refused, was_scheduled = make_rows()
         options_folder = (given.config_dir or USUAL_FOLDER).absolute()
         if given.recipe:
             check_recipe_rows(rows, options_folder / "problem")
@@ -192,9 +194,10 @@ def _run_study(
             progress.expect(forecast.total)
             update(forecast.done)
 
-        pools: list[pool.Pool] = [pool.launcher(of_launcher, folder / "jobs") if of_launcher else local_pool, pool.here]
+        simulated_pool = pool.launcher(of_launcher, folder / "jobs") if of_launcher else local_pool
+        pools: list[pool.Pool] = [simulated_pool, pool.here]  # for simulated trials, and for real ones
         if cluster:
-            most_gpus = int(on_gpu or keeps_devices()), None  # of a simulated trial, and of a real one
+            most_gpus = int(on_gpu or keeps_devices()), None  # in the same order; None takes the launcher's GPUs
             pools = [partial(cluster.run_trials, folder / "jobs", most) for most in most_gpus]
         journal = Journal(folder)
         run = partial(_run_trials, journal=journal, pools=pools, forecast=forecast, show_progress=show_progress)
@@ -241,8 +244,10 @@ def _run_trials(
     simulated.sort(key=lambda trial: -trial.stop_epochs)  # the longest first
     real.sort(key=lambda trial: trial.seed)
     for run, batch in zip(pools, (simulated, real), strict=True):
-        originals = {journal.keep_definition(trial): trial for trial in batch}
-        for trial, result in run(list(originals)) if originals else ():
+        if not batch:
+            continue
+        originals = {journal.keep_definition(trial): trial for trial in batch}  # by the trial that is run instead
+        for trial, result in run(list(originals)):
             journal.add(originals[trial], result)
             forecast.end(originals[trial])
             show_progress()
@@ -295,7 +300,7 @@ def _write_results(
         with explain_unwritable(options.figures):
             write_figures(answers, options.figures)
         console.say(f"figures: {shown(options.figures)}")
-    tracking = answers[0][0].setup.tracking
+    tracking = answers[0][0].setup.tracking  # that of the first contest
     if isinstance(tracking, WandB) and tracking.mode != "disabled":
         try:
             console.say(f"W&B: {_upload(tracking, answers, options.settings)}")
@@ -328,8 +333,9 @@ def _upload(tracking: WandB, answers: Sequence[Answered], settings: Sequence[str
             numbers = {key: value for key, value in contest.entry(row).items() if isinstance(value, int | float)}
             summary |= {f"{problem}/{as_key(str(row.winner.row))}/{key}": value for key, value in numbers.items()}
         for scaling in fits:
-            for key, value in asdict(scaling.fit).items() if scaling.fit and scaling.fit.holds else ():
-                summary[f"{problem}/{as_key(lines.name_of(scaling, fits))}/critical_batch/{key}"] = value
+            if scaling.fit and scaling.fit.holds:
+                for key, value in asdict(scaling.fit).items():
+                    summary[f"{problem}/{as_key(lines.name_of(scaling, fits))}/critical_batch/{key}"] = value
     return upload_comparison(tracking, "tuning", {"settings": list(settings)}, summary, drawn)
 
 

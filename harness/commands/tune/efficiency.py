@@ -45,8 +45,6 @@ def _find_reason(row: Measured, baseline: Measured) -> str:
 
 def has_same_optimizer(row: Measured, baseline: Measured) -> bool:
     """Return whether a row's sequential version differs from the baseline only in learning rate and batch size."""
-    of_row, of_baseline = (
-        replace(make_matching_baseline(side.winner.row.setup).algorithm, learning_rate=1.0, batch_size=1)
-        for side in (row, baseline)
-    )
-    return of_row == of_baseline
+    of_row = make_matching_baseline(row.winner.row.setup).algorithm
+    of_baseline = make_matching_baseline(baseline.winner.row.setup).algorithm
+    return replace(of_row, learning_rate=1.0, batch_size=1) == replace(of_baseline, learning_rate=1.0, batch_size=1)

@@ -69,12 +69,8 @@ def run_trial(trial: Trial) -> Result:
 def _run_and_record(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
     """Run a winner with a fresh seed, and record it in `folder`, with a `config` that shows the budget it had."""
     budget = setup.settings.budget
-    config["budget"] |= {
-        "epochs": budget.epochs,
-        "until_target": budget.until_target,
-        "patience": None,
-        "min_delta": 0.0,
-    }
+    config["budget"] |= {"epochs": budget.epochs, "until_target": budget.until_target}
+    config["budget"] |= {"patience": None, "min_delta": 0.0}
     if "id" in config["tracking"]:
         config["tracking"]["id"] = None  # an id names one run, and a tuning has many
     info = replace(describe_run(setup, config, None), group=folder.parent.name)
@@ -91,16 +87,15 @@ def _run_baseline(setup: Setup) -> Result:
 
 def _time_budget(setup: Setup) -> Result:
     """Run a setup to the end of its budget, and return its epochs and its time."""
-    budget = replace(
-        setup.settings.budget, observations=1, seconds=None, until_target=False, patience=None, min_delta=0.0
-    )
+    no_early_end: dict[str, Any] = {"seconds": None, "until_target": False, "patience": None, "min_delta": 0.0}
+    budget = replace(setup.settings.budget, observations=1, **no_early_end)
     setup = replace(setup, settings=replace(setup.settings, budget=budget))
     outcome = execute_setup(setup, describe_run(setup, {}, None), "", _make_silent_progress())
     if isinstance(outcome.failure, KeyboardInterrupt):
         raise outcome.failure
     if outcome.failure is not None:
         return Result(error=scrubbed(str(outcome.failure)))
-    return Result(outcome.summary["progress/epoch"], outcome.summary["time/run_s"], 0.0, math.inf)
+    return Result(outcome.summary["progress/epoch"], outcome.summary["time/run_s"], left=0.0, spent_epochs=math.inf)
 
 
 def _make_silent_progress() -> Progress:

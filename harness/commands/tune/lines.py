@@ -114,7 +114,7 @@ def table(contest: Contest) -> list[Cells]:
         cells |= {"algorithm": " ".join([entry["algorithm"], *entry["varied"]]), "hardware": entry["hardware"]}
         cells |= {"workers": str(row.num_workers), "global batch": f"{row.global_batch:,}"}
         cells["learning rate"] = f"{entry['learning_rate']:g}" if row.winner.runs else ""
-        cells["tuned"] = _format_tuned(row, False) if row.winner.runs else ""
+        cells["tuned"] = _format_tuned(row, with_rate=False) if row.winner.runs else ""
         cells["time to target"] = ("~" if entry["rough"] else "") + _format_time(contest, entry["time_to_target_s"])
         cells["95% interval"] = _format_interval(row)
         cells["speedup = throughput x stat."] = _format_speedup(entry)

@@ -92,9 +92,8 @@ def _render_details(contest: Contest, scalings: Sequence[Scaling], clock: str) -
     if predicted := words.predictions(contest, scalings):
         yield report.fold(f"predictions, which were neither tuned nor run{clock}", _render_table(predicted))
     commands = [contest.entry(row)["command"] for row in contest.rows if row.winner.runs]
-    yield report.fold(
-        f"commands{clock}", ["<ol>", *(f"<li><code>{escape(line)}</code></li>" for line in commands), "</ol>"]
-    )
+    items = [f"<li><code>{escape(line)}</code></li>" for line in commands]
+    yield report.fold(f"commands{clock}", ["<ol>", *items, "</ol>"])
 
 
 def _caption_figures(answers: Sequence[Answered]) -> dict[str, Captioned]:
@@ -238,9 +237,8 @@ def _draw_steps(scaling: Scaling, name: str, colour: str, shape: str, shift: flo
 
 def _render_table(rows: Sequence[words.Cells]) -> Iterator[str]:
     def cells(tag: str, row: words.Cells) -> str:
-        return "".join(
-            f'<{tag} class="{"left" if key in words.LEFT else ""}">{escape(row[key])}</{tag}>' for key in row
-        )
+        sides = {key: "left" if key in words.LEFT else "" for key in row}
+        return "".join(f'<{tag} class="{sides[key]}">{escape(row[key])}</{tag}>' for key in row)
 
     yield f'<div class="wide"><table><thead><tr>{cells("th", {key: key for key in rows[0]})}</tr></thead><tbody>'
     yield from (f"<tr>{cells('td', row)}</tr>" for row in rows)

@@ -41,9 +41,8 @@ def _read_runs(row: Measured) -> list[Run]:
     varied = ",".join(f"{key.rpartition('.')[2]}={value}" for key, _, value in settings)
     typed = {key.lstrip("+"): value for key, _, value in settings} | {WORKERS: row.num_workers}
     as_sweep = {"group": "tuning", "varied": typed}  # the tuned settings then count as following the typed ones
-    return [
-        run.changed(manifest={**run.manifest, **as_sweep, "name": run.id}, varied={"algorithm": varied}) for run in runs
-    ]
+    manifests = [{**run.manifest, **as_sweep, "name": run.id} for run in runs]
+    return [run.changed(manifest=new, varied={"algorithm": varied}) for run, new in zip(runs, manifests, strict=True)]
 
 
 def _list_varied(row: Measured) -> list[str]:
@@ -70,8 +69,7 @@ def _compare_runs(row: Measured, baseline: Measured | None) -> list[Run]:
 
 def _compare_with_mean(run: Run, baseline: Measured) -> Run:
     """Return a run with its speedups against the baseline's mean, for a row that has other seeds than the baseline."""
-    speedup, efficiency = (
-        baseline.mean(key).value / run.summary[key] for key in ("target/time_s", "stat/epochs_to_target")
-    )
+    speedup = baseline.mean("target/time_s").value / run.summary["target/time_s"]
+    efficiency = baseline.mean("stat/epochs_to_target").value / run.summary["stat/epochs_to_target"]
     speedups = zip(SPEEDUPS.values(), (speedup, speedup / efficiency, efficiency), strict=True)
     return run.changed(summary={**run.summary, **dict(speedups)})

@@ -106,7 +106,8 @@ def format_option(findings: Findings) -> str:
         "# Measure it again after you change the model, the data or the target.",
         f"defaults: [{json.dumps(_name_default(base), ensure_ascii=False)}, _self_]",
     ]
-    for line in {line[0]: line for line in [*typed_values, *_list_problem_values(findings, config)]}.values():
+    line_by_key = {line[0]: line for line in [*typed_values, *_list_problem_values(findings, config)]}  # the last wins
+    for line in line_by_key.values():
         lines.append(_format_line(line))
     lines.append("recipe:  # gives every algorithm its defaults, and the baseline its settings")
     lines.append("  _target_: twinclock.Recipe")
@@ -163,9 +164,10 @@ def _list_problem_values(findings: Findings, config: DictConfig) -> list[Line]:
 def _list_recipe_values(findings: Findings, setup: Setup, config: DictConfig) -> list[Line]:
     """Return every setting of the recipe, since the extended problem may have a recipe of its own."""
     earlier = get_recipe(setup)
-    option = (
-        earlier.optimizer if earlier and OPTIMIZER in setup.suited else setup.invocation.choices.get(_OPTION, "sgd")
-    )
+    if earlier and OPTIMIZER in setup.suited:  # the default optimizer has given way to that of the earlier recipe
+        option = earlier.optimizer
+    else:
+        option = setup.invocation.choices.get(_OPTION, "sgd")
     defaults = cast(dict[str, Any], OmegaConf.to_container(read_optimizer_option(setup, option)))
     effective = cast(dict[str, Any], OmegaConf.to_container(config.algorithm.optimizer, resolve=True))
     inherited = (earlier.optimizer_settings if earlier else None) or {}  # Hydra merges these into the new settings

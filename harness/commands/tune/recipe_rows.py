@@ -92,10 +92,8 @@ def check_recipe_rows(rows: Sequence[Row], folder: Path) -> None:
 
 def _check_schedule(row: Row) -> None:
     if not has_constant_schedule(row.setup):
-        raise UserError(
-            "--recipe needs trials with a constant learning rate, and those of this tuning have a schedule: "
-            f"use {format_command(row)}"
-        )
+        rule = "--recipe needs trials with a constant learning rate, and those of this tuning have a schedule"
+        raise UserError(f"{rule}: use {format_command(row)}")
 
 
 def _check_batches(setups: Sequence[Setup], command: str) -> None:

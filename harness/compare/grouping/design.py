@@ -122,10 +122,10 @@ class Design:
         incomplete = [cell for cell in cells if id(cell) in lacking]
         for cell in sorted(incomplete, key=lambda cell: len(lacking[id(cell)])):
             values = self.get_values(cell, [name for name in factors if name not in lacking[id(cell)]])
-            hosts = [group for group in groups if values.items() <= group.values.items()]
-            for host in hosts:
-                host.cells.append(cell)
-            if not hosts:
+            matching = [group for group in groups if values.items() <= group.values.items()]
+            for group in matching:
+                group.cells.append(cell)
+            if not matching:
                 groups.append(Group(self.get_values(cell, factors), [cell]))
         order = {id(cell): place for place, cell in enumerate(cells)}
         for group in groups:

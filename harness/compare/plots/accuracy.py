@@ -87,15 +87,13 @@ def error_over_workers(table: Table) -> go.Figure | None:
         errors.extend(line.y)
     room = max(10, 0.3 * (max(errors) - min(errors)))
     y = Axis("error of the simulated time", limits=(min(errors) - room, max(errors) + room), suffix="%")
-    sentences = [
-        f"Each point is the error of the simulated time of {'a step' if table.period == 'step' else 'an epoch'}."
-    ]
+    period = "a step" if table.period == "step" else "an epoch"
+    sentences = [f"Each point is the error of the simulated time of {period}."]
     if any(line.has_error_bars for line in drawn):
         sentences.append("Error bars are 95% intervals over the runs.")
     sentences.append(f"On the dotted line there is no error, and in the grey band it is at most {TOLERANCE:.0%}.")
-    return _select_cells(table, shown).noted(
-        captions.add_caption(lines(drawn, x, y, "The simulator's error"), sentences)
-    )
+    figure = captions.add_caption(lines(drawn, x, y, "The simulator's error"), sentences)
+    return _select_cells(table, shown).noted(figure)
 
 
 def _draw_errors(group: Sequence[Look]) -> Line:
@@ -116,9 +114,8 @@ def _draw_errors(group: Sequence[Look]) -> Line:
             low.append(mean)
             high.append(mean)
     first = group[0]
-    return Line(
-        counts, means, first.pair, first.tint, marks="filled", low=low, high=high, bars=True, symbol=first.symbol
-    )
+    line = Line(counts, means, first.pair, first.tint, marks="filled", symbol=first.symbol)
+    return replace(line, low=low, high=high, bars=True)
 
 
 def _choose_quantity(look: Look) -> str:

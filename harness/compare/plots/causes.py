@@ -21,9 +21,8 @@ MOST = 16  # the most bars of a figure; more are unreadable
 POINTS = 250  # the most points of a distribution's curve
 STALENESS = "async/staleness_hist"
 SHOWN = 16  # the most distributions of a figure
-DOING = dict(
-    zip(SHARES, ("computing", "communicating", "waiting for others", "other", "waiting for data"), strict=True)
-)
+_ACTIVITY_NAMES = "computing", "communicating", "waiting for others", "other", "waiting for data"
+DOING = dict(zip(SHARES, _ACTIVITY_NAMES, strict=True))  # the legend's name for each share of the time
 COLOURS = COMPUTING, COMMUNICATING, WAITING, OTHER, LOADING
 
 
@@ -42,9 +41,8 @@ def time_shares(table: Table) -> go.Figure | None:
     sentences = [captions.describe_means("bar", [look.cell for look in selection.kept])]
     if any(labels.values()):
         sentences.append(f"The number on its right is the time of {period}.")
-    return selection.noted(
-        captions.add_caption(stacked(percentages, x, "Where the time goes", COLOURS, labels), sentences)
-    )
+    figure = stacked(percentages, x, "Where the time goes", COLOURS, labels)
+    return selection.noted(captions.add_caption(figure, sentences))
 
 
 def bytes_per_update(table: Table) -> go.Figure | None:
