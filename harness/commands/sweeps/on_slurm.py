@@ -97,7 +97,7 @@ class SlurmSweep:
             Terminal().say(f"note: {_ONE_TASK}")
 
     def _submit_and_wait(self, jobs: Sequence[Job], left: Sequence[Job], at_once: int | None) -> None:
-        """Submit and wait. Whatever ends that early tells the user what has become of the jobs on Slurm."""
+        """Submit and wait. After a signal or a refusal, tell the user what has become of the jobs on Slurm."""
         new = self._select_new(left)
         earlier_ids = {job.job_id for job in self._list_jobs() if not job.is_open}
         self._note_resources(new)
@@ -200,7 +200,7 @@ class SlurmSweep:
     def _submit_support(
         self, kind: type[SupportTask], name: str, label: str, jobs: Sequence[Job], after: Sequence[str] = ()
     ) -> str:
-        """Submit a calibration or a baseline for some jobs, and return Slurm's id. Such jobs count down from -1."""
+        """Submit a calibration or a baseline for some jobs, and return Slurm's id. Its own number is negative."""
         entry = Ended(min(journal.read(self._support), default=0) - 1, label, name, "queued", 0.0, "")
         settings = fit_resources(self._launcher.params, most_gpus=max(job.needs.support_gpus for job in jobs))
         task = kind(self._launcher, self._support, entry, jobs)

@@ -76,7 +76,7 @@ class Job:
 
 
 class JobChecks:
-    """Builds the jobs of a sweep as their runs would, and keeps the future fields of each `Job` by its overrides.
+    """Builds the jobs of a sweep as their runs would, and keeps the facts for each `Job` by its overrides.
 
     Args:
         sweep: the configuration of the sweep itself.

@@ -1,7 +1,4 @@
-"""Continues a sweep that was interrupted or had failures, or extends it: `twinclock run -m resume=last`.
-
-A command "extends" a sweep if it has all of that sweep's jobs, and perhaps more.
-"""
+"""Continues a sweep that was interrupted or had failures, or adds jobs to it: `twinclock run -m resume=last`."""
 
 import os
 import shlex
@@ -151,7 +148,7 @@ def _find_last(arguments: Sequence[str]) -> SavedSweep:
 
 
 def _filter_extended(sweeps: Sequence[SavedSweep], arguments: Sequence[str]) -> Iterator[SavedSweep]:
-    """Yield the sweeps that a command extends. A `Probe` builds its jobs only if the overrides alone cannot tell."""
+    """Yield the sweeps all of whose jobs a command has. A `Probe` builds its jobs if the overrides cannot tell."""
     probe = None
     for saved in sweeps:
         if explain_lost_value(saved.typed, arguments):

@@ -66,7 +66,7 @@ class SavedSweep:
 
     @property
     def marks(self) -> tuple[str, ...]:
-        """The file's flags for the rules for defaults that existed when the sweep began. Its jobs follow only these."""
+        """The flags in the file that say which rules for defaults the sweep began with. Its jobs follow only these."""
         return tuple(mark for mark in SWEEP_MARKS if mark in self.content)
 
     @cached_property

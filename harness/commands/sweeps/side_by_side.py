@@ -33,7 +33,7 @@ _DIED = "its process {}: see its log.txt, or resume the sweep with hydra.sweeper
 def run_side_by_side(
     config: DictConfig, launch_job: LaunchJob, jobs: Sequence[Job], cores: list[int], order: Sequence[int] = ()
 ) -> list[JobReturn]:
-    """Run jobs on these cores, print a line for each in the order of `jobs`, and return the survivors' results.
+    """Run jobs on these cores, print a line for each in order, and return the results of those that did not die.
 
     Args:
         order: the numbers of the jobs in the order in which they begin, if that is another one.

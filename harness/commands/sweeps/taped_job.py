@@ -176,7 +176,7 @@ def _name_tape(setup: Setup) -> str:
 
 
 def _publish_training(recorded: RecordedTraining, dependencies: Dependencies, folder: Path, progress: Progress) -> None:
-    """Write a recording and rename it into place, so that later jobs never see a part. The first such job wins."""
+    """Write a recording and rename it into place, so that no job sees half of it. The first job to do so wins."""
     unfinished = folder.with_name(f"job-{recorded.job}")
     try:
         unfinished.mkdir()

@@ -101,7 +101,7 @@ class Findings:
     def largest_batch(self) -> int:
         """The global batch beyond which a larger one hardly saves steps, or was not tuned.
 
-        A tuned batch is preferred, since its rate and steps are measured. It is at least the fastest sequential batch.
+        A tuned batch is preferred, since its rate and steps are measured. The fastest sequential batch is the minimum.
         """
         with_fewest_steps = min(self.steps, key=lambda batch: self.steps[batch])
         saturated = [batch for batch in self.steps if batch >= SATURATED * self.law.batch]

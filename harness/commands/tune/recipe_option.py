@@ -80,7 +80,7 @@ def format_usage(findings: Findings, folder: Path, file: Path) -> str:
 
 
 def find_preset_settings(setup: Setup) -> set[str]:
-    """Return the keys that a run's presets set. A preset takes precedence over the written option, unless typed."""
+    """Return the keys that a run's presets set. These win over the written option, unless they are typed."""
     presets = [merged for merged in list_merged_files(setup.invocation) if merged.is_preset]
     return find_written_settings(presets) - {"problem"}
 

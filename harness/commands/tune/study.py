@@ -1,7 +1,5 @@
 """The whole tuning as one search: tune all rows and their baselines, then run the winners with fresh seeds.
 
-A `Search` is a generator that yields lists of trials, and is sent their results.
-
 The values of a synchronous algorithm do not depend on the hardware. So its trials run once for all machines, on the
 quickest simulation, and only the best are timed on each machine. Asynchronous algorithms, native kernels and real GPUs
 have all their trials on their own machine.
@@ -71,7 +69,7 @@ def study(
         say(f"tuned {next(numbers)} of {total}: {row}, {settings}")
 
     searches = [_tune_in_turn(chain, report) for chain in chains]
-    tuned_chains = yield from together(searches)
+    tuned_chains = yield from together(searches)  # a `Search` yields lists of trials, and is sent their results
     tuned_rows = [pair for chain in tuned_chains for pair in chain]
     # Only the fastest baseline of each contest runs with fresh seeds.
     baselines = [(row, best) for row, best in tuned_rows if row.case.is_sequential]

@@ -251,7 +251,7 @@ class Design:
     def _is_computed(self, setting: str, jobs: Sequence[Cell], swept: Collection[str]) -> bool:
         """Return whether a setting varies among a sweep's jobs only as a consequence of the `swept` settings.
 
-        A condition counts only if the swept conditions determine its value, or if an algorithm may choose it.
+        A condition must be one that an algorithm may choose, or else have a value that the swept conditions determine.
         """
         if len({self.get_value(cell, setting) for cell in jobs}) < 2 or "experiment" in swept:  # presets set anything
             return False

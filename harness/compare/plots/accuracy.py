@@ -1,7 +1,4 @@
-"""Plots the simulator's accuracy: predicted against measured times, and the signed error against workers.
-
-A `Look` is a cell with its name and style in figures. Each one here stands for a pair of twins.
-"""
+"""Plots the simulator's accuracy: predicted against measured times, and the signed error against workers."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -26,7 +23,7 @@ def predicted_and_measured(table: Table) -> go.Figure | None:
     shown = []
     times_s = {}
     all_times_s: list[float] = []
-    for look in twins(table):
+    for look in twins(table):  # a `Look` is a cell with its name and style; here it stands for a pair of twins
         pair_s = _read_epoch_times(look)
         if pair_s and predicted(look.row.last_cell).runs:
             shown.append(look)
