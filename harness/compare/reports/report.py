@@ -34,7 +34,7 @@ from harness.environment.importing import rare_full_collections
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
 ILLUSTRATED = 4  # the most tables of one problem that get figures; the first one shows the sweep over all of them
-REPEATED = 3  # a sentence that so many captions have stands once, below their figures
+REPEATED = 3  # a sentence that occurs in at least this many captions is shown only once, below their figures
 NAMED_FACTORS = 5  # the title names at most so many varied settings, apart from the hardware and the seed
 OPEN_NAMES = 3  # a longer list of the cells that a figure leaves out is collapsed
 STYLE = """
@@ -119,12 +119,12 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
         runs, skipped: the results of `read_runs`.
         metrics: keys of `summary.json` to show too.
     """
-    figures: list[str] = []
+    figures: list[str] = []  # the JSON of all figures of the page; `_show_section` appends to it
     body: list[str] = []
     tables_per_problem: Counter[str] = Counter()
     ranked = tables(runs, metrics)
     for table in ranked:
-        problem = table.problem.partition("(")[0]
+        problem = table.problem.partition("(")[0]  # without the settings in brackets
         tables_per_problem[problem] += 1
         body += _show_section(table, list(drawn(table)) if tables_per_problem[problem] <= ILLUSTRATED else [], figures)
     body += _show_commands(runs)
@@ -189,7 +189,7 @@ def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str
     counts: Counter[str] = Counter()
     for caption in captions:
         counts.update(caption[1:])  # the first sentence says what is shown
-    common = [sentence for sentence, count in counts.items() if count >= REPEATED]
+    common = [sentence for sentence, count in counts.items() if count >= REPEATED]  # these move below the figures
     lines = ['<div class="figures">']
     for caption, (_, figure) in zip(captions, named.values(), strict=True):
         specific = " ".join(sentence for sentence in caption if sentence not in common)
@@ -244,8 +244,8 @@ def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
     if list_true_twins(table):
         open_names.append("predicted_and_measured")
     for key in table.metrics:
-        open_names += [plot.name for plot in plots if plot.key == key][:1]
-    names = {plot.name for plot in plots}
+        open_names += [plot.name for plot in plots if plot.key == key][:1]  # the metric's first plot, if it has one
+    names = {plot.name for plot in plots}  # a table may lack some of the figures above
     return [name for name in open_names if name in names]
 
 

@@ -39,7 +39,7 @@ class Entry(NamedTuple):
 
     Args:
         spread: its interval or its standard deviation, as text.
-        num_seeds: the number of seeds from which it is taken; 0 if it is no number.
+        num_seeds: the number of seeds from which the result is taken; 0 if the result is not a number.
     """
 
     text: str = ""
@@ -53,10 +53,10 @@ class SheetRow:
 
     Args:
         values: the condition's value of each of the sheet's `factors`.
-        condition: the same in words, such as "4 workers, data=by_label".
+        condition: these values in words, such as "4 workers, data=by_label".
         outcome: how the method stands in its contest; "" if it has no rival, or if throughput decides.
-        results: n and the results, each in parts that may stand on separate lines.
-        letters: those of its notes.
+        results: the number of seeds (the column "n") and the results, each in parts that may stand on separate lines.
+        letters: the letters of the footnotes that concern this row.
     """
 
     values: list[str]
@@ -95,9 +95,10 @@ def list_sheets(ranked: Sequence[Table]) -> list[Sheet]:
 
 
 def _fill_sheet(table: Table, kind: str) -> Sheet:
+    """Return the sheet of one clock, "real" or "simulated". Its rows go contest by contest, each in order of rank."""
     design = table.design
     contests = hold_contests(table, kind)
-    factors = []
+    factors = []  # the settings that differ between the conditions
     for name in design.condition_factors:
         if len({contest.condition[name] for contest in contests}) > 1:
             factors.append(name)
@@ -128,7 +129,7 @@ def _fill_sheet(table: Table, kind: str) -> Sheet:
 
 
 def _rate_line(table: Table, contest: Contest, line: Line) -> str:
-    """Return the outcome that a row's type shows; "" if it has no rival, or if the table's time does not decide."""
+    """Return the outcome that a row shows by bold or italics; "" without a rival, or if throughput decides instead."""
     if len(contest.lines) < 2 or contest.key != table.key:
         return ""
     outcome = contest.result.rate(line)
@@ -138,7 +139,7 @@ def _rate_line(table: Table, contest: Contest, line: Line) -> str:
 
 
 def _assign_letters(sentences_by_row: Sequence[Sequence[str]]) -> dict[str, str]:
-    """Return a letter for each note, in the order of the rows. A note of a table's only row needs none."""
+    """Return a letter for each note, in the order of the rows: a to z, then aa, bb. With only one row, all are ""."""
     letters: dict[str, str] = {}
     for sentences in sentences_by_row:
         for sentence in sentences:
@@ -148,7 +149,7 @@ def _assign_letters(sentences_by_row: Sequence[Sequence[str]]) -> dict[str, str]
 
 
 def _choose_headers(entries_by_row: Sequence[dict[str, Entry]]) -> list[str]:
-    """Return the headers of the time and of the other results that some row has."""
+    """Return the header of the time, and those of the other results that are filled in for at least one row."""
     time_header, *other_headers = entries_by_row[0]
     headers = [time_header]
     for header in other_headers:
@@ -163,7 +164,7 @@ def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
     time = _format_time(line, TIME_UNITS[unit])
     entries = {f"{RANKED_BY[table.key]} ({clock_unit})": time}
-    if table.first_run.has_chosen_target:
+    if table.first_run.has_chosen_target:  # the runs had no target of their own, so show their time per epoch too
         entries[f"{RANKED_BY[EPOCH]} ({clock_unit})"] = _format_time(Line(line.cell, EPOCH), TIME_UNITS[unit])
     if table.unit:
         entries[f"{table.unit}/s"] = Entry(written(line.rate), "", time.num_seeds) if line.rate else Entry()
@@ -187,12 +188,12 @@ def _list_metrics(table: Table) -> list[str]:
 
 
 def _count_seeds(line: Line, *keys: str) -> int:
-    """Return the number of seeds with a run that has all these keys of `summary.json`."""
+    """Return the number of seeds with a run that has all these keys of `summary.json`. Without keys, all count."""
     return len({run.repetition for run in line.cell.runs if set(keys) <= run.summary.keys()})
 
 
 def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
-    """Return n and the parts of each result. A result of other seeds than the time has its own n."""
+    """Return `SheetRow.results`. A result that has another number of seeds than the time states its own n."""
     total = _count_seeds(line)
     count = entries[0].num_seeds or total
     results = [[f"{count} of {total}" if count < total else str(total)]]
@@ -212,7 +213,7 @@ def _format_time(line: Line, unit_s: float) -> Entry:
         return Entry(about + written(line.time.value / unit_s), interval, _count_seeds(line, line.key))
     if line.cell.has_blown_up:
         return Entry("blew up")
-    if line.lost:
+    if line.lost:  # a run has reached the target and fallen back
         return Entry("not held")
     return Entry(f"> {written(line.missed_s / unit_s)}" if line.missed_s else "")
 
@@ -222,7 +223,7 @@ def _format_speedups(line: Line) -> dict[str, Entry]:
     speedups = dict(line.speedups)
     keys = [SPEEDUPS[name] for name in speedups]
     is_rough = line.has_rough_speedup
-    if line.common_speedups:
+    if line.common_speedups:  # taken at the common value, the best one that both the run and its baseline reach
         speedups = dict(line.common_speedups)
         throughput = speedups["time_to_target"].value / speedups["statistical_efficiency"].value
         speedups["throughput"] = Interval(throughput, throughput, throughput, 1)

@@ -37,16 +37,16 @@ class Steps:
     """The steps of one run.
 
     Args:
-        events: the events of the run's timeline.
+        events: the events of the run's timeline, in Chrome's trace format.
 
     Attributes:
         begins_us: for each worker, the times at which it took its batches.
     """
 
     def __init__(self, events: Iterable[Event]) -> None:
-        self._slices: defaultdict[tuple[int, str], list[Event]] = defaultdict(list)
+        self._slices: defaultdict[tuple[int, str], list[Event]] = defaultdict(list)  # by worker and lane
         for event in events:
-            if event["ph"] == "X":
+            if event["ph"] == "X":  # a slice, which begins at "ts" and lasts for "dur"
                 self._slices[event["pid"], event["cat"]].append(event)
         self.begins_us: dict[int, list[float]] = {}
         for worker, lane in sorted(self._slices):
@@ -55,7 +55,7 @@ class Steps:
 
     @property
     def complete(self) -> int:
-        """The number of complete steps, on the worker with the most steps."""
+        """The number of complete steps, on the worker with the most. A step is complete once the next has begun."""
         return max(map(len, self.begins_us.values()), default=0) - 1
 
     def lengths_us(self) -> list[float]:
@@ -85,13 +85,13 @@ class Steps:
     def _measure_activities(self, worker: int, begin_us: float, end_us: float) -> Iterator[tuple[Kind, float]]:
         """Yield the activities of a worker between two times, with their lengths."""
         yield WHOLE, end_us - begin_us
-        busy = np.empty((0, 2))
+        busy = np.empty((0, 2))  # the intervals (begin, end) that earlier lanes have already accounted for
         for lane in (COMPUTE, COMMUNICATION, WAIT):
             slices = self._select_slices(worker, lane, begin_us, end_us)
             times = np.array([(event["ts"], event["ts"] + event["dur"]) for event in slices]).reshape(-1, 2)
             times = times.clip(begin_us, end_us)
             spans = [(begin, end) for begin, end in times.tolist()]
-            for place, part_begin_us, part_end_us in exposed(spans, busy):
+            for place, part_begin_us, part_end_us in exposed(spans, busy):  # the parts that nothing else covers
                 size_bytes = slices[place].get("args", {}).get("bytes", 0)
                 yield (slices[place]["name"], size_bytes), part_end_us - part_begin_us
             busy = merged(np.concatenate([busy, times]))

@@ -29,7 +29,7 @@ from harness.errors import UserError
 from harness.terminal.numbers import BYTE_UNITS, TIME_UNITS, choose_unit, format_quantity
 from harness.terminal.summary import written
 
-MOST_SHARE = 5  # if a part differs this many times as much as the whole step, parts cancel and shares mean nothing
+MOST_SHARE = 5  # if an activity differs this many times as much as the step, differences cancel, so show no shares
 TOP = 10  # the number of differences to show
 
 
@@ -120,7 +120,7 @@ def _find_last_process(timeline: Timeline) -> int:
 def _move_events(
     timeline: Timeline, later_us: float, pid_offset: int, free_tids: Iterator[int], arrow_offset: int
 ) -> Iterator[Event]:
-    """Yield the events of a timeline, shifted and renumbered; the names of processes show their run and clock.
+    """Yield a timeline's events, delayed by `later_us` and renumbered. Process names get the run and the clock.
 
     Args:
         pid_offset: the offset for process ids, which also decide the order of processes.
@@ -140,7 +140,7 @@ def _move_events(
             moved["args"] = {"name": f"{timeline.clock}: {event['args']['name']}, {timeline.run.name}"}
         if event["name"].endswith("sort_index"):
             moved["args"] = {"sort_index": moved.get("tid", moved["pid"])}
-        if event["ph"] == "i":
+        if event["ph"] == "i":  # an instant event, which has no duration
             moved["name"] = f"{timeline.run.name}: {event['name']}"
         yield moved
 
@@ -168,7 +168,7 @@ def read(run: Run) -> Timeline:
 
 
 def largest(pair: Pair) -> list[tuple[str, Difference]]:
-    """Return the largest differences by name. Together with "everything else" they sum to the last entry."""
+    """Return the `TOP` largest differences by name, then "everything else", and last their sum, "the whole step"."""
     whole, parts = differences(pair.upper.steps, pair.lower.steps, pair.step)
     shown = parts[:TOP]
     shown_s = np.sum([(part.first_s, part.second_s) for part in shown], axis=0)

@@ -20,7 +20,7 @@ from harness.records.tracking.wandb_content import shorten_name
 from harness.records.tracking.wandb_runs import publish_comparison
 from harness.settings.from_environment import with_tracking
 
-COLUMNS = re.compile(
+COLUMNS = re.compile(  # the columns of the report's table that also go into the summary of the W&B run
     r"\w*(_time_s|_speedup|statistical_efficiency|_error|_spread|_verdict|_undecided|_is_rough|_per_s)(_low|_high)?"
 )
 TABLE = "table"  # the key of the report's table on W&B
@@ -35,7 +35,7 @@ class Part(NamedTuple):
         headlines: the labels and sentences with which the report opens, the conclusion first.
         figure_keys: the keys of its figures on W&B, the most important first.
         swept: the dotted names of the numeric settings over which it has figures.
-        logarithmic: those of them whose values need a logarithmic axis.
+        logarithmic: the settings in `swept` whose values need a logarithmic axis.
     """
 
     problem: str
@@ -63,7 +63,7 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
     for table in ranked:
         namesakes = sum(as_key(part.problem) == as_key(table.problem) for part in parts)
         section = f"figures/{_make_short_key(table.problem)}"
-        if namesakes:
+        if namesakes:  # earlier problems have the same key, so number this one
             section += f"_{namesakes + 1}"
         drawn_by_key = {f"{section}/{_make_short_key(plot.name)}": figure for plot, figure in drawn(table)}
         figures |= drawn_by_key
@@ -79,7 +79,7 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
     summary: dict[str, Any] = {}
     for record in rows:
         summary.update(_flatten_record(record))
-    notes = "\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines)
+    notes = "\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines)  # conclusions
     comparison = ComparisonRun(
         name=f"comparison of {len(runs)} runs",
         config={"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})},
@@ -101,7 +101,7 @@ def _is_logarithmic(sweep: Sweep) -> bool:
 def _list_runs(ranked: Sequence[Table]) -> list[Record]:
     """Return the table of runs with its settings and numbers. Folders and commands stay on this machine."""
     frame = tabulate_runs(list_ranked_runs(ranked))
-    settings = list(frame.columns[: frame.columns.get_loc("folder")])
+    settings = list(frame.columns[: frame.columns.get_loc("folder")])  # the settings come before that column
     numbers = [name for name in frame.select_dtypes("number").columns if name not in settings]
     return list_rows(frame[[*settings, *numbers]])
 
@@ -111,7 +111,7 @@ def _make_short_key(text: str) -> str:
 
 
 def _flatten_record(record: Record) -> Mapping[str, Any]:
-    """Return a row's columns for W&B's table, with keys such as "digits_mlp/ddp_w2_cpu_sim_cpu/time_error_low"."""
+    """Return a row's `COLUMNS` as summary entries, with keys such as "digits_mlp/ddp_w2_cpu_sim_cpu/time_error_low"."""
     hardware = [record[f"{kind}_hardware"] for kind in ("real", "simulated") if f"{kind}_hardware" in record]
     row = as_key(f"{record['algorithm']} w{record['num_workers']} {' '.join(hardware)}")
     prefix = f"{as_key(record['problem'])}/{row}"

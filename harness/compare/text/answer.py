@@ -64,7 +64,7 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
             yield from _name_fastest(table, kind)
         if list_true_twins(table):
             yield "simulator", judge_simulator(table) + suggest_calibration(table)
-    across_tables = conclude_family(table)
+    across_tables = conclude_family(table)  # for a sweep over a setting of the problem, which has several tables
     if across_tables:
         yield "all tables", across_tables
 
@@ -88,7 +88,7 @@ def list_details(table: Table) -> list[tuple[str, str]]:
         details.append((f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)))
     details.append(("simulator", judge_simulator(table)))
     summary = " ".join(sentence for _, sentence in summarize(table))
-    return [(label, sentence) for label, sentence in details if sentence not in summary]
+    return [(label, sentence) for label, sentence in details if sentence not in summary]  # this drops "" too
 
 
 def describe_versions(table: Table) -> Iterator[tuple[str, str]]:
@@ -113,11 +113,11 @@ def describe_versions(table: Table) -> Iterator[tuple[str, str]]:
 
 
 def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:
-    """Yield the line about the fastest row of a clock, if the table has rows on it."""
+    """Yield the line about the fastest row of a clock. If the sequential baseline is faster, its line comes first."""
     contest = hold_main_contest(table, kind)
     if contest is None:
         return
-    races = contest.races
+    races = contest.races  # the rows that stopped too early to have lost
     label = f"fastest {kind}"
     won = find_faster_baseline(table, kind)
     if won and all(race.stopped_s >= won.first.reach.time_s for race in races):
@@ -140,15 +140,15 @@ def _describe_fastest(table: Table, kind: str) -> str:
     first = contest.standing[0] if contest and lines[0].reach.reached else lines[0]
     if first.is_invalid:
         return "no run has a valid time"
-    if first.failed_share == 1:
+    if first.failed_share == 1:  # all of its runs missed the target, or fell back from it
         return _describe_missed_target(table, lines)
     result = f"at {describe_rate(first, table.unit)}" if table.unit else f"in {describe_time(first)}"
     sentence = f"{described(first.cell)}, {result}"
-    for word in name_marks(first, TIME):
+    for word in name_marks(first, TIME):  # "disturbed" or "doubtful"
         sentence += f" ({word})"
     if first.lost:
         return f"{sentence}, but {len(first.lost)} of its {len(first.cell.runs)} runs did not hold the target"
-    if first.reached:
+    if first.reached:  # words such as "2 of 3 seeds"; empty if all runs reached the target
         return f"{sentence}, but only {first.reached} reached the target"
     lead = _describe_lead(table, kind)
     speedup = _describe_speedup(first)
@@ -160,7 +160,7 @@ def _describe_fastest(table: Table, kind: str) -> str:
 
 
 def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
-    """Return that none of the ranked lines of a clock has held the target, and which came closest."""
+    """Return a sentence which says that no row of a clock has held the target, and names the row that came closest."""
     sentence = "no run reached the target"
     if any(line.lost for line in lines):
         sentence = "no run held the target"
@@ -208,6 +208,7 @@ def _describe_open_races(races: Sequence[Undecided]) -> str:
 
 
 def _describe_speedup(line: Line) -> str:
+    """Return how a row compares with its baseline, with the interval and any doubts; "" if it has no speedup."""
     speedup = line.speedups.get("time_to_target")
     if line.key == TARGET and has_baseline_stopped(line):
         return f"undecided against its baseline, which {describe_stopped_baseline(line)}"
@@ -246,7 +247,7 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
             sentence += " (not held)"
     sentence += f": {_describe_tuning(baseline)}"
     timings = {(run.id, round(run.time_scale, 6)) for run in cell.runs}
-    if len(timings) > len({run.id for run in cell.runs}):
+    if len(timings) > len({run.id for run in cell.runs}):  # one run is in the cell with several timings
         sentence += "; its time is the mean of several timings, of which each speedup uses one"
     num_other_rows = _count_rows_with_another_baseline(table, baseline)
     if num_other_rows:

@@ -25,17 +25,17 @@ def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Conso
     original_width = console.width
     console.width = original_width if console.is_terminal else WIDTH
     ranked = tables(runs)
-    family = ranked[0].family
+    family = ranked[0].family  # the rows of all tables that differ only in a setting of the problem or the target
     across_tables = conclude_family(ranked[0]) if family and len(family.rows) == len(family.all_rows) else ""
     for table in ranked:
-        heading, grid = next(parts(table, joins_twins=_has_many_twins(table)))
+        heading, grid = next(parts(table, joins_twins=_has_many_twins(table)))  # the first part is the ranking
         print_heading(console, heading)
         drop_spare_columns(grid, console)
         console.print(grid)
         if not across_tables:
             print_heading(console, title(table))
             show_labelled(summarize(table), console)
-    if across_tables:
+    if across_tables:  # one family has all rows, so its conclusion replaces those of the single tables
         print_heading(console, "\n".join(map(title, ranked)))
         show_labelled([("conclusion", across_tables)], console)
     show_labelled(dict.fromkeys(_list_caveats(ranked)), console)

@@ -1,4 +1,4 @@
-"""The notes below a ranking: what its marks mean, and what to do about them."""
+"""The notes below a ranking: what the marks beside its numbers, such as ^ and ~, mean, and what to do about them."""
 
 from collections.abc import Iterator
 
@@ -36,7 +36,7 @@ def caveats(table: Table) -> Iterator[tuple[str, str]]:
 
 
 def explain_marks(table: Table) -> Iterator[tuple[str, str]]:
-    """Yield the notes without which the ranking cannot be read."""
+    """Yield the notes without which the ranking cannot be read, as pairs of a label and a sentence."""
     for note in dict.fromkeys(run.summary.get("measured/note") for run in table.runs):
         if note:
             yield "scaled by", note
@@ -92,7 +92,7 @@ def _describe_repeated_times(table: Table) -> str:
 
 
 def _describe_other_seeds(table: Table) -> str:
-    """Return how many rows have speedups for other seeds than the baseline's time has; "" if none."""
+    """Return a note on the rows whose speedups rest on other seeds than the baseline's time does; "" if none do."""
     count = 0
     for baseline in table.baselines:
         baseline_seeds = {run.seed for run in baseline.cell.runs if table.key in run.summary}
@@ -121,12 +121,13 @@ def _describe_test_subset(table: Table) -> str:
 
 def _describe_measured_twins(table: Table) -> str:
     for row in list_true_twins(table):
-        if row.last_cell.values(WHOLLY_MEASURED):
+        if row.last_cell.values(WHOLLY_MEASURED):  # a twin with one worker has timed all that it simulates
             return "such a twin is a measurement of its own step, and counts in no error"
     return ""
 
 
 def _describe_common_values(table: Table) -> str:
+    """Return what the mark * on a speedup means; "" if the table has none."""
     if not any(line.common_speedups for line in table.lines):
         return ""
     value = f"the best {table.target.metric} that run and baseline both reach"

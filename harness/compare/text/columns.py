@@ -32,19 +32,19 @@ FINAL_LOSS = "final\nloss"  # the same for runs without a target, whose table ke
 EPOCH_TIME = "time per\nepoch"  # only a table that has chosen its target has this second time
 BATCH = "global\nbatch"
 PRODUCT = "speedup =\nthroughput x stat."
-REMARKS = "  "
+REMARKS = "  "  # the key of the column for remarks such as "blew up"; a key of spaces prints no heading
 SPEEDUP_ERRORS = {"time_to_target_speedup": "error of\nspeedup", "throughput_speedup": "error of\nthroughput"}
 
 
 def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
-    """Return the ranking of a table in columns, with a line for each cell, or for each pair if all rows are twins."""
+    """Return a table's ranking in columns: a line for each cell or, with `joins_twins`, for each pair of twins."""
     unit = choose_time_unit(table)
     undecided = _find_undecided_cells(table)
     unnamed = _format_settings(table)
     rows, ranks = _order_by_condition(table)
     shared = find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in rows])
     has_errors = any(row.error and not row.is_another_machine for row in rows)
-    lines = {}
+    lines = {}  # the texts of each printed line, by the headers of their columns
     for row in rows:
         for line in row.lines:
             cell_id = id(line.cell)
@@ -53,17 +53,17 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
                 shown = replace(line, rank=ranks[cell_id])
             texts = _format_line(row, shown, table, unit, cell_id in undecided, unnamed[cell_id])
             texts["algorithm"] = drop_settings(texts["algorithm"], shared).replace(",", ", ")
-            if not has_errors:  # the column has only marks
+            if not has_errors:  # the column then has only words such as "disturbed", so it gets no heading
                 texts = _rename_column(texts, "error", "   ")
             # A real cell with several twins is listed once.
             lines[id(row.twins.real), cell_id, line.key] = texts | _format_metrics(line, table.metrics)
     batches = {texts[BATCH] for texts in lines.values()} - {""}
-    if len(batches) < 2:
+    if len(batches) < 2:  # a batch size that all lines share is not shown, since empty columns are dropped
         for texts in lines.values():
             texts[BATCH] = ""
     ordered = list(lines.values())
     if joins_twins:
-        pairs = zip(ordered[::2], ordered[1::2], strict=True)
+        pairs = zip(ordered[::2], ordered[1::2], strict=True)  # each real line is followed by its simulated twin
         ordered = [_join_twins(real, simulated, table, unit) for real, simulated in pairs]
     return lay_out_grid(ordered)
 
@@ -73,7 +73,7 @@ def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, u
     machine = simulated["hardware"]
     errors = ("error", *SPEEDUP_ERRORS.values())
     texts = {header: text for header, text in real.items() if header not in ("hardware", *errors)}
-    texts[REMARKS] = ", ".join(filter(None, [real[REMARKS], real.get("error")]))  # a real line has only a mark there
+    texts[REMARKS] = ", ".join(filter(None, [real[REMARKS], real.get("error")]))  # a real "error" is "disturbed" or ""
     texts[f"{machine}\nvirtual {unit}"] = f"{simulated[REMARKS]} {simulated[_name_time(table)]}".strip()
     texts["error"] = simulated.get("error", "")
     texts[f"{machine}\nspeedup"] = simulated[PRODUCT].partition(" = ")[0]
@@ -104,9 +104,9 @@ def _find_undecided_cells(table: Table) -> set[int]:
 
 
 def _order_by_condition(table: Table) -> tuple[list[Row], dict[int, int]]:
-    """Return the rows, condition by condition if the table has a map, and then each cell's rank under its condition."""
-    ranks: dict[int, int] = {}
-    places: dict[int, int] = {}
+    """Return the rows, sorted by condition if the table has a map of winners, and in that case ranks by cell id."""
+    ranks: dict[int, int] = {}  # each cell's rank under its own condition
+    places: dict[int, int] = {}  # each cell's position over all conditions
     for kind in KINDS:
         if not list_map_contests(table, kind):
             continue
@@ -167,7 +167,7 @@ def _format_line(
     time = _format_time(line, unit)
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
     algorithm = row.name if line.cell is row.first_cell else row.alias
-    # Headers that consist of spaces are different keys for columns without a heading.
+    # Columns without a heading have different numbers of spaces as their keys.
     return {
         "#": rank,
         "algorithm": spell_label(algorithm, line.cell.first_run),
@@ -270,7 +270,7 @@ def _format_remarks(line: Line, is_undecided: bool) -> str:
 
 
 def _format_error_or_mark(row: Row, line: Line) -> str:
-    """Return the error against the real twin or at the nearest measured case, or the mark of a disturbed line."""
+    """Return a simulated line's error, against its twin or at the nearest measured case, or the word "disturbed"."""
     if line.cell is row.twins.real:
         return "disturbed" if line.cell.is_disturbed else ""
     if row.is_another_machine:
@@ -303,6 +303,7 @@ def _format_difference(row: Row, line: Line) -> str:
 
 
 def _format_speedup(line: Line) -> str:
+    """Return "speedup = throughput x efficiency": to the target, else at the common value (*), else only throughput."""
     factors = [format_factor(line.speedups[name].value) for name in SPEEDUPS if name in line.speedups]
     marks = line.mark(SPEEDUP)
     if line.has_baseline_ended_too_soon:
@@ -335,7 +336,7 @@ def _format_shares(line: Line) -> dict[str, str]:
 
 
 def _format_sent(line: Line) -> str:
-    """Return the bytes until the target. In a table of such bytes, those of a whole run have a mark."""
+    """Return the bytes sent until the target, or else in the whole run, with "in all" if the table has a target."""
     sent_bytes = average_bytes_to_target(line.cell)
     if sent_bytes is not None:
         return format_quantity(sent_bytes, BYTE_UNITS)

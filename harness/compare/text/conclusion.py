@@ -23,12 +23,12 @@ from harness.compare.verdict.contests import KINDS, Contest, list_map_contests, 
 from harness.compare.verdict.duels import THROUGHPUT, find_baseline_time, judge_speedup
 
 SENTENCES = 5
-OF_FIRST_CLOCK = 3  # so many sentences are about the real runs, if there are simulated ones too
+OF_FIRST_CLOCK = 3  # the most sentences about the real runs, if there are simulated ones too
 RIVALS = 3  # the most sentences that compare two methods
 
 
 def conclude(table: Table) -> str:
-    """Return the conclusion, with a line for each sentence; "" if the first clock has no contest to tell of."""
+    """Return the conclusion, with a line for each sentence; "" if `conclude_clock` has none for the first clock."""
     first_kind, *other_kinds = [kind for kind in KINDS if table.on(kind)]
     sentences = conclude_clock(table, first_kind, OF_FIRST_CLOCK if other_kinds else SENTENCES)
     if not sentences or not other_kinds:
@@ -36,7 +36,7 @@ def conclude(table: Table) -> str:
     room = SENTENCES - len(sentences)
     checks = list(filter(None, [describe_order(table), describe_typical_error(table)]))
     if len(list_true_twins(table)) < len(table.on("simulated")):  # the simulation goes beyond the real runs
-        most = room - 1 if list_true_twins(table) else room
+        most = room - 1 if list_true_twins(table) else room  # with twins, leave room for the sentence on their error
         checks = conclude_clock(table, "simulated", most) + checks[-1:]
     return f"{join_sentences(sentences)}\n{join_sentences(checks[:room])}".strip()
 
@@ -50,7 +50,7 @@ def conclude_family(table: Table) -> str:
 
 
 def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
-    """Return at most so many sentences on one clock, "real" or "simulated"."""
+    """Return at most `most` sentences about the runs on one clock, "real" or "simulated"."""
     contests = list_reported_contests(table, kind) if table.key in (TARGET, EPOCH, STEP) else []
     if not any(contest.leader for contest in contests):
         return []
@@ -87,13 +87,13 @@ def join_sentences(sentences: Sequence[str]) -> str:
 
 
 def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:
-    """Return the sentence without which the others would mislead, if there is one."""
+    """Return a list with the reservation without which the other sentences would mislead; empty if there is none."""
     if contests[0].key == THROUGHPUT:
         lines = table.on(contests[0].lines[0].cell.kind)
         subject = f"Only {SEQUENTIAL}" if any(map(find_baseline_time, lines)) else "No setting"
         have_some_seeds_reached = any(line.reached for line in lines)
         qualifier = " with all seeds" if have_some_seeds_reached else ""
-        if lines[-1].is_invalid:
+        if lines[-1].is_invalid:  # invalid cells are ranked last
             qualifier += " in a valid time"
         return [f"{subject} held the target{qualifier}, so only throughput is compared"]
     for contest in contests:
@@ -107,7 +107,7 @@ def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:
 def _name_fastest_run(table: Table, kind: str) -> str:
     """Return the sentence on a cell that beats its baseline and the cells of all conditions; "" if none does."""
     design = table.design
-    overall = Contest({}, table.on(kind), table.key, design)
+    overall = Contest({}, table.on(kind), table.key, design)  # all cells compete, whatever their conditions
     best = overall.leader
     has_several_problems = len({line.cell.problem for line in overall.lines}) > 1
     if best is None or overall.tied or overall.races or has_several_problems:

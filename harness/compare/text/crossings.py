@@ -12,6 +12,7 @@ from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
 from harness.compare.verdict.rivalries import STALLED, STOPPED, Meeting, list_rivalries, meet_baseline
 
 LISTED = 3  # the most values that a sentence lists
+# The words for outcomes without a winner. A sentence's first clause uses `_OPEN_AT_FIRST`, which names both sides.
 _OPEN = {TIED: "they tie", UNDECIDED: "their order is undecided", STOPPED: "a run stopped too early to tell"}
 _OPEN[STALLED] = "the baseline has stalled short of the target"
 _OPEN_AT_FIRST = {
@@ -23,7 +24,7 @@ _OPEN_AT_FIRST = {
 
 
 def compare_methods(contests: Sequence[Contest], most: int) -> list[str]:
-    """Return at most so many sentences, each on the favourite of a map and one of its rivals."""
+    """Return at most `most` sentences, each of which compares the method that leads most often with its rivals."""
     sentences = []
     for favourite, rivals, meetings in list_rivalries(contests, most):
         clauses = _describe_meetings(favourite, _name_rivals(rivals), meetings, contests)
@@ -49,7 +50,7 @@ def _name_rivals(rivals: Sequence[str]) -> str:
 
 
 def _describe_meetings(first: str, second: str, meetings: Sequence[Meeting], contests: Sequence[Contest]) -> list[str]:
-    """Return a clause for each outcome that two competitors have, with its conditions. The first names both."""
+    """Return a clause for each outcome of two competitors, with its conditions. Only the first clause names both."""
     clauses: list[str] = []
     for outcome in (WON, LOST, *_OPEN):
         matching = [meeting for meeting in meetings if meeting.outcome == outcome]
@@ -84,7 +85,7 @@ def _name_baseline(contests: Sequence[Contest]) -> str:
 
 
 def _describe_region(region: Sequence[Contest], contests: Sequence[Contest]) -> str:
-    """Return the values of one factor that mark exactly some conditions, or else the number of these conditions."""
+    """Name the conditions in `region` by the values of a factor that selects exactly them, or else count them."""
     design = contests[0].design
     if len(region) == len(contests):
         return "under both conditions" if len(region) == 2 else f"under all {len(region)} conditions"
@@ -94,7 +95,7 @@ def _describe_region(region: Sequence[Contest], contests: Sequence[Contest]) -> 
         region_values = {contest.condition[setting] for contest in region}
         if len(values) > 1:
             varied.append(setting)
-        if sum(contest.condition[setting] in region_values for contest in contests) == len(region):
+        if sum(contest.condition[setting] in region_values for contest in contests) == len(region):  # and no others
             words = _describe_values(design, setting, sorted(region_values, key=order_value), values)
             if words:
                 return words
@@ -104,7 +105,7 @@ def _describe_region(region: Sequence[Contest], contests: Sequence[Contest]) -> 
 
 
 def _describe_values(design: Design, setting: str, region_values: Sequence[Any], all_values: Sequence[Any]) -> str:
-    """Return some of a factor's ascending values as a range or a short list; "" if they are neither."""
+    """Return `region_values`, some of a factor's ascending `all_values`, as a range or short list; "" if neither."""
     start = all_values.index(region_values[0])
     is_range = len(region_values) > 1 and region_values == all_values[start : start + len(region_values)]
     if is_range and design.is_numeric(setting) and None not in all_values:

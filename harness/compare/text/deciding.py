@@ -22,13 +22,13 @@ def list_deciding_steps(ranked: Sequence[Table]) -> Iterator[str]:
     for table in ranked:
         for kind in KINDS:
             yield from map(deciding_sentence, list_races(table, kind)[:COMMANDS])
-            # If another key decides, no run has held the target.
+            # Leave out contests that throughput decides in place of the table's time: no run has held the target there.
             contests += [contest for contest in list_reported_contests(table, kind) if contest.key == table.key]
     yield from filter(None, [_ask_for_better_baseline(contests), _ask_for_seeds(contests)])
 
 
 def _ask_for_seeds(contests: Sequence[Contest]) -> str:
-    """Return how many seeds the undecided ones of some contests need, with the command; "" if there are none."""
+    """Return a sentence on how many seeds the undecided contests need, with the command; "" if none needs any."""
     num_seeds = count_needed_seeds(contests)
     if not num_seeds:
         return ""
@@ -44,12 +44,13 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
     command, wait_s, settings = plan_more_seeds(contests)
     command = command and choose_wording(command, "sweep", settings)
     sentence += describe_wait(wait_s)
-    if contests[0].lines[0].cell.first_run.is_retargeted:
+    if contests[0].lines[0].cell.first_run.is_retargeted:  # the comparison uses another target than the runs had
         sentence += ", and then name this target again"
     return f"{sentence}: {command}" if command else sentence
 
 
 def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
+    """Return advice if a contest is open because its baseline, the rival None, stopped too early; else ""."""
     for contest in contests:
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
             return _advise_on_baseline(contest.finishers[0])

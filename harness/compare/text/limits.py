@@ -1,4 +1,4 @@
-"""Says what holds each method of a sweep back, in one sentence for each limit."""
+"""Says what holds each series of a sweep back. A series is the cells that differ only in the swept setting."""
 
 from collections.abc import Iterator
 
@@ -13,7 +13,7 @@ from harness.compare.verdict.contests import Contest, hold_main_contest, list_ra
 from harness.compare.verdict.duels import collect_times, is_slowdown, judge_lines
 
 MOST = 2  # the most sentences on the best series
-EXPLAINED = 5  # the most series of which each gets a sentence
+EXPLAINED = 5  # the rivals of the best series get a sentence each only if there are at most this many series in all
 LISTED = 4  # the most numbers of workers that a sentence lists
 
 
@@ -54,7 +54,7 @@ class _Limits:
         self._stopped = stopped
 
     def describe_ends(self, series: Series, best: Line) -> Iterator[str]:
-        """Yield why the least and the most of the swept setting are worse than the best value, and what limits that."""
+        """Yield why the smallest and the largest swept value do worse than the `best` cell, and what limits `best`."""
         lines = list(series.lines.values())
         for end in (lines[0], lines[-1]):
             if end.cell is best.cell:
@@ -67,7 +67,7 @@ class _Limits:
         yield from self._state_reason(series, best, explain_scaling([best]))
 
     def describe_most_workers(self, series: Series) -> Iterator[str]:
-        """Yield why the most workers that hold the target are below the ideal, and how the next number fails."""
+        """Yield why the largest cell with a result is below the ideal speedup, and how the next larger one fails."""
         with_result = [line for line in series.lines.values() if self._has_result(line)]
         yield from self._state_reason(series, with_result[-1], explain_scaling(with_result))
         beyond = [line for count, line in series.lines.items() if count > with_result[-1].cell.num_workers]
@@ -84,13 +84,14 @@ class _Limits:
             yield f"With {join_words(counts)} workers, {series.subject} is slower than sequential training."
 
     def describe_end_of_scaling(self, series: Series) -> str:
-        """Return the fewest workers that nearly reach a series' best speedup, and what holds more back; or ""."""
+        """Return a sentence on the number of workers at which a series stops scaling, and why; "" without a reason."""
         speedups = {}
         for count, line in series.lines.items():
             if self._has_result(line) and "time_to_target" in line.speedups:
                 speedups[count] = line.speedups["time_to_target"].value
         if len(series.lines) < 2 or not speedups:
             return ""
+        # Find the fewest workers that nearly reach the best speedup. The next larger number shows what limits them.
         enough = min(count for count, speedup in speedups.items() if speedup * NOTABLE >= max(speedups.values()))
         limited = min((count for count in series.lines if count > enough), default=enough)
         line = series.lines[limited]
@@ -107,7 +108,7 @@ class _Limits:
 
     def _state_reason(self, series: Series, line: Line, reason: str) -> Iterator[str]:
         """Yield the sentence that gives a reason for one cell; nothing without a reason."""
-        if reason and series.is_constant:
+        if reason and series.is_constant:  # the series has no value of the swept setting
             yield f"{series.subject} {reason}."
         elif reason:
             yield f"At {self._sweep.describe_value(self._sweep.get_value(line))}, {series.subject} {reason}."

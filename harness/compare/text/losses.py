@@ -1,7 +1,7 @@
-"""Splits the loss against an ideal speedup into its causes.
+"""Explains why a speedup is below the ideal. A "loss" here is a factor of slowdown, and not the training loss.
 
-These are more samples to the target, time without computing, and slower computing. They multiply to the whole loss.
-Each function returns the predicate of a sentence about an algorithm.
+There are three losses, whose product is the whole one: more samples to the target, time without computing, and slower
+computing. The texts are predicates, such as "needs 2.0x as many samples as the baseline". Callers add the subject.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ from harness.compare.ranking.lines import Line
 from harness.compare.text.partners import workers
 from harness.compare.text.sentences import factor
 
-NOTABLE = 1.2  # a smaller loss is no limit
+NOTABLE = 1.2  # a loss up to this factor is not worth naming
 ALSO = 1.5  # the second largest loss is named from this factor on
 FITTED = 4  # the fewest numbers of workers from which a sentence quotes Amdahl's law
 CLOSE = 1.1  # the law fits if it is within this factor of every throughput
@@ -38,7 +38,7 @@ class _Pace(NamedTuple):
 
 
 def explain_scaling(lines: Sequence[Line]) -> str:
-    """Return why the last of some cells, in the order of their workers, is below the ideal speedup; "" if unknown.
+    """Return why the last of `lines`, which ascend in workers, is below the ideal speedup; "" if that is unknown.
 
     The cell is compared with its baseline, or without one with the first cell.
     """
@@ -51,7 +51,7 @@ def explain_scaling(lines: Sequence[Line]) -> str:
         throughput = last.speedups["throughput"].value / count
         efficiency = last.speedups.get("statistical_efficiency")
         pace = _Pace(throughput, efficiency.value if efficiency else 1.0, _get_computing_share(last))
-        reason = _explain_gap(last, pace, _Pace(1.0, 1.0, 1.0), BASELINE)
+        reason = _explain_gap(last, pace, _Pace(1.0, 1.0, 1.0), BASELINE)  # `pace` is relative to the baseline
     elif last is first:
         return ""
     else:
@@ -66,7 +66,7 @@ def explain_scaling(lines: Sequence[Line]) -> str:
 
 
 def explain_loss(line: Line, best: Line, place: str) -> str:
-    """Return why a cell is slower than the best one, which lies at `place`; "" if that is unknown."""
+    """Return why a cell is slower than the best one, whose swept value is `place` in words; "" if that is unknown."""
     pace = _measure_pace(line)
     best_pace = _measure_pace(best)
     if pace is None or best_pace is None or not line.shares:
@@ -75,7 +75,7 @@ def explain_loss(line: Line, best: Line, place: str) -> str:
 
 
 def _explain_gap(line: Line, pace: _Pace, reference_pace: _Pace, reference: str, least: float = NOTABLE) -> str:
-    """Return the largest of the three losses against a reference, and the next if it is large too."""
+    """Name the largest of the three losses against a reference, and the next if it is large; "" up to `least`."""
     samples = reference_pace.efficiency / pace.efficiency
     waiting = reference_pace.computing / pace.computing
     computing = reference_pace.throughput / pace.throughput / waiting
@@ -136,7 +136,7 @@ def _measure_pace(line: Line) -> _Pace | None:
 
 
 def _get_computing_share(line: Line) -> float:
-    return max(line.shares.get("compute", 1.0), 1e-9)
+    return max(line.shares.get("compute", 1.0), 1e-9)  # never 0, since `_explain_gap` divides by it
 
 
 def _describe_law(lines: Sequence[Line]) -> str:
@@ -152,7 +152,7 @@ def _describe_law(lines: Sequence[Line]) -> str:
 
     counts = list(rate_by_workers)
     rates = list(rate_by_workers.values())
-    law = amdahl(counts, rates)
+    law = amdahl(counts, rates)  # its `contention` is the serial fraction of the work
     if law is None or not 1e-3 < law.contention < 1 or not law.is_close(counts, rates, CLOSE):
         return ""
     return f" (by Amdahl's law, its throughput ends at {factor(1 / law.contention)} that of one worker)"

@@ -28,9 +28,9 @@ NAMED = 2  # the most cells that a sentence lists by name
 
 
 def find_main_sweep(table: Table, kind: str) -> Sweep | None:
-    """Return the table along the number with the most values on one clock; None if that clock varies no number."""
+    """Return the sweep over the numeric setting with the most values on one clock; None if it varies no number."""
     for sweep in find_sweeps(table):
-        lengths = [len(series.lines) for series in sweep.series if series.kind == kind]
+        lengths = [len(series.lines) for series in sweep.series if series.kind == kind]  # the values of each series
         is_varied = max(lengths, default=0) > 1 or (len(lengths) > 1 and sweep.is_scattered)
         if sweep.design is table.design and is_varied:
             return sweep
@@ -38,9 +38,10 @@ def find_main_sweep(table: Table, kind: str) -> Sweep | None:
 
 
 def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
-    """Return the best cell with those that tie, its lead over other cells and over the baseline, and the failures."""
+    """Return four sentences, some perhaps empty: on the best cell and its ties, its lead, the baseline and failures."""
     best = contest.finishers[0]
     result = describe_result(table, best, contest.key)
+    # `contest.tied` has all cells that the best one does not beat.
     tied = [line for line in contest.tied if contest.judge_against(line).outcome == TIED]
     undecided = [line for line in contest.tied if contest.judge_against(line).outcome != TIED]
     num_rivals = len(contest.finishers) - 1
@@ -64,7 +65,7 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
     lead = _describe_lead(contest) or describe_beaten(contest, name, leader_name)
     baseline = _describe_baseline(table, best, contest.key)
     failures = join_clauses(describe_failures(contest, name))
-    if contest.races:  # that matters most, since the leader may still lose
+    if contest.races:  # some cells stopped too early, which matters most, since the leader may still lose
         return [optimum, failures, baseline, lead]
     return [optimum, lead, baseline, failures]
 
@@ -140,7 +141,7 @@ def describe_result(table: Table, line: Line, key: str) -> str:
 
 
 def _has_larger_speedup(lines: Sequence[Line], speedup: float) -> bool:
-    """Return whether a cell exceeds a speedup. A slower cell can, if another seed or machine gives it its baseline."""
+    """Return whether any cell has a larger speedup. A slower cell can, if its baseline has another seed or machine."""
     for line in lines:
         other = line.speedups.get("time_to_target")
         if other and other.value > speedup and not line.failed_share:
@@ -149,7 +150,7 @@ def _has_larger_speedup(lines: Sequence[Line], speedup: float) -> bool:
 
 
 def _list_cells(lines: Sequence[Line], sweep: Sweep, already_named: Line | None = None) -> str:
-    """Return the names of some cells, or their number if they are many. A series that is `already_named` is omitted."""
+    """Return the names of some cells, or their number if many. Names omit the series of the cell `already_named`."""
     if len(lines) > NAMED:
         return f"{len(lines)} settings"
     is_one_series = len({series.pair for series in sweep.series}) == 1

@@ -83,8 +83,8 @@ def _describe_lacking_seeds(cell: Cell, twin: Cell) -> Iterator[str]:
 
 
 def _explain_lacking_twin(cell: Cell, simulated: Sequence[Cell]) -> str:
-    """Return the setting in which a real cell differs from the most similar simulated one; "" if none is similar."""
-    mismatches = []
+    """Return why a real cell is no twin of the most similar simulated one; "" if its algorithm was never simulated."""
+    mismatches = []  # for each simulated cell of this algorithm, the settings in which it differs
     simulated_ids = set()
     for candidate in simulated:
         if candidate.option != cell.option:

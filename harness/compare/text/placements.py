@@ -1,4 +1,4 @@
-"""Says if a twin places its workers or its memory in another way than a run on real sockets has."""
+"""Says if a simulated twin places its workers or its memory on sockets in another way than its real run did."""
 
 import math
 from collections.abc import Iterator
@@ -26,11 +26,11 @@ def describe_placements(table: Table) -> Iterator[tuple[str, str]]:
 
 
 def _find_matching_settings(real: Run, simulated: Run) -> dict[str, object]:
-    """Return the settings of `hardware.memory` that a twin has to change. On one NUMA node, none of them matters."""
+    """Return the values of `hardware.memory` that would make a twin match its real run; none on one NUMA node."""
     hardware = real.config.get("hardware", {})
     memory = simulated.config.get("hardware", {}).get("memory")
     cores = real.manifest.get("facts", {}).get("topology") or ()
-    socket_of_node = {core.get("node"): core["socket"] for core in reversed(cores)}
+    socket_of_node = {core.get("node"): core["socket"] for core in reversed(cores)}  # a node's first core decides
     if not memory or len(socket_of_node) < 2 or "memory_policy" not in hardware:
         return {}
     policy, _, node = hardware["memory_policy"].partition(":")

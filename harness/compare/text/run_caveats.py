@@ -8,13 +8,13 @@ from harness.compare.text.sentences import blank_details, counted, join_words
 from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.terminal.caveats import Caveat
 
-# A comparison has other lines on its baseline.
+# These replace the usual labels of two caveats, since a comparison has other lines that are labelled as its baseline.
 LABELS = {"short_baseline": "short baselines", "no_baseline": "no baseline"}
 LISTED = 3  # the most values of a setting by which rows are named
 
 
 def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
-    """Yield a label and a sentence for each caveat. Of those that differ only in details, the first is quoted."""
+    """Yield a label and a sentence for each caveat. Of those with the same `identify_caveat`, the first is quoted."""
     groups: dict[tuple[str, str], list[tuple[Line, Caveat]]] = {}
     for line in lines:
         for caveat in line.caveats:
@@ -25,18 +25,18 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
     for group in groups.values():
         first, caveat = group[0]
         rows = _name_rows(list({id(line): line for line, _ in group}.values()), lines, design)
-        if caveat.traits.mark:
+        if caveat.traits.mark:  # the sign that the ranking puts beside the affected numbers
             rows += f" ({caveat.traits.mark})"
         if any(other.sentence != caveat.sentence for _, other in group):
             rows += ", for example"
         text = widen_tune_command(caveat.text, list_jobs(first.cell.first_run, runs))
-        is_of_table = caveat.kind in ("speed_change", "machines")
+        is_of_table = caveat.kind in ("speed_change", "machines")  # these concern the whole table, so name no rows
         yield LABELS.get(caveat.kind, caveat.traits.label), text if is_of_table else f"in {rows}, {text}"
 
 
 def identify_caveat(caveat: Caveat) -> tuple[str, str]:
-    """Return a key that the same caveat of other runs has too. A mark needs only one explanation."""
-    is_told_once = caveat.traits.mark or caveat.kind == "old_baseline"  # an age has one of several units
+    """Return a key that the same caveat of other runs has too. Caveats with a mark are grouped by their kind alone."""
+    is_told_once = caveat.traits.mark or caveat.kind == "old_baseline"  # its sentence varies with the unit of the age
     return caveat.kind, "" if is_told_once else blank_details(caveat.sentence)
 
 
@@ -54,7 +54,7 @@ def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) 
     settings = []
     for factor in design.factors:
         values = {design.get_value(line.cell, factor) for line in affected}
-        is_telling = len(values) < len({design.get_value(line.cell, factor) for line in lines})
+        is_telling = len(values) < len({design.get_value(line.cell, factor) for line in lines})  # excludes some rows
         can_be_listed = len(values) <= LISTED and None not in values
         if factor != "algorithm" and is_telling and can_be_listed:
             settings.append(" or ".join(design.name_value(factor, value) for value in sorted(values, key=order_value)))

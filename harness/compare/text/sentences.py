@@ -22,8 +22,8 @@ from harness.terminal.summary import seconds, written
 SEQUENTIAL = "sequential training"  # the name of the baseline as a competitor
 ONE_WORKER = "one worker"  # the same where it is compared with methods that have several
 PRECISE = 1.05  # a ratio gets three digits if the ends of its interval are within this factor of it
-_TIMED_STEP = "timed_as/predicted_step_s"
-_WORST = "predicted/step_error_frac_max"
+_TIMED_STEP = "timed_as/predicted_step_s"  # the predicted step of the large model by which a run is timed
+_WORST = "predicted/step_error_frac_max"  # the larger size of the 10th and 90th percentiles of the predictions' errors
 
 
 def factor(value: float) -> str:
@@ -88,7 +88,7 @@ def join_words(words: Sequence[str]) -> str:
 
 
 def join_clauses(clauses: Sequence[str]) -> str:
-    """Return the clauses that are not empty as one sentence."""
+    """Return the clauses that are not empty as one sentence, such as "a, b, and c"."""
     stated = list(filter(None, clauses))
     return ", and ".join(filter(None, [", ".join(stated[:-1]), *stated[-1:]]))
 
@@ -151,7 +151,7 @@ def lead_phrase(won: Winner) -> str:
 
 
 def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
-    """Return a clause that says so if the errors of predicted steps could undo a lead; else ""."""
+    """Return a warning clause if the errors of predicted step times could undo a lead; else ""."""
     first = leader.cell.first_run.summary
     second = runner_up.cell.first_run.summary
     if "predicted/error_basis" not in first and "predicted/error_basis" not in second:
@@ -163,16 +163,13 @@ def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
         return ", but the error of these predictions is unknown"
     too_fast = first.get("predicted/step_error_frac_low", -first[_WORST])
     too_slow = second.get("predicted/step_error_frac_high", second[_WORST])
-    if lead * (1 + too_fast) > 1 + too_slow:
+    if lead * (1 + too_fast) > 1 + too_slow:  # the lead survives even if both errors have favoured the leader
         return ""
     return ", but that is within the error of these predictions, so the order is unreliable"
 
 
 def deciding_sentence(race: Undecided) -> str:
-    """Return a sentence on how to find out whether a cell that stopped early beats the leader.
-
-    The sentence ends with a command to copy.
-    """
+    """Return how to find out whether a cell that stopped early beats the leader, ending with a command to copy."""
     command = race.command
     if command and is_python_caller():
         command = f"for {described(race.line.cell)}, {describe_call('run', race.settings)}"
@@ -187,7 +184,7 @@ def deciding_sentence(race: Undecided) -> str:
 
 
 def rough_sentence(table: Table) -> str:
-    """Return which times to the target are known only roughly; "" if none are."""
+    """Return a note on times to the target that are rough, as they lie between distant evaluations; "" if none are."""
     rough = [line for line in table.lines if line.is_rough]
     baselines = [line for line in table.lines if line.has_rough_speedup and not line.is_rough]
     if not rough and not baselines:
@@ -207,12 +204,12 @@ def rough_sentence(table: Table) -> str:
 
 
 def name_marks(line: Line, number: str) -> list[str]:
-    """Return the words with which a sentence qualifies a cell's time or speedup, such as "doubtful"."""
+    """Return words such as "doubtful" for the caveats on one number of a cell. `number` is `TIME` or `SPEEDUP`."""
     return [{"!": "disturbed", "?": "doubtful"}[mark] for mark in line.mark(number)]
 
 
 def choice_sentence(choice: Choice) -> str:
-    """Return whether the simulator orders algorithms as the real machine does, and the regret of its choice."""
+    """Return whether the simulator orders algorithms as real runs do, and its regret: the time its choice wastes."""
     real = name_hardware(choice.rows[0].first_cell)
     simulated = name_hardware(choice.rows[0].last_cell)
     over = f"{len(choice.rows)} algorithms with {workers(choice.rows[0].first_cell)}, {simulated} against {real}"

@@ -27,7 +27,7 @@ def judge_simulator(table: Table) -> str:
 
 def describe_order(table: Table) -> str:
     """Return whether both clocks put the methods in the same order; "" if no two methods can be compared."""
-    all_choices = choices(table)
+    all_choices = choices(table)  # one for each condition under which methods ran on both clocks
     if not all_choices:
         return ""
     swaps = [swap for choice in all_choices for swap in choice.list_swaps()]
@@ -46,7 +46,7 @@ def describe_order(table: Table) -> str:
 
 def describe_typical_error(table: Table) -> str:
     """Return how far the twins' speedups are off, or else their times, or why that is unknown."""
-    errors = _list_main_errors(table, list_true_twins(table))
+    errors = _list_main_errors(table, list_true_twins(table))  # a true twin models the machine of its real run
     quantity = SPEEDUP_NAMES[table.checked_speedup] if list_speedup_errors(table) else "time"
     if not errors:
         return f"The simulator is {_describe_accuracy(table)}"
@@ -84,7 +84,7 @@ def list_true_twins(table: Table) -> list[Row]:
 
 
 def list_speedup_errors(table: Table) -> list[Error]:
-    """Return the errors of the true twins in the table's `checked_speedup`."""
+    """Return the errors of the true twins in `checked_speedup`, the first kind of speedup in which any has one."""
     name = table.checked_speedup
     return [row.errors[name] for row in list_true_twins(table) if name in row.errors]
 
@@ -92,7 +92,7 @@ def list_speedup_errors(table: Table) -> list[Error]:
 def describe_other_machines(table: Table) -> str:
     """Return which simulated machines are not those of the real runs; "" if all are.
 
-    A simulated run without a real partner, such as one with more workers, counts unless the table has true twins.
+    A simulated run without a real partner, such as one with more workers, counts only if the table has no true twins.
     """
     cells = [row.last_cell for row in table.rows if row.is_another_machine]
     real_runs = [line.cell.first_run for line in table.on("real")]
@@ -136,7 +136,7 @@ def _describe_accuracy(table: Table) -> str:
 
 def _explain_unchecked(rows: Sequence[Row]) -> str:
     """Return why none of the true twins has an error of its time."""
-    left_out = [row.last_cell for row in rows if not predicted(row.last_cell).runs]
+    left_out = [row.last_cell for row in rows if not predicted(row.last_cell).runs]  # twins without a sound prediction
     reasons = []
     if any(cell.values(WHOLLY_MEASURED) for cell in left_out):
         reasons.append(_ONE_WORKER)

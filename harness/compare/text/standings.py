@@ -21,7 +21,7 @@ Name = Callable[[Sequence[Line]], str]  # returns the words for some cells
 def describe_standings(contest: Contest) -> list[str]:
     """Return up to three sentences on a contest that has a leader."""
     name = partial(name_cells, contest)
-    front = [contest.finishers[0], *contest.tied]
+    front = [contest.finishers[0], *contest.tied]  # the leader, and the cells that it does not beat
     if len(contest.lines) == 1:
         return list(filter(None, [_describe_speedups(contest, front, name)]))
     speedups = _describe_speedups(contest, front, name, pronoun="It" if len(front) == 1 else "They")
@@ -88,7 +88,7 @@ def _describe_front(contest: Contest, front: Sequence[Line], name: Name) -> str:
 
 
 def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pronoun: str = "") -> str:
-    """Return how the fastest cells compare with one worker; "" if they have no baseline."""
+    """Return how the cells in `front` compare with one worker; "" without a baseline. `pronoun` stands for them all."""
     if contest.key == TARGET and has_baseline_stopped(front[0]):
         return f"{name(front[:1])} is undecided against {ONE_WORKER}, which {describe_stopped_baseline(front[0])}"
     verdicts = [(line, judge_speedup(line, contest.key)) for line in front]
@@ -112,7 +112,7 @@ def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pron
 
 
 def _describe_marks(lines: Sequence[Line], number: str) -> str:
-    """Return words such as " (disturbed)" if a number of some cells has a mark; else ""."""
+    """Return words such as " (disturbed)" if some cells have a caveat on `number`, `TIME` or `SPEEDUP`; else ""."""
     marks = sorted({word for line in lines for word in name_marks(line, number)})
     return f" ({', '.join(marks)})" if marks else ""
 

@@ -94,7 +94,7 @@ def _name_ranked_quantity(table: Table) -> str:
 
 
 def parts(table: Table, joins_twins: bool = False) -> Iterator[tuple[str, Grid]]:
-    """Yield everything that is printed in columns, each grid with its heading."""
+    """Yield the grids of a table with their headings: first the ranking, and then the simulator's errors."""
     heading = f"ranking of {format_label(table.problem)}" if table.key else "time of each primitive"
     yield heading, lay_out_ranking(table, joins_twins)
     twins = [row for row in table.rows if not row.is_another_machine]
@@ -129,7 +129,7 @@ def lay_out_winners(table: Table) -> Grid | None:
 def conclusions(table: Table) -> Iterator[str]:
     """Yield the notes below a table: the simulator's choices, and the runs that could not be compared."""
     for kind in KINDS:
-        for race in list_races(table, kind)[COMMANDS:]:
+        for race in list_races(table, kind)[COMMANDS:]:  # `caveats` has already given the first commands
             yield f"to decide: {deciding_sentence(race)}"
     for choice in choices(table):
         yield choice_sentence(choice)
@@ -160,6 +160,7 @@ def show_labelled(sentences: Iterable[tuple[str, str]], console: Console) -> Non
 
 
 def _show_table(table: Table, console: Console) -> None:
+    """Print the ranking (part 0) with its caveats, the tables of errors, cut to the console's width, and the notes."""
     for number, (heading, grid) in enumerate(parts(table)):
         print_heading(console, heading)
         left_out = drop_spare_columns(grid, console)
@@ -215,7 +216,7 @@ def _measure_width(grid: Grid) -> int:
     width = 0
     for column in grid.columns:
         texts = [*str(column.header).split("\n"), *map(str, column.cells)]
-        width += 1 + max(map(cell_len, texts))
+        width += 1 + max(map(cell_len, texts))  # with one space after each column but the last
     return width - 1
 
 

@@ -1,4 +1,4 @@
-"""Replaces the command that tunes a job by one for its whole sweep: a tuning of all jobs, or a recipe."""
+"""Widens the advice to tune one job to its whole sweep: one command that tunes all jobs, or that makes a recipe."""
 
 import shlex
 from collections.abc import Sequence
@@ -17,6 +17,7 @@ def widen_tune_command(warning: str, runs: Sequence[Run]) -> str:
     quoted = [command for command in commands if command in warning]
     if not quoted:
         return warning
+    # One command may be the beginning of another, so replace the longest that the warning quotes.
     return warning.replace(max(quoted, key=len), _find_cheaper_recipe(runs) or join_commands(commands))
 
 
@@ -33,12 +34,12 @@ def _find_cheaper_recipe(runs: Sequence[Run]) -> str:
 def _drop_machine(command: str) -> frozenset[str]:
     """Return the words of a command without its seed and its machine, which hardly change what has to be tuned."""
     words = shlex.split(command)
-    workers = [word for word in words if word.startswith("hardware.num_workers=")]
+    workers = [word for word in words if word.startswith("hardware.num_workers=")]  # of the hardware, only this stays
     return frozenset([*workers, *(word for word in words if not word.lstrip("+").startswith(("seed=", "hardware")))])
 
 
 def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:
-    """Return those of some runs that belong to a job's sweep; none if it is no job of a sweep."""
+    """Return the runs that belong to the same sweep as `job`; none if it is no job of a sweep."""
     sweep = job.manifest.get("group")
     if not sweep:
         return []

@@ -35,7 +35,7 @@ class WinnerMap:
 
 
 def map_winners(table: Table) -> WinnerMap | None:
-    """Return the map of a table, or of its family if it has one; None unless methods compete under two conditions."""
+    """Return the map of `table.family`, or else of the table; None unless methods compete under several conditions."""
     for source in filter(None, (table.family, table)):
         contests = [contest for kind in KINDS for contest in list_map_contests(source, kind)]
         if contests:
@@ -59,7 +59,7 @@ def describe_outcome(contest: Contest) -> tuple[str, str]:
 
 
 def _describe_lead(contest: Contest) -> str:
-    """Return the winner's lead, and over whom it is if one of the two is the sequential baseline."""
+    """Return the winner's lead over the next. That one is named if either of the two is the sequential baseline."""
     duel = contest.result.closest_duel
     if contest.result.is_led_by_baseline and duel is None:
         return "alone"  # only the baseline has held the target
@@ -76,7 +76,7 @@ def _name_competitor(contest: Contest, line: Line | None) -> str:
 
 
 def _arrange_contests(contests: Sequence[Contest]) -> WinnerMap:
-    """Put the factor with the most values across, if they fit, and all others down."""
+    """Return the map. Its columns are the factor with the most values, up to `COLUMNS`; the others make its rows."""
     design = contests[0].design
     values_by_factor = {}
     for setting in design.condition_factors:

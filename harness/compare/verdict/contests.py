@@ -1,7 +1,8 @@
 """Holds a contest of the methods under each condition. Methods never compete across conditions or across clocks.
 
-Only cells in which every run held the target can win. If there is no such cell on a clock, throughput decides. The
-sequential baseline competes too. It is no cell, so it counts only in a contest's `result`.
+A cell is the runs that differ only in their seed, and a `Line` has its results. Only cells in which every run held the
+target can win. If there is no such cell on a clock, throughput decides. The sequential baseline competes too. It is no
+cell, so it counts only in a contest's `result`.
 """
 
 from collections.abc import Sequence
@@ -37,7 +38,7 @@ class Contest:
         condition: the values of the factors that the cells share.
         lines: the cells in the order of their ranks.
         key: the key of `summary.json` that decides: the table's time, or `THROUGHPUT`.
-        joins_variants: whether the `result` lets the variants of an algorithm win together.
+        joins_variants: whether the `result` lets the variants of an algorithm, its different settings, win together.
     """
 
     condition: dict[str, Any]
@@ -82,7 +83,7 @@ class Contest:
 
     @cached_property
     def unlike_rivals(self) -> list[Line]:
-        """In a table that could not choose a target, the other methods that do not learn as the leader does."""
+        """In a table that could not choose a target, the other methods that end with another loss than the leader."""
         if self.key != EPOCH or self.leader is None or not self.leader.cell.first_run.target_reason:
             return []
         leader = self.leader.cell
@@ -102,7 +103,7 @@ class Contest:
             return ""
         if not self.tied:
             return self.design.name_method(self.leader.cell)
-        option = self.leader.cell.option
+        option = self.leader.cell.option  # the algorithm without its settings
         has_other_algorithms = any(line.cell.option != option for line in self.lines)
         are_tied_variants = all(line.cell.option == option for line in self.tied)
         return option if has_other_algorithms and are_tied_variants else ""
@@ -124,7 +125,7 @@ class Contest:
     def result(self) -> Result:
         """The fastest competitor among the cells and the sequential baseline, and whether the runs decide that."""
         if all(map(_has_lost_to_baseline, self.lines)):
-            return Result(None)
+            return Result(None)  # None stands for the sequential baseline, here and as the rival of a duel
         if self.leader is None:
             return Result(None, is_contested=False)
         against_baseline = judge_speedup(self.leader, self.key)
@@ -134,7 +135,7 @@ class Contest:
         for line in self.finishers[1:]:
             is_variant = self.joins_variants and bool(self.tied) and line.cell.option == self.winner
             duels.append(Duel(line, self.judge_against(line), is_variant))
-        duels += [Duel(race.line, None) for race in self.races]
+        duels += [Duel(race.line, None) for race in self.races]  # a rival that stopped too early gets no verdict
         if self.key == TARGET and has_baseline_stopped(self.leader):
             duels.append(Duel(None, None))
         elif against_baseline:
@@ -153,6 +154,7 @@ class Contest:
         return any(line.cell is race.line.cell for race in self.races)
 
     def _list_duels_of_baseline(self, leader: Line) -> list[Duel]:
+        """Return the baseline's duels, for a contest in which it is faster than the fastest cell, `leader`."""
         duels = []
         for line in self.finishers:
             verdict = judge_speedup(line, self.key)
@@ -187,7 +189,7 @@ def hold_contests(table: Table, kind: str) -> list[Contest]:
 
 
 def list_map_contests(table: Table, kind: str) -> list[Contest]:
-    """Return the contests of a map, which needs several methods under at least two conditions; else nothing.
+    """Return the contests for a map of winners, which needs several methods under two or more conditions; else [].
 
     The map also has the conditions under which a single method meets the baseline.
     """
@@ -210,7 +212,7 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     key = contests[0].key
     lines = table.on(kind)
     best = Contest({}, lines, key, design).leader or lines[0]
-    home = next(contest for contest in contests if id(best) in map(id, contest.lines))
+    home = next(contest for contest in contests if id(best) in map(id, contest.lines))  # under the best one's condition
     has_map = sum(len(contest.lines) > 1 for contest in contests) > 1
     if has_map:
         return home

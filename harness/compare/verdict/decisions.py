@@ -22,7 +22,7 @@ class Winner:
 
     Args:
         lead: the runner-up's time divided by the winner's, for the same work; None if one of them took no time.
-        verdict: the judge's verdict, which has that lead.
+        verdict: the judge's verdict on `first` against `second`, from which `lead` is taken.
     """
 
     first: Line
@@ -98,11 +98,12 @@ class Choice:
         """Return the pairs of methods whose order differs between the clocks, those of the fastest ones first."""
         swaps = []
         for faster, slower in combinations(self.rows, 2):  # the rows are in the order of their real ranks
-            if faster.lines[-1].rank > slower.lines[-1].rank and faster.first_line.reach.reached:
+            if faster.lines[-1].rank > slower.lines[-1].rank and faster.first_line.reach.reached:  # [-1] is simulated
                 swaps.append(Swap(faster, slower))
         return swaps
 
     def _judge_chosen(self) -> str:
+        """Return the real outcome of `best` against `chosen`; "" if they are the same, or `chosen` missed its target."""
         if self.chosen is self.best or self.regret is None:
             return ""
         return judge_lines(self.best.first_line, self.chosen.first_line).outcome
@@ -111,10 +112,10 @@ class Choice:
 def winner(table: Table, clock: str) -> Winner | None:
     """Return the fastest cell of a clock, "real" or "simulated", with its nearest rival in `hold_main_contest`.
 
-    That is the fastest one against which it is undecided, or else the fastest one.
+    The nearest rival is the fastest cell against which the lead is undecided, or else the second fastest cell.
 
     Returns:
-        The result is None if fewer than two rivals reached their targets, or if the race is `undecided`.
+        None if fewer than two cells reached their targets, or if a cell stopped too early to have lost.
     """
     contest = hold_main_contest(table, clock)
     if contest is None or contest.races:
@@ -129,7 +130,7 @@ def winner(table: Table, clock: str) -> Winner | None:
 
 
 def find_faster_baseline(table: Table, clock: str) -> Winner | None:
-    """Return a clock's sequential baseline as the winner, if it reaches the target before the first row; else None."""
+    """Return a clock's sequential baseline as the winner, if it is faster than the first row or that row fell back."""
     first = table.on(clock)[0]
     baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.serves(first.cell.first_run)]
     if table.key != TARGET or not baselines:
@@ -139,7 +140,7 @@ def find_faster_baseline(table: Table, clock: str) -> Winner | None:
         return None
     ids = {run.id for run in baseline.cell.runs}
     is_compared = any(run.baseline and run.baseline.id in ids for run in first.cell.runs)
-    if not is_compared or any(run.id in ids for run in first.cell.runs):
+    if not is_compared or any(run.id in ids for run in first.cell.runs):  # it has another baseline, or is the baseline
         return None
     speedup = judge_speedup(first)
     verdict = speedup.reverse() if speedup else _judge_times(baseline, first)
@@ -153,7 +154,7 @@ def choices(table: Table) -> list[Choice]:
     """Compare the simulator's order of the methods with the real one, under each condition."""
     if not table.key:  # the table times communication primitives
         return []
-    groups: dict[tuple, list[Row]] = {}
+    groups: dict[tuple, list[Row]] = {}  # by condition, the twins of one machine whose real time has no caveat's mark
     for row in table.rows:
         if row.real and row.simulated and not row.real.mark(TIME) and not row.is_another_machine:
             condition: list = []
@@ -164,7 +165,7 @@ def choices(table: Table) -> list[Choice]:
 
 
 def _compare_orders(rows: Sequence[Row]) -> Choice | None:
-    """Return the simulator's choice among twins; None unless both clocks have a leader that no short run may beat."""
+    """Return the simulator's choice among twins; None if a clock has no finisher, or a run that stopped too early."""
     real_lines = [row.lines[0] for row in rows]
     simulated_lines = [row.lines[1] for row in rows]
     real_finishers = [place for place, line in enumerate(real_lines) if line.reach.reached and line.reach.time_s]

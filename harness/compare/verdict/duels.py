@@ -1,4 +1,4 @@
-"""Reads the times of cells for the judge, and has it compare a cell with another one or with sequential training."""
+"""Converts the times of cells for `judge`, which compares a cell with another one or with sequential training."""
 
 from dataclasses import replace
 from functools import partial
@@ -30,7 +30,7 @@ def judge_lines(first: Line, second: Line, key: str = "") -> Verdict:
 def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
     """Compare a cell with its baseline, to the target or else in throughput, so that the lead is its speedup.
 
-    If the baseline missed the target with some seeds, the others are judged. The baseline cannot win with these.
+    Seeds with which the baseline missed the target are left out. The cell can then win, but is otherwise undecided.
 
     Returns:
         None if the cell has no such speedup, if it is the baseline itself, or if its baseline is not sequential.
@@ -44,7 +44,7 @@ def judge_speedup(line: Line, key: str = TARGET) -> Verdict | None:
     # The judge gets times in units of the baseline's time: 1 / speedup for the cell, and 1 for the baseline.
     times = {}
     for seed, speedups in by_seed(Cell(runs), partial(value, key=speedup_key)).items():
-        times[seed] = [1 / speedup for speedup in dict.fromkeys(speedups)]
+        times[seed] = [1 / speedup for speedup in dict.fromkeys(speedups)]  # equal repetitions count once
     parallel = replace(_read_times(replace(line, cell=Cell(runs)), key), by_seed=times)
     baselines = [(run.baseline or run).summary for run in runs]
     noise = Noise.from_throughput(baselines[0])
@@ -67,7 +67,7 @@ def is_slowdown(line: Line) -> bool:
 
 
 def find_baseline_time(line: Line) -> float:
-    """Return the time to the target of a cell's sequential baseline; 0 unless that has held it with each seed."""
+    """Return the time to the target of a cell's sequential baseline; 0 unless it has held the target with all seeds."""
     if not _has_sequential_baseline(line):
         return 0.0
     times_s = [run.baseline.summary.get(TARGET, 0.0) if run.baseline else 0.0 for run in line.cell.runs]
@@ -77,13 +77,13 @@ def find_baseline_time(line: Line) -> float:
 def has_baseline_stopped(line: Line) -> bool:
     """Return whether the budget of a cell's baseline ended before the cell reached the target.
 
-    A baseline that was only meant to give a throughput does not compete.
+    A baseline that was only meant to give a throughput, which `LIMIT` in the run's summary says, does not count.
     """
     return bool(_list_stopped_baselines(line))
 
 
 def judge_stopped_baseline(line: Line) -> Trend:
-    """Return what more epochs promise a cell's baseline that has stopped, by the median of its seeds."""
+    """Return how likely more epochs would take a cell's stopped baseline to the target, as the median over seeds."""
     trends = []
     for baseline in _list_stopped_baselines(line):
         try:
@@ -123,6 +123,7 @@ def _is_baseline_itself(run: Run) -> bool:
 
 
 def _read_times(line: Line, key: str) -> Times:
+    """Return a cell's times for a unit of work, by seed. A throughput is inverted, so that less is always better."""
     times = {}
     for seed, numbers in by_seed(line.cell, partial(value, key=key)).items():
         distinct = dict.fromkeys(numbers)  # repetitions of a simulation are equal, and say nothing about the spread

@@ -11,25 +11,25 @@ from harness.environment.json_lines import read_lines
 
 
 def read_durations_s(runs: Sequence[Run]) -> dict[Path, float]:
-    """Return the wall time of each run by its folder, or 0 if unknown. That of a job includes its baselines.
+    """Return the wall time of each run by its folder, or 0 if unknown. A sweep's job includes its baselines' time.
 
-    If some runs have timed the training of a job that is not among them, the first of them gets that job's time.
+    A job may reuse the training of another job. If that one is not in `runs`, the first run to reuse it gets its time.
     """
-    jobs_s = {}
-    folders = {}
+    jobs_s = {}  # the wall time of each job, by its folder
+    folders = {}  # the folder of each job, by its sweep and its number
     for sweep in find_sweep_folders(runs):
         with suppress(OSError, LookupError, TypeError):  # a comparison needs no journal
             for job in read_lines(sweep / JOURNAL).entries:
                 jobs_s[sweep / job["folder"]] = job["took_s"]
                 folders[sweep, job.get("number")] = sweep / job["folder"]
-    counted = {run.id for run in runs}
+    counted = {run.id for run in runs}  # the runs whose time is already included
     durations_s = {}
     for run in runs:
         folder = run.directory.absolute()
         trainer = run.manifest.get("facts", {}).get("trained_by")
         if trainer and trainer["id"] not in counted:
             counted.add(trainer["id"])
-            for sweep in find_sweep_folders([run])[:1]:
+            for sweep in find_sweep_folders([run])[:1]:  # the run's nearest sweep, if it has one
                 folder = folders.get((sweep, trainer["job"]), folder)
         durations_s[run.directory] = jobs_s.get(folder, run.summary.get("time/wall_s", 0.0))
     return durations_s

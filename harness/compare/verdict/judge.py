@@ -16,7 +16,8 @@ The *lead* of the first method is the second one's time divided by its own.
 | a single real run each, and compete in throughput | from their repeated timings, if any | `NOISE` |
 | a single simulated run each, and compete in throughput | none is needed | `SMALLEST` |
 
-A lead must also exceed the uncertainty of rough times. These cannot tie, and nor can real runs that were timed once.
+A *rough* time lies between evaluations that are far apart. A lead must also exceed the uncertainty of such times. They
+cannot tie, and nor can real runs that were timed once.
 """
 
 import math
@@ -35,7 +36,7 @@ UNDECIDED = "undecided"
 
 NOISE = 1.1  # single runs do not show a smaller lead, and methods that certainly differ by less may tie
 SMALLEST = 1.01  # a smaller lead wins nothing, however certain it is
-FIRST_SEEDS = 5  # one seed does not show how many are needed, but so many do
+FIRST_SEEDS = 5  # the seeds to ask for after a single one, which does not show how many are needed
 
 
 @dataclass(frozen=True)
@@ -47,7 +48,7 @@ class Times:
         uncertainty: the fraction by which the times may be off because they are rough.
         is_exact: whether one run is enough, since the times depend neither on the seed nor on the host.
         needs_seeds: whether the times depend on the seed, which no repetition of a single seed can show.
-        noise: what the first run shows of its own uncertainty. It counts only where seeds cannot.
+        noise: the uncertainty that the first run shows by itself. It is used only where seeds give no interval.
     """
 
     by_seed: Mapping[Any, Sequence[float]]
@@ -62,7 +63,7 @@ class Verdict:
     """The result of comparing two methods.
 
     Args:
-        lead: the second method's time / the first one's.
+        lead: the second method's time divided by the first one's.
         outcome: `WON`, `LOST`, `TIED` or `UNDECIDED`, for the first method.
         has_one_seed: whether the lead holds only for one seed.
         seeds_needed: about how many seeds in all would decide; 0 if it is decided, or if no number of seeds would.
@@ -98,8 +99,8 @@ def judge(first: Times, second: Times) -> Verdict:
     is_timing_known = lead.is_known or are_exact or None not in (first.noise.timing, second.noise.timing)
     lacks_seeds = has_one_seed and (first.needs_seeds or second.needs_seeds)
     uncertainty = max(first.uncertainty, second.uncertainty)
-    floor = SMALLEST
-    if lacks_seeds or not (lead.is_known or are_exact):
+    floor = SMALLEST  # the lead that a win must exceed
+    if lacks_seeds or not (lead.is_known or are_exact):  # the two middle rows of the module's second table
         floor = NOISE
         margin = estimate_margin(first.noise, second.noise)
         if margin:
@@ -132,7 +133,7 @@ def _count_seeds(lead: Interval, has_one_seed: bool, uncertainty: float) -> int:
         return 0  # only denser evaluations can decide
     if has_one_seed or not lead.is_known:
         return FIRST_SEEDS
-    to_win = gap if gap > math.log(SMALLEST) else 0.0
+    to_win = gap if gap > math.log(SMALLEST) else 0.0  # how far the interval may reach from its mean, in logarithms
     to_tie = math.log(NOISE) - gap
     return min(lead.size + count_further_runs(lead, max(to_win, to_tie)), MOST_SEEDS)
 
@@ -143,9 +144,9 @@ def _measure_lead(first: Mapping[Any, Sequence[float]], second: Mapping[Any, Seq
     if len(seeds) > 1:
         return ratio([second[seed] for seed in seeds], [first[seed] for seed in seeds])
     unpaired = unpaired_ratio(list(second.values()), list(first.values()))
-    if not seeds or (unpaired.is_known and len(first) + len(second) > 2):
+    if not seeds or (unpaired.is_known and len(first) + len(second) > 2):  # no seed is shared, or one has more seeds
         return unpaired
-    (seed,) = seeds
+    (seed,) = seeds  # compare the repetitions of the only shared seed
     if len(first[seed]) == len(second[seed]):
         return ratio([second[seed]], [first[seed]])
     return unpaired_ratio([second[seed]], [first[seed]])

@@ -19,8 +19,8 @@ from harness.compare.verdict.durations import read_durations_s
 from harness.compare.verdict.repeating import command, find_sweep_folders
 from harness.terminal.commands import typed
 
-LISTED = 10  # more seeds than these are written as a range, if they are one
-MOST_COMMANDS = 3  # runs that are no jobs of one sweep need a command for each cell
+LISTED = 10  # more seeds than this are written as `range(n)`, if they count up from 0
+MOST_COMMANDS = 3  # without a sweep to extend, each cell needs its own command; for more cells, none is given
 
 
 class MoreSeeds(NamedTuple):
@@ -41,7 +41,7 @@ def count_needed_seeds(contests: Sequence[Contest]) -> int:
 
 
 def plan_more_seeds(contests: Sequence[Contest]) -> MoreSeeds:
-    """Return the command that adds the seeds which some contests need."""
+    """Return the command that adds the seeds which some contests need: their sweep's, or else one for each cell."""
     if not count_needed_seeds(contests):
         return MoreSeeds()
     cells = _list_open_cells(contests)
@@ -53,7 +53,7 @@ def plan_more_seeds(contests: Sequence[Contest]) -> MoreSeeds:
     wait_s = 0.0
     for cell in cells:
         wait_s += max(0, num_seeds - _count_seeds(cell)) * fmean(durations_s[run.directory] for run in cell.runs)
-    sweeps = {next(iter(find_sweep_folders([run])), None) for run in runs}
+    sweeps = {next(iter(find_sweep_folders([run])), None) for run in runs}  # None for a run outside any sweep
     folder = sweeps.pop() if len(sweeps) == 1 else None
     extension = _extend_sweep(folder, runs, num_seeds) if folder else MoreSeeds()
     uses_torchrun = any(cell.machine == "torchrun" for cell in cells)
@@ -70,7 +70,7 @@ def _count_seeds(cell: Cell) -> int:
 
 
 def _list_baseline_givers(cells: Sequence[Cell], contests: Sequence[Contest]) -> list[Cell]:
-    """Return the other cells whose runs have trained the baseline of some cells, which needs the new seeds too."""
+    """Return the further cells whose runs have trained a baseline of `cells`. That baseline needs the new seeds too."""
     lacking = _find_lacking_baselines([cell.first_run for cell in cells])
     givers = []
     for contest in contests:
@@ -83,7 +83,7 @@ def _list_baseline_givers(cells: Sequence[Cell], contests: Sequence[Contest]) ->
 
 
 def _find_lacking_baselines(runs: Sequence[Run]) -> set[str]:
-    """Return the ids of the baselines with which some runs are compared, and which none of them has trained."""
+    """Return the ids of the baselines with which these runs are compared, but which none of these runs has trained."""
     return {run.baseline.id for run in runs if run.baseline} - _collect_trained_ids(runs)
 
 
@@ -104,7 +104,7 @@ def _list_open_cells(contests: Sequence[Contest]) -> list[Cell]:
 
 
 def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> MoreSeeds:
-    """Return a sweep's own command with more seeds for the settings of some runs, if it has saved its command."""
+    """Return the command that resumes a sweep with more seeds for the settings of `runs`; empty if it saved none."""
     from harness.settings.arguments import is_override, of_hydra  # noqa: PLC0415 - imports Hydra
     from harness.settings.defaults import SWEEP_FILE  # noqa: PLC0415
     from harness.settings.folders import shown  # noqa: PLC0415
@@ -128,14 +128,14 @@ def _extend_sweep(folder: Path, runs: Sequence[Run], num_seeds: int) -> MoreSeed
     added = [f"seed={values}"]
     folders = {run.directory.absolute() for run in runs}
     numbers = [str(setting.number) for setting in settings if not folders.isdisjoint(setting.folders)]
-    if 0 < len(numbers) < len(settings) and not _find_lacking_baselines(runs):
+    if 0 < len(numbers) < len(settings) and not _find_lacking_baselines(runs):  # only these settings need new seeds
         added.append(f"+hydra.sweeper.only_like=[{','.join(numbers)}]")
     added.append(f"resume={shown(folder)}")
     return MoreSeeds(f"{typed('run')} {shlex.join(['-m', *overrides, *added])}", settings=added)
 
 
 class _Setting(NamedTuple):
-    """The jobs of a sweep that differ only in their seeds: the first one's number, their folders and typed seeds."""
+    """A sweep's jobs that differ only in seed: the first job's number, their folders, and the seeds that were typed."""
 
     number: int
     folders: list[Path]
@@ -161,6 +161,6 @@ def _read_settings(file: Path) -> list[_Setting]:
 
 
 def _choose_new_seeds(seeds: Collection[int], num_new: int) -> list[int]:
-    """Return the smallest seeds that are not among some."""
+    """Return the `num_new` smallest seeds that are not in `seeds`."""
     unused = (seed for seed in count() if seed not in seeds)
     return [next(unused) for _ in range(num_new)]

@@ -1,4 +1,4 @@
-"""The commands of recorded runs: that of their sweep, and one that repeats them with other settings."""
+"""Rebuilds command lines from recorded runs: that of their sweep, and one that repeats them with other settings."""
 
 import re
 import shlex
@@ -18,7 +18,7 @@ OF_ONE_SWEEP = ("sweep", "resume", "hydra.sweep.dir", "hydra.sweeper.only_like")
 
 
 def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> str:
-    """Return the command that repeats a cell, quoted for a shell; "" if its command is unknown.
+    """Return the command that repeats a cell with the overrides `settings`, quoted for a shell; "" if it is unknown.
 
     Args:
         seeds: the seeds to run; by default those of the cell.
@@ -34,7 +34,7 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
     arguments = []
     is_on_slurm = bool(select_slurm_overrides(recorded_arguments))
     if len(seeds) > 1 or is_on_slurm:
-        arguments.append("-m")
+        arguments.append("-m")  # Hydra's multirun
     for argument in recorded_arguments:
         if _parse_key(argument) not in replaced:
             arguments.append(argument)
@@ -79,11 +79,12 @@ def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
     arguments = []
     for argument in saved.arguments:
         group, *names = re.split("[./@]", _parse_key(argument))
+        # Drop `hardware=...` itself, and those of its settings that the real machine does not have.
         is_simulated = group == "hardware" and not (names and names[0] in first.config["hardware"])
         if not is_simulated and _parse_key(argument) not in OF_ONE_SWEEP:
             arguments.append(saved.move_paths(argument))
     changes = [hardware, *_list_twin_placement(real_runs)]
-    folder = saved.places.found(saved.places.working)
+    folder = saved.places.found(saved.places.working)  # where the sweep's working directory is now
     return choose_wording(_format_command([*arguments, *changes], folder), "sweep", changes)
 
 
@@ -122,7 +123,7 @@ def _parse_key(argument: str) -> str:
 
 
 def _find_command(cell: Cell) -> tuple[list[str], Path] | None:
-    """Return the arguments of the cell's first run that kept them, and the folder in which it was started."""
+    """Return the arguments and the working folder of the first run in the cell that has recorded its arguments."""
     for run in cell.runs:
         arguments, folder = _read_hydra_command(run)
         if "arguments" in run.manifest:  # a resumed run's arguments are newer than Hydra's copy

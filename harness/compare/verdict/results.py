@@ -18,7 +18,7 @@ class Duel:
     Args:
         rival: the other competitor; None for the sequential baseline.
         verdict: the judge's verdict; None if the rival stopped too early to have lost.
-        is_variant: whether both are variants of the algorithm that has won, so that the duel decides nothing.
+        is_variant: whether both are the winning algorithm with different settings, so that the duel decides nothing.
     """
 
     rival: Line | None
@@ -40,7 +40,7 @@ class Result:
     Args:
         first: the fastest cell; None if the sequential baseline is faster, or if no cell has a result.
         duels: one for each other competitor that has a result, or that stopped too early to have one.
-        is_contested: whether anyone has a result, and has met a competitor.
+        is_contested: whether some competitor has a result, and has at least one other to compete with.
     """
 
     first: Line | None
@@ -56,7 +56,7 @@ class Result:
 
     @property
     def is_led_by_baseline(self) -> bool:
-        """Whether the sequential baseline is the fastest competitor, which need not beat the others."""
+        """Whether the sequential baseline is the fastest competitor, even if its lead is too small for a win."""
         return self.is_contested and self.first is None
 
     @property
@@ -82,9 +82,9 @@ class Result:
     def seeds_needed(self) -> int:
         """About how many seeds in all would decide; 0 if the contest is decided, or if seeds would not help.
 
-        Other algorithms come first, since the variants of one may win together.
+        Duels against other algorithms are counted if there are any, since the variants of one may win together.
         """
-        option = self.first.cell.option if self.first else ""
+        option = self.first.cell.option if self.first else ""  # the fastest algorithm, without its settings
         against_others = [duel for duel in self.open_duels if duel.rival is None or duel.rival.cell.option != option]
         deciding_duels = against_others or self.open_duels
         return max((duel.verdict.seeds_needed for duel in deciding_duels if duel.verdict), default=0)

@@ -1,4 +1,4 @@
-"""Follows the duel of two methods through the conditions of a map, to find where each is faster.
+"""Follows the duel of two methods through the conditions of a map of winners, to find where each is faster.
 
 If a map has several algorithms, each competes with its best setting under a condition. The *favourite* is the
 competitor that leads under the most conditions, and it meets each of the others.
@@ -46,10 +46,10 @@ class Rivalry(NamedTuple):
 
 
 def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
-    """Return at most so many rivalries, the strongest rival first. Rivals that do not fit compete as one."""
+    """Return at most `most` rivalries, the strongest rival first. In the last one, all remaining rivals are a team."""
     entries = _enter_competitors(contests)
-    first_places: Counter[str] = Counter()
-    ranks: Counter[str] = Counter()
+    first_places: Counter[str] = Counter()  # by competitor, the contests that it leads against at least one rival
+    ranks: Counter[str] = Counter()  # the sum of its ranks, which breaks ties
     for contest, lines_by_name in zip(contests, entries, strict=True):
         for rank, name in enumerate(lines_by_name):
             first_places[name] += rank == 0 and len(lines_by_name) > 1 and contest.leader is not None
@@ -59,7 +59,7 @@ def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
     favourite, *rivals = sorted(ranks, key=lambda name: (-first_places[name], ranks[name]))
     groups = [[name] for name in rivals[: most - 1]] + [rivals[most - 1 :]]
     rivalries = [_follow_duel(favourite, names, contests, entries) for names in groups]
-    if 1 < len(rivals) < most:  # there is room to say that two rivals cross
+    if 1 < len(rivals) < most:  # there is room to add the two strongest rivals, if each beats the other somewhere
         between_rivals = _follow_duel(rivals[0], rivals[1:2], contests, entries)
         if {WON, LOST} <= {meeting.outcome for meeting in between_rivals.meetings}:
             rivalries.append(between_rivals)
@@ -71,7 +71,7 @@ def _follow_duel(
 ) -> Rivalry:
     """Return the favourite's meetings with some rivals. `entries` has the cells of each contest by competitor."""
     meetings = []
-    line_ups = set()
+    line_ups = set()  # the different sets of rivals that the meetings have
     for contest, lines_by_name in zip(contests, entries, strict=True):
         present = tuple(name for name in rivals if name in lines_by_name)
         if present and favourite in lines_by_name:
@@ -89,7 +89,7 @@ def meet_baseline(contest: Contest) -> Meeting:
         lead = duel.verdict.lead if duel and duel.verdict else None
         return Meeting(contest, STOPPED if result.has_stopped_rival else result.outcome, lead)
     for duel in result.duels:
-        if duel.rival is None and duel.verdict is None:
+        if duel.rival is None and duel.verdict is None:  # the rival is the baseline, and it stopped too early
             is_promising = judge_stopped_baseline(contest.finishers[0]) == Trend.PROMISING
             return Meeting(contest, STOPPED if is_promising else STALLED)
         if duel.rival is None and duel.verdict:
@@ -108,7 +108,7 @@ def _enter_competitors(contests: Sequence[Contest]) -> list[dict[str, list[Line]
     entries = []
     for contest in contests:
         lines_by_name: dict[str, list[Line]] = {}
-        for line in {id(line): line for line in (*contest.finishers, *contest.lines)}.values():
+        for line in {id(line): line for line in (*contest.finishers, *contest.lines)}.values():  # finishers first
             name = design.name_method(line.cell)
             if has_algorithms and len(methods_by_option[line.cell.option]) > 1:
                 name = f"the best {line.cell.option}"

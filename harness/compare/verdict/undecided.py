@@ -1,8 +1,8 @@
 """Finds the runs that stopped before the leader reached the target. They have not lost: a longer run has to decide.
 
-The deciding command repeats all seeds until the target, for at most 1.2 times the longest time to the target of the
-leader's seeds and their own. A run that must know its length, as with a cosine schedule, gets the epochs that take as
-long. A run that blew up or was given up has lost.
+The deciding command repeats all seeds until they reach the target. Its budget is 1.2 times the longest time to the
+target of any seed, of the leader or of the stopped cell. A run that must know its length, as with a cosine schedule,
+gets that budget in epochs. A run that blew up or was given up has lost.
 """
 
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ LIMITS = ("epochs", "steps", "tokens", "rounds", "seconds")  # a run ends at the
 
 @dataclass(frozen=True)
 class Undecided:
-    """A cell that may be faster than the leader.
+    """A cell (`line`) that stopped too early to show whether it is faster than the `leader`.
 
     Args:
         stopped_s: the length of the cell's shortest run that stopped too early.
@@ -55,7 +55,7 @@ class Undecided:
         else:
             budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}
         settings = []
-        if cell.first_run.is_retargeted or cell.first_run.has_chosen_target:
+        if cell.first_run.is_retargeted or cell.first_run.has_chosen_target:  # the runs' own command lacks this target
             target = cell.first_run.target
             settings += [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]
         for name in LIMITS:
@@ -74,8 +74,7 @@ class Undecided:
 def undecided(lines: Sequence[Line]) -> list[Undecided]:
     """Return the cells that may yet beat the fastest of some lines on one clock, in the order of their ranks.
 
-    A run that blew up has lost. A short run does not count if the same training also ran with a budget that is long
-    enough to decide.
+    A short run does not count if the same training also ran with a budget that is long enough to decide.
     """
     if not lines:
         return []
@@ -114,7 +113,7 @@ def _identify_training(run: Run) -> tuple:
 
 
 def _can_end_early(run: Run) -> bool:
-    """Return False for the runs that are known to refuse an open budget (harness/runner/checks/budget.py)."""
+    """Return False for runs known to refuse a budget of unknown length; see harness/runner/checks/budget.py."""
     if EPOCH not in run.summary:
         return True
     config = run.config

@@ -72,9 +72,9 @@ class Attempt:
         folder: the folder of the checkpoints; None if none are saved.
         start: the checkpoint to start from; None for the initial model.
         spent: the run time that earlier executions have used.
-        fault: the next fault, or None.
+        fault: the next injected fault, or None.
         restart_host_s: after a real fault, the `time.perf_counter()` from which the restart counts as run time.
-        counted: the run's counts at `start`; None without `start`, or if an earlier version saved that checkpoint.
+        counted: the counts at `start`, such as bytes sent; None without `start`, or if an earlier version saved it.
     """
 
     settings: Checkpointing = field(default_factory=Checkpointing)

@@ -81,7 +81,7 @@ def file_name(rank: int, part: int) -> str:
 
 
 def append(file: IO[bytes], numbers: tuple[int, int], value: Any, shape: torch.Size | None) -> Entry:
-    """Append a `Piece`, or a plain value if `shape` is None, to a file. Return an entry with this one chunk."""
+    """Append a `Piece`, or a plain value if `shape` is None, and return its entry. `numbers` becomes `Chunk.file`."""
     start = file.tell()
     if shape is None:
         buffer = io.BytesIO()
@@ -141,7 +141,7 @@ class Reader:
             LookupError, ValueError: if there is no such tensor, or it has another shape.
         """
         entry = self.entries[key]
-        missing = sum(piece.values.numel() for piece in shard.pieces)
+        missing = sum(piece.values.numel() for piece in shard.pieces)  # the elements that are still to be filled
         if entry.shape != list(shard.shape):
             raise ValueError(f"{key[-1]} was saved with the shape {entry.shape}, and has {list(shard.shape)}")
         for chunk in entry.chunks:
@@ -152,8 +152,8 @@ class Reader:
                 for piece, box in overlaps:
                     piece.values[_slice_box(box, piece.offsets)].copy_(saved[_slice_box(box, chunk.offsets)])
                     missing -= prod(map(len, box))
-                del saved
-        with readable(self._folder / INDEX):
+                del saved  # free this chunk before the next one is read
+        with readable(self._folder / INDEX):  # it reports the ValueError as a damaged index
             if missing:
                 raise ValueError(f"its chunks do not cover all of {'.'.join(key)}")
 
@@ -162,7 +162,7 @@ class Reader:
             tensor = torch.load(_Range(file, chunk), CPU, weights_only=True)  # type: ignore[arg-type]
             is_tensor = isinstance(tensor, torch.Tensor)
             fits = is_tensor and (list(tensor.shape), tensor.dtype) == (chunk.sizes, self.dtype(key))
-            _verify_checksum(_compute_checksum(tensor) if fits else None, chunk, key)
+            _verify_checksum(_compute_checksum(tensor) if fits else None, chunk, key)  # None always fails
         self.size_bytes += chunk.length
         return tensor
 
@@ -200,7 +200,7 @@ def _verify_checksum(checksum: int | None, chunk: Chunk, key: Key) -> None:
 
 
 def _find_overlap(piece: Piece, chunk: Chunk) -> list[range] | None:
-    """Return, for each dimension, the indices that the piece and the chunk share; None if they do not overlap."""
+    """Return the box that a piece and a chunk share, as a range of indices for each dimension; None if it is empty."""
     sides = zip(piece.offsets, piece.values.shape, chunk.offsets, chunk.sizes, strict=True)
     box = [range(max(start, other), min(start + size, other + other_size)) for start, size, other, other_size in sides]
     return box if all(box) else None

@@ -22,7 +22,7 @@ from harness.core.measuring.tally import Tally, count_pairs
 SENT = "sent_bytes"
 THROUGH_HOST = "host_bytes"
 REPEATED = "goodput/repeated_"  # prefixes the keys under which ranks report the bytes that a restart sent again
-ONCE = ("mem/", "data/stream_samples")  # every execution measures keys with these prefixes once
+ONCE = ("mem/", "data/stream_samples")  # the prefixes of one-time measures, which each execution takes only once
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class Counts:
         totals: sums and histograms by name; a name that ends in "_max" is a maximum.
         batches: the number of batches that each rank has claimed.
         measures: for each key of `worker.measure`, pairs of a value and how often it was measured.
-        curves: the sample count, key, sum and number of measured values, from which rows get their means.
+        curves: lists of [sample count, key, sum, number of values], from which the history's rows get their means.
     """
 
     totals: Mapping[str, Any] = field(default_factory=dict)
@@ -45,7 +45,7 @@ class Counts:
     def of_rank(cls, rank: int, totals: Mapping[str, Any], batches: int, measures: Measures) -> Self:
         """Return what a rank has counted in this execution."""
         pairs = {key: count_pairs([measure]) for key, measure in measures.items() if isinstance(measure, list | Tally)}
-        return cls(totals, [0] * rank + [batches], pairs)
+        return cls(totals, [0] * rank + [batches], pairs)  # the zeros put `batches` at this rank's index
 
     @classmethod
     def read(cls, folder: Path) -> "Counts | None":

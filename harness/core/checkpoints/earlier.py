@@ -17,7 +17,7 @@ from harness.errors import UserError
 from harness.state.buffers import load_buffers_, mean_buffers
 from harness.state.parameters import layout_of, trainable
 
-# the paths in a rank's tracked state at which algorithms have saved a flat model
+# The paths in a rank's tracked state (what its algorithm saved) at which a flat model may lie, in the order of search.
 _OF_ONE_RANK = (("center",), ("server", "model"), ("server", "_weights"), ("search", "_weights"), ("replica", "common"))
 _OF_EACH_RANK = (("weights",), ("replica", "model"))
 
@@ -30,10 +30,10 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     """
     num_ranks = len(list(checkpoint.glob("rank*.pt")))
     folder = _Folder(checkpoint)
-    rank_states = [folder.read(0, rank, CPU)[0] for rank in range(num_ranks)]
+    rank_states = [folder.read(0, rank, CPU)[0] for rank in range(num_ranks)]  # `_Folder` ignores the number 0
     tracked = [state["tracked"] for state in rank_states]
     layout = layout_of(model)
-    # Streaming DiLoCo tracked "done", gossip "rows", and AD-PSGD "known".
+    # Decentralised algorithms are known by a key: "done" (streaming DiLoCo), "rows" (gossip), "known" (AD-PSGD).
     is_decentralised = any(state.keys() & {"done", "rows", "known"} for state in tracked)
     changed = []  # the buffers that each rank has changed in its first model
     for state in rank_states:
@@ -69,11 +69,11 @@ def _find_flat_model(tracked: Sequence[Mapping[str, Any]], length: int, num_rank
     for path in (*_OF_ONE_RANK, *_OF_EACH_RANK):
         candidates = [_look_up(state, path) for state in tracked]
         vectors = [candidate for candidate in candidates if isinstance(candidate, torch.Tensor)]
-        if vectors and vectors[0].ndim == 2:  # of an ensemble, take the first member
+        if vectors and vectors[0].ndim == 2:  # an ensemble has a row for each member; take the first
             vectors = [vectors[0][0]]
-        # zero1_plain pads its vector.
+        # A vector may be slightly longer than the model, since zero1_plain pads it.
         if vectors and all(length <= len(vector) < length + num_ranks for vector in vectors):
-            return vectors[0] + torch.stack([vector - vectors[0] for vector in vectors]).mean(0)
+            return vectors[0] + torch.stack([vector - vectors[0] for vector in vectors]).mean(0)  # exact if all equal
     return None
 
 
@@ -93,6 +93,7 @@ def _join_parameter(tracked: Sequence[Mapping[str, Any]], name: str, shape: torc
     are_rows = all(piece.ndim <= 1 or piece.shape[1:] == shape[1:] for piece in pieces)
     if not (is_fsdp and are_rows):
         return None
+    # Replicated shards give several copies of the parameter, one after the other. They must all be equal.
     elements = torch.cat([piece.flatten() for piece in pieces])
     copies = elements.view(-1, shape.numel()) if len(elements) % shape.numel() == 0 else None
     return copies[0].view(shape) if copies is not None and bool((copies == copies[0]).all()) else None

@@ -21,9 +21,9 @@ from harness.state.weights import file_in
 def checkpoint_at(path: Path) -> Path | None:
     """Return the checkpoint to load weights from; None if the path has final weights, or no checkpoint.
 
-    The path is a checkpoint's folder, `checkpoints`, or the folder of a run. The last finite checkpoint is chosen.
+    `path` is one checkpoint, a run's `checkpoints` or the run's folder. Of several, the last finite one is preferred.
     """
-    if (path / DESCRIPTION).is_file() or (path / "rank0.pt").is_file():
+    if (path / DESCRIPTION).is_file() or (path / "rank0.pt").is_file():  # the path is one checkpoint
         return path
     is_run = (path / NAME / LATEST).is_file()
     if not is_run and not (path.name == NAME and (path / LATEST).is_file()):

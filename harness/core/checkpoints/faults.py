@@ -1,7 +1,7 @@
 """Schedules the injected faults of a run, identically for real and simulated hardware.
 
-The seed decides the random times and the hosts, whose first rank is killed. On real hardware, and in a simulated shared
-memory, each rank counts as a host. If workers are threads, a fault ends all of them.
+The seed decides the random times of faults, and which host each one hits. That host's first rank is killed. On real
+hardware and in simulated shared memory, each rank counts as a host. If workers are threads, a fault ends all of them.
 """
 
 import heapq
@@ -24,8 +24,7 @@ class Faults(Component):
     Args:
         times_s: the times of faults, each on a random host.
         mtbf_s: the mean time between failures of each host, as a Poisson process; None for no such faults.
-        detect_s: the time from a fault until it is noticed. Real hardware adds it to the time that detection really
-            takes.
+        detect_s: the time from a fault until it is noticed. Real hardware adds it to the real time of detection.
         restart_s: the time from detection until new ranks start. Real hardware adds it to the real start-up time.
         max_restarts: the number of faults that the run survives; the next fault ends it.
         availability: the `Availability` that says when workers are present; None for always.

@@ -46,9 +46,9 @@ class Checkpoint:
         unmovable: the names of tracked objects with per-rank state, which cannot be loaded in another layout.
         is_finite: whether all saved values are finite. The weights always are.
         is_last: whether the checkpoint was saved at the end of the run.
-        follows_last_step: whether the end of the budget may have changed the preceding step, as by a smaller batch.
-        part_states: whether it holds each attribute of users' parts that training has changed; None before release
-            0.12, which saved none.
+        follows_last_step: whether the end of the budget may have changed the step before it, as by a smaller batch.
+        part_states: for each attribute of users' parts that training has changed, whether the checkpoint holds it.
+            None before release 0.12, which saved none.
     """
 
     number: int
@@ -67,9 +67,9 @@ class Checkpoint:
     def has_layout(self, layout: str, device: str = "") -> bool:
         """Return whether ranks in this `Program.layout` saved the checkpoint, on this type of device if one is given.
 
-        An algorithm that declared no mesh had all its workers along one axis.
+        A saved layout without a mesh also matches a mesh of one axis, since all its workers were along that axis.
         """
-        saved, _, saved_on = (self.layout or "").rpartition(" on ")
+        saved, _, saved_on = (self.layout or "").rpartition(" on ")  # the text ends with " on <type of device>"
         without_axis = re.sub(r" ranks, \d+$", " ranks", layout)
         return saved in (layout, without_axis) and device in ("", saved_on)
 
@@ -171,7 +171,7 @@ class CheckpointFolder:
 
     def finish(self, keep: int) -> None:
         """Delete a finished run's checkpoints, except the last `keep` and the one from which it can be extended."""
-        complete = self.kept() if keep else []
+        complete = self.kept() if keep else []  # with `keep` 0, all are deleted
         extendable = [saved for saved in complete if not saved.follows_last_step]
         self._delete_all_but(complete[-keep:] + extendable[-1:])
         if not complete:

@@ -30,9 +30,9 @@ class _Call(NamedTuple):
 
 def metadata_of(entries: Mapping[Key, Entry]) -> bytes:
     """Return the bytes of `.metadata` for these entries."""
-    descriptions = []
-    paths = []
-    locations = []
+    descriptions = []  # by dotted name, an entry's type, shape and chunks
+    paths = []  # by dotted name, its path in the nested state dict
+    locations = []  # for each chunk, its file and byte range
     for key, entry in entries.items():
         name = ".".join(key)
         is_group = key[:2] == ("optimizer", "param_groups")  # torch indexes parameter groups by integers
@@ -63,10 +63,11 @@ def _describe_entry(entry: Entry) -> _Call:
 
 
 def _generate_opcodes(value: Any) -> Iterator[bytes]:
+    """Yield the pickle of a value. A container is a MARK, its parts, and an opcode that builds it from these parts."""
     if isinstance(value, _Call):
         yield pickle.GLOBAL + f"torch.distributed.checkpoint.{value.module}\n{value.name}\n".encode()
         parts = value.arguments
-        end = pickle.TUPLE + pickle.REDUCE
+        end = pickle.TUPLE + pickle.REDUCE  # REDUCE calls the class with the tuple of arguments
     elif isinstance(value, _Pairs):
         parts = tuple(chain.from_iterable(value.items))
         end = pickle.DICT

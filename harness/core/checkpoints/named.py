@@ -42,4 +42,5 @@ class NamedState(ABC):
         Args:
             weights_key: the first part of the weights' keys.
             rest: the result of `rest()` on this rank, or on rank 0 if the checkpoint has another layout.
+            is_moved: whether the checkpoint was saved in another layout.
         """

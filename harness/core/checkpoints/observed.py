@@ -19,7 +19,7 @@ from harness.state.parameters import Slot
 
 
 class Snapshot(NamedTuple):
-    """A rank's flat parameters, their indices in the flat model if they are a shard, and its changed buffers."""
+    """A rank's flat parameters (`values`), their indices in the flat model if a shard (`part`), and changed buffers."""
 
     values: torch.Tensor
     part: torch.Tensor | None
@@ -44,7 +44,7 @@ def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
 
 
 def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
-    """Return the mean of the replicas' buffers; for a split model, each from the lowest rank that changed it."""
+    """Return the mean of the replicas' buffers. Of a split model, take each from the lowest rank that changed it."""
     if are_replicas:
         return mean_buffers([snapshot.buffers for snapshot in snapshots])
     return {name: buffer for snapshot in reversed(snapshots) for name, buffer in snapshot.buffers.items()}
@@ -54,7 +54,7 @@ def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iter
     """Yield the name and value of each parameter. Each element is averaged over the snapshots that hold it."""
     slices_by_snapshot = [None if part is None else _slice_by_parameter(part, layout) for _, part, _ in snapshots]
     for number, slot in enumerate(layout):
-        pieces: list[tuple[slice | torch.Tensor, torch.Tensor]] = []
+        pieces: list[tuple[slice | torch.Tensor, torch.Tensor]] = []  # (indices within the parameter, values)
         for (values, part, _), slices in zip(snapshots, slices_by_snapshot, strict=True):
             if slices is None or part is None:
                 pieces.append((slice(None), values[slot.start : slot.stop]))
@@ -66,8 +66,8 @@ def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iter
 
 def _average_pieces(pieces: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
     """Return the elementwise mean. It sums differences from one replica, so the mean of equal replicas is exact."""
-    base = pieces[0][1].new_full((length,), torch.nan)
-    shift = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32))
+    base = pieces[0][1].new_full((length,), torch.nan)  # for each element, the value in the last piece that has it
+    shift = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32))  # the sum of the differences
     counts = torch.zeros(length)
     for indices, values in pieces:
         base[indices] = values
@@ -81,7 +81,7 @@ def _average_pieces(pieces: Sequence[tuple[slice | torch.Tensor, torch.Tensor]],
 
 def _release_pages(mapped: torch.Tensor) -> None:
     """Release the memory pages of a memory-mapped tensor. They are read from disk again on the next access."""
-    start = mapped.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE
+    start = mapped.data_ptr() // mmap.PAGESIZE * mmap.PAGESIZE  # `madvise` needs the start of a page
     if mapped.numel() and mapped.is_contiguous():
         length = mapped.data_ptr() + mapped.nbytes - start
         ctypes.CDLL(None).madvise(ctypes.c_void_p(start), ctypes.c_size_t(length), mmap.MADV_DONTNEED)
@@ -90,6 +90,7 @@ def _release_pages(mapped: torch.Tensor) -> None:
 def _slice_by_parameter(part: torch.Tensor, layout: Sequence[Slot]) -> Mapping[int, list[slice]]:
     """Return the slices of a shard that belong to each parameter, by the parameter's index in `layout`."""
     ends = torch.tensor([slot.stop for slot in layout])
+    # Find each element's parameter, and count how many elements in a row belong to the same one.
     numbers, counts = torch.bucketize(part, ends, right=True, out_int32=True).unique_consecutive(return_counts=True)
     slices = defaultdict(list)
     start = 0

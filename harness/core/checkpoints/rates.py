@@ -23,7 +23,7 @@ def rates_in(state: Any) -> dict[str, float]:
 
 
 def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) -> None:
-    """Multiply the learning rates in a saved state by now / then, the initial `rates_in` of the two executions."""
+    """Multiply a saved state's learning rates by now / then. Both are initial `rates_in`: of this and the saved run."""
     factors = {path: now[path] / then[path] for path in then.keys() & now.keys() if then[path]}
     if any(factor != 1 for factor in factors.values()):
         for path, holder, key in list(_find_rates(state, "", False)):
@@ -59,7 +59,7 @@ def _list_children(state: Any) -> list[tuple[Any, Any]]:
 
 
 def _find_rates(state: Any, path: str, is_rate: bool) -> Iterator[tuple[str, Any, Any]]:
-    """Yield the path, the container and the key of each learning rate that can be changed in place."""
+    """Yield the path, container and key of each rate that can be changed. With `is_rate`, `state` has only rates."""
     for key, value in _list_children(state):
         is_number = isinstance(value, float) or getattr(value, "shape", None) == ()
         has_rate_name = is_rate or key in _RATES

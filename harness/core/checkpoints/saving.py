@@ -35,6 +35,7 @@ class ModelSaver:
     """Writes the entries of one rank. All ranks call `offer` and `write`; rank 0 also calls `assign` and `finish`.
 
     Args:
+        point: the rank's optimizers whose weights to evaluate differ from their training weights.
         seed: the run's seed.
         are_replicas: whether each rank observes its own replica, so that the snapshots are averaged.
 
@@ -52,7 +53,7 @@ class ModelSaver:
         self._seed = seed
         self._are_replicas = are_replicas
         self._writer = Writer(rank)
-        self._further: Iterator[Item] = iter(())
+        self._further: Iterator[Item] = iter(())  # on rank 0, the model from the snapshots; `assign` sets it
         self.notes: list[dict[str, Any]] = []
 
     def offer(
@@ -66,8 +67,8 @@ class ModelSaver:
         """Send rank 0 the list of tensors that this rank could write.
 
         Args:
-            snapshot: the rank's observed model; None if there is a `named`, or the saved model does not use this
-                rank's.
+            named: the algorithm's weights and optimizer by name; None if the model is saved from snapshots instead.
+            snapshot: the rank's observed model; None if `named` is given, or if the saved model does not use it.
             own: the state that goes into the rank's own file.
             part_states: the rank's share of `Checkpoint.part_states`.
         """
@@ -75,7 +76,7 @@ class ModelSaver:
             ([], []) if named is None else (list(self._list_weights(named)), list(named.optimizer_items()))
         )
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
-        buffers = list(self._list_buffers(changed))
+        buffers = list(self._list_buffers(changed))  # the buffers that training has changed
         attributes = self._models.attributes_of_first()
         extra = [
             Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _convert_extra_state(state), Kind.CHANGED)
@@ -84,12 +85,12 @@ class ModelSaver:
         constant = self._list_constants({item.key for item in buffers})
         if snapshot is not None:
             observed.leave(folder, self._rank, snapshot)
-        note = {
+        note = {  # rank 0 gets this in `notes`
             "has_finite_weights": is_finite([[item.value for item in weights], snapshot and snapshot.values]),
             "is_finite": is_finite([[item.value for item in optimizer], own, changed]),
             "groups": {} if named is None else named.groups(),
             "changed": [*changed, *attributes["changed"], *attributes["extra"]],
-            "unmovable": [name for name, state in own.items() if not _is_empty(state)],
+            "unmovable": [name for name, state in own.items() if not _is_empty(state)],  # see `Checkpoint`
             "part_states": part_states or {},
         }
         buffers = [] if named is None else buffers  # without a `NamedState`, the snapshots provide the buffers
@@ -117,7 +118,7 @@ class ModelSaver:
         # Tied names share the entry of the first name. The model's entries come first, in its own order.
         entries |= {(MODEL, key): entries[MODEL, first] for key, first in names.items() if (MODEL, first) in entries}
         entries = {(MODEL, name): entries[MODEL, name] for name in names if (MODEL, name) in entries} | entries
-        groups = self._join_groups(trainable)
+        groups = self._join_groups(trainable)  # ranks have keyed them by name, but the file numbers them
         entries = {_number_group(key, list(groups)): entry for key, entry in entries.items()}
         lists = [Item((*GROUPS, str(number), "params"), members) for number, members in enumerate(groups.values())]
         entries |= self._writer.write_more(folder, lists)
@@ -132,7 +133,7 @@ class ModelSaver:
         finish(folder, entries, index_fields)
 
     def _list_weights(self, named_state: NamedState) -> Iterator[Item]:
-        """Yield the weights that would be evaluated, and those that train if they are other ones."""
+        """Yield the weights that would be evaluated. If the optimizer trains other weights, yield those too."""
         weights = {plain_name(name): shard for name, shard in named_state.weights().items()}
         if not self._point.moves_weights:
             yield from (Item((MODEL, name), shard) for name, shard in weights.items())
@@ -143,7 +144,7 @@ class ModelSaver:
         yield from copies
 
     def _list_constants(self, changed: Collection[Key]) -> list[Item]:
-        """Return the frozen parameters and unchanged buffers. Ranks above 0 whose model has another seed have none."""
+        """Return the frozen parameters and unchanged buffers. A rank above 0 has none if its model has another seed."""
         contents = self._models.contents
         if contents is None or (contents.seed != self._seed and self._rank > 0):
             return []
@@ -159,10 +160,11 @@ class ModelSaver:
                 yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), Kind.CHANGED)
 
     def _list_observed_model(self, snapshots: Sequence[Snapshot], buffers: Sequence[Item]) -> Iterator[Item]:
+        """Yield the parameters that the snapshots give, unless they are shorter than the model, and then `buffers`."""
         if not snapshots or (contents := self._models.contents) is None:
             return
         first = snapshots[0]
-        has_full_length = first.part is None and len(first.values) == contents.length
+        has_full_length = first.part is None and len(first.values) == contents.length  # with frozen parameters too
         layout = contents.full_layout if has_full_length else contents.layout
         if layout and (first.part is not None or len(first.values) >= layout[-1].stop):
             for name, tensor in observed.parameters_of(snapshots, layout):
@@ -207,4 +209,5 @@ def _copy_to_cpu(shard: Shard) -> Shard:
 
 
 def _number_group(key: Key, groups: Sequence[str]) -> Key:
+    """Replace the name of a parameter group in a key by its index in `groups`. Other keys are unchanged."""
     return (*GROUPS, str(groups.index(key[2])), *key[3:]) if key[:2] == GROUPS else key

@@ -3,7 +3,8 @@
     every rank `offer`s its pieces;  barrier;  rank 0 `assign`s each to a rank;  barrier;
     every rank `write`s;  barrier;  rank 0 joins the lists of chunks
 
-The ranks communicate through files in the checkpoint's folder, so they need no process group.
+The ranks communicate through files in the checkpoint's folder, so they need no process group. A rank writes up to three
+files of chunks: number 0 has the values that change, 1 the constants, and 2 those of `write_more`.
 """
 
 import json
@@ -110,15 +111,15 @@ class Writer:
 
 
 def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[dict[str, Any]]:
-    """Choose a writer for each piece, and return the metadata that each rank has sent with its offer."""
+    """Choose a writer for each piece whose key is not in `left_out`. Return the metadata of each rank's offer."""
     notes = [read_json(note_of(folder, "offer", rank)) for rank in range(num_ranks)]
-    holders = defaultdict(list)  # by label, the offers of one piece
+    holders = defaultdict(list)  # by label, which is "<key>@<offsets>", the offers of one piece
     unwanted = {json.dumps(key) for key in left_out}
     for rank, note in enumerate(notes):
         for number, (label, kind, size) in enumerate(note.pop("offers")):
             if label.rpartition("@")[0] not in unwanted:
                 holders[label].append((kind, size, rank, number))
-    tasks = [list[int]() for _ in notes]
+    tasks = [list[int]() for _ in notes]  # for each rank, the numbers of its offers that it has to write
     loads = [[0] * num_ranks for _ in Kind]  # the bytes assigned so far, by kind and rank
     for offers in sorted(holders.values(), key=lambda offers: -offers[0][1]):  # the largest piece first
         by_priority = [(kind, loads[kind][rank], rank, number, size) for kind, size, rank, number in offers]

@@ -12,7 +12,7 @@ from harness.errors import UserError
 
 
 def turn_of(rank: int) -> str:
-    """Return the name of the lock of `worker.asynchronous.turn`, which no other rank takes."""
+    """Return the name of the lock behind a rank's `worker.asynchronous.turn`. No other rank takes that lock."""
     return f"turn of rank {rank}"
 
 
@@ -25,10 +25,7 @@ class PlaceCoordination(ABC):
 
     @abstractmethod
     def lock(self, name: str) -> AbstractContextManager[None]:
-        """Return a named lock, which excludes all other activities of all workers.
-
-        The lock is not reentrant.
-        """
+        """Return a named lock, which excludes all other activities of all workers. It is not reentrant."""
 
     @abstractmethod
     def background(self, activity: Callable[[], None]) -> None:

@@ -8,7 +8,7 @@ class PeersDied(RuntimeError):
 
     Attributes:
         dead: the global ranks that have died.
-        is_pending: whether it is a receive from any rank that no message has matched, and that may be awaited again.
+        is_pending: whether the operation is a receive from any rank that is still unmatched, and may be awaited again.
     """
 
     dead: frozenset[int]

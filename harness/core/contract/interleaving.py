@@ -66,7 +66,7 @@ class Decisions:
         self._rank = rank
         self._recorded: array = getattr(now, kind)
         self._replayed: array | None = getattr(replay[rank], kind) if replay else None
-        self._taken = 0
+        self._taken = 0  # how many of the replayed decisions have been used
 
     @property
     def exhausted(self) -> bool:
@@ -108,7 +108,7 @@ class Decisions:
 
 
 def write(path: Path, interleavings: Sequence[Interleaving]) -> None:
-    """Write the decisions of all ranks to a file."""
+    """Write the decisions of all ranks to a file, as a JSON list with an object of lists for each rank."""
     with path.open("w", encoding="utf-8") as file:
         file.write("[")
         for rank, interleaving in enumerate(interleavings):
@@ -133,7 +133,7 @@ def read(path: Path) -> list[Interleaving]:
             raise UserError(f"replay={path.parent}: its {path.name} was written by an older version: run it again")
         return [Interleaving(*(_decode_decisions(kind, decisions[kind]) for kind in _KINDS)) for decisions in ranks]
     except (OSError, ValueError, TypeError) as error:
-        if isinstance(error, UserError):
+        if isinstance(error, UserError):  # the error above is a ValueError too
             raise
         rule = "must name the directory of a run that finished, of an asynchronous algorithm that exchanges messages"
         raise UserError(f"replay={path.parent}: {rule} (no readable {path.name} there)") from error
@@ -148,10 +148,10 @@ def _encode_decisions(kind: str, values: array) -> Iterator[str]:
     for begin in range(0, len(values), CHUNK):
         chunk: list = values[begin : begin + CHUNK].tolist()
         items = list(zip(chunk[::2], chunk[1::2], strict=True)) if kind in _PAIRED else chunk
-        yield (", " if begin else "") + json.dumps(items, allow_nan=False)[1:-1]
+        yield (", " if begin else "") + json.dumps(items, allow_nan=False)[1:-1]  # without the list's brackets
 
 
 def _decode_decisions(kind: str, items: Iterable) -> array:
-    values: array = getattr(Interleaving(), kind)
+    values: array = getattr(Interleaving(), kind)  # an empty array of this kind's type
     values.extend(chain.from_iterable(items) if kind in _PAIRED else items)
     return values

@@ -27,12 +27,14 @@ class Chunk(NamedTuple):
 
 @dataclass
 class Merge:
-    """When and how a worker merges its replica. The first four values are the arguments of `worker.memory.merge`.
+    """When and how a worker merges its replica, `model`, into the `common` model, as `worker.memory.merge` does.
 
     Args:
+        known: the common model as it was after the last merge.
+        share: the fraction of the replica's changes that the common model takes.
         every: the number of samples that the worker processes between two merges.
-        turn: the shared index of the replica that has the token of a ring, int64; None if all may merge.
-        member: the index of the replica, below `members`.
+        turn: if replicas take turns in a ring, the shared int64 index of the one with the token; None if all may merge.
+        member: the index of this replica, among `members` replicas.
         samples, updates: the worker's counts since its last merge. The hardware keeps them up to date.
         is_forced: whether to merge once at the start, whatever the counts and the token say.
     """
@@ -69,8 +71,8 @@ class KernelJob:
 
     Args:
         salt: the start of the kernel's sequence of random numbers.
-        chunks: claims the next chunks of the run.
-        queue: a key that is equal for workers that may take each other's chunks. Only the first one's are read.
+        chunks: an iterator that claims the run's next chunk each time it is advanced.
+        queue: a key that is equal for workers that may take each other's chunks. They all use the first one's `chunks`.
         merge: None if the worker has no replica.
         observe: takes the samples and the updates that all workers have counted, and the samples in flight.
     """

@@ -21,15 +21,12 @@ class PlaceKernels(ABC):
 
     @abstractmethod
     def run(
-        self,
-        kernel: Kernel,
-        model: Model,
-        samples: torch.Tensor,
-        learning_rate: float,
-        access: Access,
-        salt: int,
+        self, kernel: Kernel, model: Model, samples: torch.Tensor, learning_rate: float, access: Access, salt: int
     ) -> None:
-        """Run a native kernel over a chunk of samples, and charge its time; see `Kernel.__call__`."""
+        """Run a native kernel over a chunk of samples, and charge its time.
+
+        `salt` is the start of the kernel's sequence of random numbers. `Kernel.__call__` explains the other arguments.
+        """
 
     def run_job(self, job: KernelJob) -> int:
         """Run a kernel over all chunks of a job, and return the number of indices visited. All workers call this."""

@@ -43,7 +43,7 @@ class PlaceMemory(ABC):
 
     def put_value(self, key: str, value: Any) -> None:
         """Store a value that any rank can get, off the clock; see `worker.memory.put`."""
-        vars(self).setdefault("_own_values", {})[key] = value
+        vars(self).setdefault("_own_values", {})[key] = value  # made at first use, since this class has no `__init__`
 
     def get_value(self, key: str) -> Any:
         """Return the last value of `put_value` with its tensors on this rank's device; None if there is none."""
@@ -73,8 +73,7 @@ class PlaceMemory(ABC):
             shares: the rows that each node's memory holds; under the key None, the hardware's settings choose the node.
             share: this worker's rows, one of `shares`.
             fresh: whether to copy the rows even if they are in the right memory already.
-            sequential: whether rows will be visited in the order in which they are stored; only virtual time depends on
-                it.
+            sequential: whether rows will be visited in their stored order. Only virtual time depends on this.
         """
         may_stay = not fresh and self.num_memories == 1 and None in shares
         if kernel.row_data is None or may_stay:

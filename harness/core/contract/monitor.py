@@ -11,7 +11,8 @@ from harness.core.contract.sent_notes import SentNotes
 class Monitor:
     """A progress callback that also receives snapshots. The base class leaves them in `Execution.observations`.
 
-    Hardware may just call the monitor with the sample count. Its snapshots are then evaluated after the run.
+    Hardware may just call the monitor with the sample count. Its snapshots are then evaluated after the run. Otherwise
+    it passes each to `keep`, and calls `evaluate` in a pause. A *probe* is a snapshot that only locates the target.
 
     Attributes:
         folder: where large snapshots wait for their evaluation; None for the system's temporary folder.

@@ -27,9 +27,9 @@ class Observation:
         of_replica: whether `part` is a shard of one of several replicas, which are averaged.
         metrics: the model's metrics, if the workers have evaluated it; `parameters` is then empty.
         initial_metrics: the initial model's metrics; set only in the first observation that the workers evaluate.
-        has_died: whether the worker is dead or absent at this point. Only the others' models are averaged.
+        has_died: whether the worker is dead or absent at this point. Only the other workers' models are then averaged.
         sent_bytes: the payload sent so far by all ranks, or by the `member`; None if it is not known.
-        shared_probe: the index of a probe for which this snapshot of an evaluation point serves too, or None.
+        shared_probe: if this snapshot of an evaluation point also serves as a probe, that probe's index; else None.
     """
 
     time_s: float
