@@ -126,7 +126,8 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
     for table in ranked:
         problem = table.problem.partition("(")[0]  # without the settings in brackets
         tables_per_problem[problem] += 1
-        body += _show_section(table, list(drawn(table)) if tables_per_problem[problem] <= ILLUSTRATED else [], figures)
+        plots = list(drawn(table)) if tables_per_problem[problem] <= ILLUSTRATED else []
+        body += _show_section(table, plots, figures)
     body += _show_commands(runs)
     if differing := versions(runs):
         body.append(f"<p>These runs differ in their versions: {escape(differing)}</p>")

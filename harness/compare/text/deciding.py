@@ -42,7 +42,8 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
     else:
         sentence = f"about {num_seeds} seeds in all are needed"
     command, wait_s, settings = plan_more_seeds(contests)
-    command = command and choose_wording(command, "sweep", settings)
+    if command:
+        command = choose_wording(command, "sweep", settings)
     sentence += describe_wait(wait_s)
     if contests[0].lines[0].cell.first_run.is_retargeted:  # the comparison uses another target than the runs had
         sentence += ", and then name this target again"

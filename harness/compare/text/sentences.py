@@ -235,8 +235,6 @@ def coverage_sentence(rows: Sequence[Row]) -> Iterator[str]:
     for row in rows:
         nearest = row.nearest
         if nearest and not nearest.is_inside:
-            yield (
-                "outside: no measured case is near enough to tell the simulator's error; the nearest one "
-                f"is {described(nearest.twins.cells[-1])}, with an error of {signed(nearest.error.signed)}"
-            )
+            case = f"{described(nearest.twins.cells[-1])}, with an error of {signed(nearest.error.signed)}"
+            yield f"outside: no measured case is near enough to tell the simulator's error; the nearest one is {case}"
             return

@@ -182,7 +182,10 @@ class CheckpointFolder:
         folder_names = [str(checkpoint.number) for checkpoint in self.kept()]
         for path in [path for path in self.path.glob("*") if path.name not in (*folder_names, LATEST)]:
             with suppress(OSError):
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
+                if path.is_dir():
+                    shutil.rmtree(path)
+                else:
+                    path.unlink()
 
     def delete(self) -> None:
         """Delete all checkpoints."""

@@ -55,9 +55,8 @@ class _Pairs(NamedTuple):
 def _describe_entry(entry: Entry) -> _Call:
     if entry.shape is None:
         return _Call("BytesStorageMetadata")
-    boxes = [
-        _Call("ChunkStorageMetadata", (torch.Size(chunk.offsets), torch.Size(chunk.sizes))) for chunk in entry.chunks
-    ]
+    extents = [(torch.Size(chunk.offsets), torch.Size(chunk.sizes)) for chunk in entry.chunks]
+    boxes = [_Call("ChunkStorageMetadata", extent) for extent in extents]
     properties = _Call("TensorProperties", (getattr(torch, str(entry.dtype)),))
     return _Call("TensorStorageMetadata", (properties, torch.Size(entry.shape), boxes))
 

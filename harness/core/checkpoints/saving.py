@@ -72,16 +72,15 @@ class ModelSaver:
             own: the state that goes into the rank's own file.
             part_states: the rank's share of `Checkpoint.part_states`.
         """
-        weights, optimizer = (
-            ([], []) if named is None else (list(self._list_weights(named)), list(named.optimizer_items()))
-        )
+        weights = [] if named is None else list(self._list_weights(named))
+        optimizer = [] if named is None else list(named.optimizer_items())
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
         buffers = list(self._list_buffers(changed))  # the buffers that training has changed
         attributes = self._models.attributes_of_first()
-        extra = [
-            Item((MODEL, plain_name(f"{path}._extra_state".lstrip("."))), _convert_extra_state(state), Kind.CHANGED)
-            for path, state in attributes["extra"].items()
-        ]
+        extra = []  # the results of the modules' `get_extra_state`
+        for path, state in attributes["extra"].items():
+            extra_name = plain_name(f"{path}._extra_state".lstrip("."))
+            extra.append(Item((MODEL, extra_name), _convert_extra_state(state), Kind.CHANGED))
         constant = self._list_constants({item.key for item in buffers})
         if snapshot is not None:
             observed.leave(folder, self._rank, snapshot)
@@ -125,11 +124,8 @@ class ModelSaver:
         changers: dict[str, int] = {}  # by name, the lowest rank that has changed a buffer or an attribute
         for rank in reversed(range(self._num_ranks)):
             changers |= dict.fromkeys(self.notes[rank]["changed"], rank)
-        index_fields = {
-            "state_dict": list(names),
-            "trainable": trainable,
-            "ranks_with_buffers": sorted({0, *changers.values()}),
-        }
+        ranks_with_buffers = sorted({0, *changers.values()})
+        index_fields = {"state_dict": list(names), "trainable": trainable, "ranks_with_buffers": ranks_with_buffers}
         finish(folder, entries, index_fields)
 
     def _list_weights(self, named_state: NamedState) -> Iterator[Item]:
@@ -148,15 +144,15 @@ class ModelSaver:
         contents = self._models.contents
         if contents is None or (contents.seed != self._seed and self._rank > 0):
             return []
-        shards = {
-            (MODEL, name): Shard(shape, pieces) for name, shape, pieces in contents.untrained(self._models.elsewhere)
-        }
+        untrained = contents.untrained(self._models.elsewhere)  # without the modules of other pipeline stages
+        shards = {(MODEL, name): Shard(shape, pieces) for name, shape, pieces in untrained}
         return [Item(key, shard, Kind.CONSTANT) for key, shard in shards.items() if key not in changed]
 
     def _list_buffers(self, buffers: Buffers) -> Iterator[Item]:
         names = {} if self._models.contents is None else self._models.contents.names
-        for name, buffer in ((plain_name(name), tensor) for name, tensor in buffers.items() if is_dense(tensor)):
-            if names.get(name, name) == name:  # otherwise the buffer is tied to another one
+        for wrapped_name, buffer in buffers.items():
+            name = plain_name(wrapped_name)
+            if is_dense(buffer) and names.get(name, name) == name:  # a tied buffer is saved only under its first name
                 yield Item((MODEL if name in names else BUFFERS, name), Shard.whole(buffer), Kind.CHANGED)
 
     def _list_observed_model(self, snapshots: Sequence[Snapshot], buffers: Sequence[Item]) -> Iterator[Item]:
