@@ -108,17 +108,17 @@ def _fill_sheet(table: Table, kind: str) -> Sheet:
     for contest in contests:
         standings += [(contest, line) for line in contest.standing]
     outcomes = [_rate_line(table, contest, line) for contest, line in standings]
-    sentences = [list_row_notes(table, *pair, outcome) for pair, outcome in zip(standings, outcomes, strict=True)]
-    letters = _assign_letters(sentences)
+    notes_by_row = [list_row_notes(table, *pair, outcome) for pair, outcome in zip(standings, outcomes, strict=True)]
+    letters = _assign_letters(notes_by_row)
 
     rows = []
-    for (contest, line), outcome, row_notes in zip(standings, outcomes, sentences, strict=True):
+    for (contest, line), outcome, row_notes in zip(standings, outcomes, notes_by_row, strict=True):
         results = _format_results(line, [entries[id(line)].get(header, Entry()) for header in headers])
-        marks = sorted(filter(None, map(letters.get, row_notes)))
+        row_letters = sorted(filter(None, map(letters.get, row_notes)))
         method = design.name_method(line.cell)
         condition = {name: contest.condition[name] for name in factors}
         values = [format_value(name, value) for name, value in condition.items()]
-        rows.append(SheetRow(values, design.name_condition(condition), method, outcome, results, marks))
+        rows.append(SheetRow(values, design.name_condition(condition), method, outcome, results, row_letters))
 
     caption = [_describe_setting(table, kind), describe_baseline(table, kind)]
     caption += [sentence for outcome, sentence in OUTCOMES.items() if outcome in outcomes]
@@ -197,9 +197,9 @@ def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
     total = _count_seeds(line)
     count = entries[0].num_seeds or total
     results = [[f"{count} of {total}" if count < total else str(total)]]
-    blown = {run.repetition for run in line.cell.runs if run.has_blown_up}
-    if blown and entries[0].num_seeds == total:  # such a seed may still have a time per epoch
-        results[0].append(f"({len(blown)} blew up)")
+    blown_up_seeds = {run.repetition for run in line.cell.runs if run.has_blown_up}
+    if blown_up_seeds and entries[0].num_seeds == total:  # such a seed may still have a time per epoch
+        results[0].append(f"({len(blown_up_seeds)} blew up)")
     for entry in entries:
         other_count = "" if entry.num_seeds in (0, count) else f"(n = {entry.num_seeds})"
         results.append(list(filter(None, [entry.text, entry.spread, other_count])))

@@ -40,9 +40,9 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
     """Return a table's ranking in columns: a line for each cell or, with `joins_twins`, for each pair of twins."""
     unit = choose_time_unit(table)
     undecided = _find_undecided_cells(table)
-    unnamed = _format_settings(table)
+    setting_columns = _format_settings(table)
     rows, ranks = _order_by_condition(table)
-    shared = find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in rows])
+    shared_settings = find_shared_settings([spell_label(row.name, row.first_cell.first_run) for row in rows])
     has_errors = any(row.error and not row.is_another_machine for row in rows)
     lines = {}  # the texts of each printed line, by the headers of their columns
     for row in rows:
@@ -51,8 +51,8 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
             shown = line
             if cell_id in ranks:
                 shown = replace(line, rank=ranks[cell_id])
-            texts = _format_line(row, shown, table, unit, cell_id in undecided, unnamed[cell_id])
-            texts["algorithm"] = drop_settings(texts["algorithm"], shared).replace(",", ", ")
+            texts = _format_line(row, shown, table, unit, cell_id in undecided, setting_columns[cell_id])
+            texts["algorithm"] = drop_settings(texts["algorithm"], shared_settings).replace(",", ", ")
             if not has_errors:  # the column then has only words such as "disturbed", so it gets no heading
                 texts = _rename_column(texts, "error", "   ")
             # A real cell with several twins is listed once.

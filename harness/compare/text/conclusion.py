@@ -34,11 +34,11 @@ def conclude(table: Table) -> str:
     if not sentences or not other_kinds:
         return join_sentences(sentences)
     room = SENTENCES - len(sentences)
-    checks = list(filter(None, [describe_order(table), describe_typical_error(table)]))
+    on_simulator = list(filter(None, [describe_order(table), describe_typical_error(table)]))
     if len(list_true_twins(table)) < len(table.on("simulated")):  # the simulation goes beyond the real runs
         most = room - 1 if list_true_twins(table) else room  # with twins, leave room for the sentence on their error
-        checks = conclude_clock(table, "simulated", most) + checks[-1:]
-    return f"{join_sentences(sentences)}\n{join_sentences(checks[:room])}".strip()
+        on_simulator = conclude_clock(table, "simulated", most) + on_simulator[-1:]
+    return f"{join_sentences(sentences)}\n{join_sentences(on_simulator[:room])}".strip()
 
 
 def conclude_family(table: Table) -> str:

@@ -28,9 +28,9 @@ def compare_methods(contests: Sequence[Contest], most: int) -> list[str]:
     sentences = []
     for favourite, rivals, meetings in list_rivalries(contests, most):
         clauses = _describe_meetings(favourite, _name_rivals(rivals), meetings, contests)
-        empty = [meeting.contest for meeting in meetings if not meeting.outcome]
-        if clauses and empty:
-            clauses.append(f"neither has a result {_describe_region(empty, contests)}")
+        without_result = [meeting.contest for meeting in meetings if not meeting.outcome]
+        if clauses and without_result:
+            clauses.append(f"neither has a result {_describe_region(without_result, contests)}")
         sentences.append(join_clauses(clauses))
     return list(filter(None, sentences))
 

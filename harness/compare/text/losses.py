@@ -76,22 +76,22 @@ def explain_loss(line: Line, best: Line, place: str) -> str:
 
 def _explain_gap(line: Line, pace: _Pace, reference_pace: _Pace, reference: str, least: float = NOTABLE) -> str:
     """Name the largest of the three losses against a reference, and the next if it is large; "" up to `least`."""
-    samples = reference_pace.efficiency / pace.efficiency
-    waiting = reference_pace.computing / pace.computing
-    computing = reference_pace.throughput / pace.throughput / waiting
-    more_samples = f"needs {factor(samples)} as many samples as {reference}"
+    samples_loss = reference_pace.efficiency / pace.efficiency
+    waiting_loss = reference_pace.computing / pace.computing
+    computing_loss = reference_pace.throughput / pace.throughput / waiting_loss
+    more_samples = f"needs {factor(samples_loss)} as many samples as {reference}"
     if reference == BASELINE and _has_rate_of_baseline(line):
         more_samples += " at the same learning rate"
-    slower_computing = f"computes {factor(computing)} as long per sample as {reference}"
+    slower_computing = f"computes {factor(computing_loss)} as long per sample as {reference}"
     if line.cell.values("async/conflict_frac"):
         slower_computing += ", with the waits for the shared model's cache lines"
-    losses = [(samples, more_samples)]
+    losses = [(samples_loss, more_samples)]
     if any("oversubscribed" in run.summary.get("run/tags", ()) for run in line.cell.runs):
         # A worker that waits for a core seems to compute slowly, or to wait for the others.
-        losses.append((waiting * computing, "has workers that take turns on too few cores"))
+        losses.append((waiting_loss * computing_loss, "has workers that take turns on too few cores"))
     else:
-        losses.append((waiting, _describe_waits(line)))
-        losses.append((computing, slower_computing))
+        losses.append((waiting_loss, _describe_waits(line)))
+        losses.append((computing_loss, slower_computing))
     losses.sort(reverse=True)
     loss, reason = losses[0]
     next_loss, next_reason = losses[1]

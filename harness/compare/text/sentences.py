@@ -133,21 +133,21 @@ def lead_phrase(won: Winner) -> str:
     second = won.second.cell
     lead = won.lead
     is_same_machine = (first.hardware, first.num_workers) == (second.hardware, second.num_workers)
-    behind = name_algorithm(second) if is_same_machine else described(second)
+    runner_up = name_algorithm(second) if is_same_machine else described(second)
     if won.second.mark(TIME):
-        behind = f"the {join_words(name_marks(won.second, TIME))} {behind}"
+        runner_up = f"the {join_words(name_marks(won.second, TIME))} {runner_up}"
     if lead is None:
-        return f"the next is {behind}"
+        return f"the next is {runner_up}"
     verdict = won.verdict or judge_lines(won.first, won.second)
     basis = describe_interval(lead, verdict.has_one_seed) or f"from {counted(lead.size, 'run')} each"
     ratio = describe_ratio(lead)
     if verdict.wins:
-        return f"{ratio} as fast as {behind} ({basis}){doubt_predictions(won.first, won.second, lead.value)}"
+        return f"{ratio} as fast as {runner_up} ({basis}){doubt_predictions(won.first, won.second, lead.value)}"
     if verdict.outcome == TIED:
-        return f"a tie with {behind}, with a lead of only {ratio} ({basis})"
+        return f"a tie with {runner_up}, with a lead of only {ratio} ({basis})"
     if lead.value < 1:
-        return f"undecided against {behind}, which is faster with the seeds that both have"
-    return f"undecided against {behind}, since these runs do not confirm a lead of {ratio} ({basis})"
+        return f"undecided against {runner_up}, which is faster with the seeds that both have"
+    return f"undecided against {runner_up}, since these runs do not confirm a lead of {ratio} ({basis})"
 
 
 def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
@@ -186,11 +186,11 @@ def deciding_sentence(race: Undecided) -> str:
 def rough_sentence(table: Table) -> str:
     """Return a note on times to the target that are rough, as they lie between distant evaluations; "" if none are."""
     rough = [line for line in table.lines if line.is_rough]
-    baselines = [line for line in table.lines if line.has_rough_speedup and not line.is_rough]
-    if not rough and not baselines:
+    with_rough_baseline = [line for line in table.lines if line.has_rough_speedup and not line.is_rough]
+    if not rough and not with_rough_baseline:
         return ""
     runs = []
-    for line in (*rough, *baselines):
+    for line in (*rough, *with_rough_baseline):
         for run in line.cell.runs:
             runs.append(run)
             if run.baseline:
@@ -212,7 +212,7 @@ def choice_sentence(choice: Choice) -> str:
     """Return whether the simulator orders algorithms as real runs do, and its regret: the time its choice wastes."""
     real = name_hardware(choice.rows[0].first_cell)
     simulated = name_hardware(choice.rows[0].last_cell)
-    over = f"{len(choice.rows)} algorithms with {workers(choice.rows[0].first_cell)}, {simulated} against {real}"
+    scope = f"{len(choice.rows)} algorithms with {workers(choice.rows[0].first_cell)}, {simulated} against {real}"
     order = ""
     if choice.correlation is not None:
         order = f"Kendall's tau of their orders is {choice.correlation:.2g}; "
@@ -227,7 +227,7 @@ def choice_sentence(choice: Choice) -> str:
         cost = f"which ties with {best} on {real} (regret {signed(choice.regret)})"
     else:
         cost = f"which takes longer on {real} than {best} (regret {signed(choice.regret)})"
-    return f"{over}: {order}the simulator would choose {name_algorithm(choice.chosen.first_cell)}, {cost}"
+    return f"{scope}: {order}the simulator would choose {name_algorithm(choice.chosen.first_cell)}, {cost}"
 
 
 def coverage_sentence(rows: Sequence[Row]) -> Iterator[str]:

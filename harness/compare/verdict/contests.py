@@ -212,14 +212,16 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     key = contests[0].key
     lines = table.on(kind)
     best = Contest({}, lines, key, design).leader or lines[0]
-    home = next(contest for contest in contests if id(best) in map(id, contest.lines))  # under the best one's condition
+    best_contest = next(
+        contest for contest in contests if id(best) in map(id, contest.lines)
+    )  # under the best one's condition
     has_map = sum(len(contest.lines) > 1 for contest in contests) > 1
     if has_map:
-        return home
-    rival_ids = set(map(id, home.lines))
+        return best_contest
+    rival_ids = set(map(id, best_contest.lines))
     method = design.identify_method(best.cell)
     competitors = [line for line in lines if id(line) in rival_ids or design.identify_method(line.cell) == method]
-    return Contest(home.condition, competitors, key, design, joins_variants=False)
+    return Contest(best_contest.condition, competitors, key, design, joins_variants=False)
 
 
 def list_reported_contests(table: Table, kind: str) -> list[Contest]:

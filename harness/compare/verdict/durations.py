@@ -22,13 +22,13 @@ def read_durations_s(runs: Sequence[Run]) -> dict[Path, float]:
             for job in read_lines(sweep / JOURNAL).entries:
                 jobs_s[sweep / job["folder"]] = job["took_s"]
                 folders[sweep, job.get("number")] = sweep / job["folder"]
-    counted = {run.id for run in runs}  # the runs whose time is already included
+    counted_ids = {run.id for run in runs}  # the runs whose time is already included
     durations_s = {}
     for run in runs:
         folder = run.directory.absolute()
         trainer = run.manifest.get("facts", {}).get("trained_by")
-        if trainer and trainer["id"] not in counted:
-            counted.add(trainer["id"])
+        if trainer and trainer["id"] not in counted_ids:
+            counted_ids.add(trainer["id"])
             for sweep in find_sweep_folders([run])[:1]:  # the run's nearest sweep, if it has one
                 folder = folders.get((sweep, trainer["job"]), folder)
         durations_s[run.directory] = jobs_s.get(folder, run.summary.get("time/wall_s", 0.0))

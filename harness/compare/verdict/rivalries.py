@@ -47,10 +47,10 @@ class Rivalry(NamedTuple):
 
 def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
     """Return at most `most` rivalries, the strongest rival first. In the last one, all remaining rivals are a team."""
-    entries = _enter_competitors(contests)
+    competitors = _enter_competitors(contests)
     first_places: Counter[str] = Counter()  # by competitor, the contests that it leads against at least one rival
     ranks: Counter[str] = Counter()  # the sum of its ranks, which breaks ties
-    for contest, lines_by_name in zip(contests, entries, strict=True):
+    for contest, lines_by_name in zip(contests, competitors, strict=True):
         for rank, name in enumerate(lines_by_name):
             first_places[name] += rank == 0 and len(lines_by_name) > 1 and contest.leader is not None
             ranks[name] += rank
@@ -58,9 +58,9 @@ def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
         return []
     favourite, *rivals = sorted(ranks, key=lambda name: (-first_places[name], ranks[name]))
     groups = [[name] for name in rivals[: most - 1]] + [rivals[most - 1 :]]
-    rivalries = [_follow_duel(favourite, names, contests, entries) for names in groups]
+    rivalries = [_follow_duel(favourite, names, contests, competitors) for names in groups]
     if 1 < len(rivals) < most:  # there is room to add the two strongest rivals, if each beats the other somewhere
-        between_rivals = _follow_duel(rivals[0], rivals[1:2], contests, entries)
+        between_rivals = _follow_duel(rivals[0], rivals[1:2], contests, competitors)
         if {WON, LOST} <= {meeting.outcome for meeting in between_rivals.meetings}:
             rivalries.append(between_rivals)
     return [rivalry for rivalry in rivalries if rivalry.meetings]

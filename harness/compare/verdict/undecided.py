@@ -85,17 +85,17 @@ def undecided(lines: Sequence[Line]) -> list[Undecided]:
     runs: list[Run] = []
     for line in lines:
         runs += line.cell.runs
-    short = {run.directory for run in runs if has_stopped_before(run, leader_s)}
-    if not short:
+    short_folders = {run.directory for run in runs if has_stopped_before(run, leader_s)}
+    if not short_folders:
         return []
-    decided = {_identify_training(run) for run in runs if run.directory not in short}
+    decided_trainings = {_identify_training(run) for run in runs if run.directory not in short_folders}
     races = []
     for line in others:
         if line.cell.has_blown_up or line.is_invalid:
             continue
         stopped_s = []
         for run in line.cell.runs:
-            if run.directory in short and _identify_training(run) not in decided:
+            if run.directory in short_folders and _identify_training(run) not in decided_trainings:
                 stopped_s.append(run.summary["time/run_s"])
         if stopped_s:
             races.append(Undecided(line, leader, min(stopped_s)))

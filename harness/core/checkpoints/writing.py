@@ -77,18 +77,18 @@ class Writer:
         constant = [offer for offer in assigned if offer.item.kind == Kind.CONSTANT]
         changing = [offer for offer in assigned if offer.item.kind != Kind.CONSTANT]
         written = self._write_file(folder, 0, chain(changing, _split_items(further)))
-        size = sum(entry.chunks[0].length for _, entry in written)
+        size_bytes = sum(entry.chunks[0].length for _, entry in written)
         if constant:
             labels = list(map(_label_offer, constant))
             path = folder / file_name(self._rank, 1)
             entries = self._link_constants(labels, path)
             if entries is None:
                 entries = self._write_file(folder, 1, constant)
-                size += sum(entry.chunks[0].length for _, entry in entries)
+                size_bytes += sum(entry.chunks[0].length for _, entry in entries)
             self._constant = labels, path, entries
             written += entries
         write_json(note_of(folder, "chunks", self._rank), written)
-        return size
+        return size_bytes
 
     def write_more(self, folder: Path, items: Sequence[Item]) -> dict[Key, Entry]:
         """Write values that are known only after all ranks have written, and return their entries."""
