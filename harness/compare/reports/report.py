@@ -250,14 +250,14 @@ def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
     return [name for name in open_names if name in names]
 
 
-def _show_figure(reading: str, figure: go.Figure, figures: list[str]) -> str:
+def _show_figure(caption_text: str, figure: go.Figure, figures: list[str]) -> str:
     """Return the HTML of a figure with its caption, and append its JSON to `figures`."""
     # The page shows the title itself, so that it can wrap.
     heading = figure.layout.title.text
     figure.layout.title = None
     canvas = f'<div id="figure{len(figures)}" style="height: {figure.layout.height:.0f}px"></div>'
     figures.append(figure.to_json())
-    caption = [escape(reading)]
+    caption = [escape(caption_text)]
     for reason, names in left_out(figure).items():
         if len(names) <= OPEN_NAMES:
             caption.append(f"<div>{escape(omission(reason, names))}</div>")
