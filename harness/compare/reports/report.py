@@ -185,7 +185,7 @@ def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") 
 
 
 def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
-    """Return the HTML of some figures side by side, and append them, as JSON, to `figures`."""
+    """Return the HTML of the captioned figures in `named`, side by side, and append their JSON to `figures`."""
     captions = [re.split(r"(?<=\.) (?=[A-Z])", reading) for reading, _ in named.values()]
     counts: Counter[str] = Counter()
     for caption in captions:

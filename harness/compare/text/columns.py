@@ -270,7 +270,7 @@ def _format_remarks(line: Line, is_undecided: bool) -> str:
 
 
 def _format_error_or_mark(row: Row, line: Line) -> str:
-    """Return a simulated line's error, against its twin or at the nearest measured case, or the word "disturbed"."""
+    """Return the error against the real twin or at the nearest measured case. A real line may say "disturbed"."""
     if line.cell is row.twins.real:
         return "disturbed" if line.cell.is_disturbed else ""
     if row.is_another_machine:

@@ -51,7 +51,7 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
 
 
 def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
-    """Return advice if a contest is open because its baseline, the rival None, stopped too early; else ""."""
+    """Return advice if a contest is open because the baseline (a duel's rival None) stopped too early; else ""."""
     for contest in contests:
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
             return _advise_on_baseline(contest.finishers[0])

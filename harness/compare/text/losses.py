@@ -75,7 +75,7 @@ def explain_loss(line: Line, best: Line, place: str) -> str:
 
 
 def _explain_gap(line: Line, pace: _Pace, reference_pace: _Pace, reference: str, least: float = NOTABLE) -> str:
-    """Name the largest of the three losses against a reference, and the next if it is large; "" up to `least`."""
+    """Name the largest loss against a reference, and the next if it is large too; "" if none exceeds `least`."""
     samples_loss = reference_pace.efficiency / pace.efficiency
     waiting_loss = reference_pace.computing / pace.computing
     computing_loss = reference_pace.throughput / pace.throughput / waiting_loss

@@ -30,7 +30,7 @@ NAMED = 2  # the most cells that a sentence lists by name
 def find_main_sweep(table: Table, kind: str) -> Sweep | None:
     """Return the sweep over the numeric setting with the most values on one clock; None if it varies no number."""
     for sweep in find_sweeps(table):
-        lengths = [len(series.lines) for series in sweep.series if series.kind == kind]  # the values of each series
+        lengths = [len(series.lines) for series in sweep.series if series.kind == kind]  # their numbers of values
         is_varied = max(lengths, default=0) > 1 or (len(lengths) > 1 and sweep.is_scattered)
         if sweep.design is table.design and is_varied:
             return sweep

@@ -23,7 +23,7 @@ SEQUENTIAL = "sequential training"  # the name of the baseline as a competitor
 ONE_WORKER = "one worker"  # the same where it is compared with methods that have several
 PRECISE = 1.05  # a ratio gets three digits if the ends of its interval are within this factor of it
 _TIMED_STEP = "timed_as/predicted_step_s"  # the predicted step of the large model by which a run is timed
-_WORST = "predicted/step_error_frac_max"  # the larger size of the 10th and 90th percentiles of the predictions' errors
+_WORST = "predicted/step_error_frac_max"  # the errors' 10th or 90th percentile, whichever is larger in absolute value
 
 
 def factor(value: float) -> str:

@@ -212,9 +212,7 @@ def hold_main_contest(table: Table, kind: str) -> Contest | None:
     key = contests[0].key
     lines = table.on(kind)
     best = Contest({}, lines, key, design).leader or lines[0]
-    best_contest = next(
-        contest for contest in contests if id(best) in map(id, contest.lines)
-    )  # under the best one's condition
+    best_contest = next(contest for contest in contests if id(best) in map(id, contest.lines))
     has_map = sum(len(contest.lines) > 1 for contest in contests) > 1
     if has_map:
         return best_contest

@@ -103,7 +103,7 @@ class Choice:
         return swaps
 
     def _judge_chosen(self) -> str:
-        """Return the real outcome of `best` against `chosen`; "" if they are the same, or `chosen` missed its target."""
+        """Return the real outcome of `best` against `chosen`; "" if they are the same, or if `regret` is None."""
         if self.chosen is self.best or self.regret is None:
             return ""
         return judge_lines(self.best.first_line, self.chosen.first_line).outcome
@@ -154,7 +154,7 @@ def choices(table: Table) -> list[Choice]:
     """Compare the simulator's order of the methods with the real one, under each condition."""
     if not table.key:  # the table times communication primitives
         return []
-    groups: dict[tuple, list[Row]] = {}  # by condition, the twins of one machine whose real time has no caveat's mark
+    groups: dict[tuple, list[Row]] = {}  # by condition, the true twins whose real time is not disturbed or doubtful
     for row in table.rows:
         if row.real and row.simulated and not row.real.mark(TIME) and not row.is_another_machine:
             condition: list = []
@@ -165,7 +165,7 @@ def choices(table: Table) -> list[Choice]:
 
 
 def _compare_orders(rows: Sequence[Row]) -> Choice | None:
-    """Return the simulator's choice among twins; None if a clock has no finisher, or a run that stopped too early."""
+    """Return the simulator's choice among twins; None unless each clock has a leader, and no run stopped early."""
     real_lines = [row.lines[0] for row in rows]
     simulated_lines = [row.lines[1] for row in rows]
     real_finishers = [place for place, line in enumerate(real_lines) if line.reach.reached and line.reach.time_s]

@@ -133,7 +133,7 @@ def _count_seeds(lead: Interval, has_one_seed: bool, uncertainty: float) -> int:
         return 0  # only denser evaluations can decide
     if has_one_seed or not lead.is_known:
         return FIRST_SEEDS
-    to_win = gap if gap > math.log(SMALLEST) else 0.0  # how far the interval may reach from its mean, in logarithms
+    to_win = gap if gap > math.log(SMALLEST) else 0.0  # the half-width of the log interval at which a method would win
     to_tie = math.log(NOISE) - gap
     return min(lead.size + count_further_runs(lead, max(to_win, to_tie)), MOST_SEEDS)
 
@@ -144,7 +144,7 @@ def _measure_lead(first: Mapping[Any, Sequence[float]], second: Mapping[Any, Seq
     if len(seeds) > 1:
         return ratio([second[seed] for seed in seeds], [first[seed] for seed in seeds])
     unpaired = unpaired_ratio(list(second.values()), list(first.values()))
-    if not seeds or (unpaired.is_known and len(first) + len(second) > 2):  # no seed is shared, or one has more seeds
+    if not seeds or (unpaired.is_known and len(first) + len(second) > 2):  # no seed is shared, or a method has several
         return unpaired
     (seed,) = seeds  # compare the repetitions of the only shared seed
     if len(first[seed]) == len(second[seed]):

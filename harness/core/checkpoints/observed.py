@@ -19,7 +19,7 @@ from harness.state.parameters import Slot
 
 
 class Snapshot(NamedTuple):
-    """A rank's flat parameters (`values`), their indices in the flat model if a shard (`part`), and changed buffers."""
+    """A rank's flat parameters and changed buffers. For a shard, `part` has the values' indices in the flat model."""
 
     values: torch.Tensor
     part: torch.Tensor | None

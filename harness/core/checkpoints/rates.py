@@ -23,7 +23,7 @@ def rates_in(state: Any) -> dict[str, float]:
 
 
 def rescale_(state: Any, then: Mapping[str, float], now: Mapping[str, float]) -> None:
-    """Multiply a saved state's learning rates by now / then. Both are initial `rates_in`: of this and the saved run."""
+    """Multiply saved learning rates by now / then: the initial `rates_in` of this execution and of the saved one."""
     factors = {path: now[path] / then[path] for path in then.keys() & now.keys() if then[path]}
     if any(factor != 1 for factor in factors.values()):
         for path, holder, key in list(_find_rates(state, "", False)):
