@@ -1,6 +1,6 @@
 """Native kernels: compiled loops of per-sample updates on a flat model, which release the interpreter's lock.
 
-base.py     the Kernel, and the three functions that each kind defines
+base.py     the Kernel; functions.py has the three functions that each kind defines
 loop.py     the loop that runs a chunk of samples for real; the simulator has its own, over the same three functions
 stretch.py  what real threads do between two chunks: claim, merge, count and meet; lanes.py has their memory
 minibatch.py  the forward and backward pass of a minibatch, as torch operators

@@ -21,12 +21,12 @@ NONE, ATOMIC, GLOBAL_SPIN, GLOBAL_MUTEX, PER_COORDINATE, ROUND_ROBIN = range(6)
 Locking = Literal["none", "atomic", "global_spin", "global_mutex", "per_coordinate", "round_robin"]
 LOCKING: tuple[str, ...] = get_args(Locking)
 
-# offsets of the lock words, each on a cache line of its own
-SPIN = 0
-TICKET = 16
-SERVING = 32
-MUTEX = 48
-COORDINATES = 64
+# The offsets of the locks in the array of `lock_words`. Each is on a cache line of its own.
+SPIN = 0  # the lock of global_spin
+TICKET = 16  # for round_robin: the number that the next gradient to begin gets
+SERVING = 32  # for round_robin: the number of the gradient whose turn it is to be written
+MUTEX = 48  # the `pthread_mutex_t` of global_mutex
+COORDINATES = 64  # the first of the locks of per_coordinate
 ABANDONED = SPIN + 1  # whether a worker has failed; waiting workers poll it, and nobody writes it before
 _PROCESS_SHARED = 1  # PTHREAD_PROCESS_SHARED
 _CHECKS_OWNER = 2  # PTHREAD_MUTEX_ERRORCHECK on Linux, and RECURSIVE on macOS: only the owner can unlock either
@@ -68,7 +68,7 @@ def lock_words(locking: str, num_coordinates: int) -> torch.Tensor:
 
 def open_mutex(words: torch.Tensor) -> None:
     """Initialise the mutex so that processes can share it. Call this before any worker uses it."""
-    attributes = ctypes.create_string_buffer(64)
+    attributes = ctypes.create_string_buffer(64)  # room for a `pthread_mutexattr_t`
     _libc.pthread_mutexattr_init(attributes)
     _libc.pthread_mutexattr_setpshared(attributes, _PROCESS_SHARED)
     _libc.pthread_mutexattr_settype(attributes, _CHECKS_OWNER)

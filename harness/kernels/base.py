@@ -40,13 +40,13 @@ class Kernel(ABC):
 
     Attributes:
         name: the name of the algorithm that runs it.
-        relative_cost: time per parameter in cache, in nonzeros of `SparseLinearKernel`
-            (experiments/benchmarks/relative_costs.py).
-        relative_sample_cost: extra time per sample, compared with that kernel, in its nonzeros.
+        relative_cost: the time per parameter that is in the cache. The unit is the time that `SparseLinearKernel`
+            takes for one nonzero (experiments/benchmarks/relative_costs.py).
+        relative_sample_cost: the time per sample beyond that of `SparseLinearKernel`, in the same unit.
         scratch_bytes: the size of `Step.scratch`, for an update whose `read` finds more than one number.
         block: the number of contiguous parameters that form a coordinate.
-        rows_name: what its samples are: rows, columns, ...
-        model_name: what its model is, if it is not the run's model.
+        rows_name: the word for the kernel's samples, such as "rows" or "columns".
+        model_name: the word for the vector that the kernel updates, if that is not the run's model.
         adds_beyond_model: whether it also updates a value per sample, which two workers on the same sample share.
     """
 
@@ -83,12 +83,12 @@ class Kernel(ABC):
 
     @property
     def row_data(self) -> RowData | None:
-        """The rows that it reads; None if they cannot be copied. If they can, `over` and `renumbered` must work."""
+        """The rows that the kernel reads; None if they cannot be copied. Else `over` and `renumbered` must work."""
         return None
 
     @property
     def arrays(self) -> dict[str, torch.Tensor]:
-        """Its rows, by the names that the manifest gives to their arrays."""
+        """The arrays of the kernel's rows, by the names that they have in a run's manifest."""
         data = self.row_data
         data = RowData(self.indptr, {"indices": self.indices}, {}) if data is None else data
         arrays = {"indptr": data.indptr, **data.by_nonzero, **data.by_sample}
@@ -98,7 +98,7 @@ class Kernel(ABC):
         """Return the same updates over other rows with the same coordinates.
 
         Args:
-            data: with the names of `row_data`.
+            data: the other rows. Their arrays have the same names as those of `row_data`.
         """
         raise NotImplementedError
 
@@ -127,7 +127,7 @@ class Kernel(ABC):
             samples: int32 indices, shape (n,).
             access: how updates reach the model; lock-free by default.
             salt: the start of the sequence of random numbers, < 2^63; n of them are used.
-            lane: the address of a real thread's lane, from which it takes further chunks (`stretch.py`), or 0.
+            lane: the address of a real thread's record (`lanes.py`), through which it gets further chunks; 0 for none.
 
         Returns:
             the seconds of waiting for locks that other workers held.
@@ -143,7 +143,7 @@ class Kernel(ABC):
                 native_step(learning_rate, access, 0 if scratch is None else scratch.ctypes.data),
                 np.uint64(salt),
                 access.code,
-                access.words.numpy() if access.code > ATOMIC or access.delay_s else None,
+                access.words.numpy() if access.code > ATOMIC or access.delay_s else None,  # None: no locks or delays
                 float(access.delay_s),
                 lane,
             )

@@ -33,5 +33,5 @@ def _can_write(folder: Path) -> bool:
 
 
 def _remove(folder: str, owner_pid: int) -> None:
-    if os.getpid() == owner_pid:
+    if os.getpid() == owner_pid:  # a forked child inherits this exit handler
         shutil.rmtree(folder, ignore_errors=True)

@@ -13,7 +13,7 @@ from numba.core.caching import UserProvidedCacheLocator
 from harness.environment.patching import patch
 
 _ROOT = Path(__file__).parents[2]
-_name_by_path = UserProvidedCacheLocator.get_suitable_cache_subpath
+_name_by_path = UserProvidedCacheLocator.get_suitable_cache_subpath  # numba's own method, before it is patched
 
 
 def hash_kernels() -> str:

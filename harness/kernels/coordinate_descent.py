@@ -132,7 +132,7 @@ def logistic_dual(old: float, margin: float, quadratic: float) -> float:
     high = -margin + quadratic * old
     s = min(max(-margin, low), high)
     for _ in range(60):
-        b = 1.0 / (1.0 + math.exp(-s)) if s > -700.0 else 0.0
+        b = 1.0 / (1.0 + math.exp(-s)) if s > -700.0 else 0.0  # `exp` overflows just above 700
         error = s + margin + quadratic * (b - old)
         change = error / (1.0 + quadratic * b * (1.0 - b))
         if abs(change) <= 1e-8 * (1.0 + abs(s)):  # a step squares the error
@@ -142,12 +142,13 @@ def logistic_dual(old: float, margin: float, quadratic: float) -> float:
             high = s
         else:
             low = s
-        s = s - change if low < s - change < high else 0.5 * (low + high)
+        s = s - change if low < s - change < high else 0.5 * (low + high)  # bisect if the step leaves the interval
     return 1.0 / (1.0 + math.exp(-s)) if s > -700.0 else 0.0
 
 
 @inlined
 def _find_best_dual(loss_code: int, old: float, margin: float, label: float, quadratic: float) -> float:
+    """Return the new a by the module's table, in which a is `old`, x_i . w is `margin`, and q is `quadratic`."""
     if loss_code == HINGE:
         return min(max(old + (1.0 - label * margin) / max(quadratic, _TINY), 0.0), 1.0)
     if loss_code == SQUARED_HINGE:
@@ -163,7 +164,7 @@ def _prefetch_sample(kernel, weights, sample):
     prefetch_row(kernel.indptr, kernel.indices, kernel.values, sample)
 
 
-def _compute_dual_change(kernel, weights, sample, step):
+def _compute_dual_change(kernel, weights, sample, step):  # implements `read` of functions.py
     start, stop = row_of(kernel.indptr, sample)
     margin = np.float64(dot(kernel.indices, kernel.values, weights, start, stop, step))
     old = np.float64(kernel.dual[sample])
@@ -172,7 +173,7 @@ def _compute_dual_change(kernel, weights, sample, step):
     return step.learning_rate * (best - old)
 
 
-def _apply_dual_change(kernel, weights, sample, slope, step, salt):
+def _apply_dual_change(kernel, weights, sample, slope, step, salt):  # implements `write`; `slope` is the change of a_i
     number = kernel.values.dtype.type
     start, stop = row_of(kernel.indptr, sample)
     add(kernel.dual, np.uint32(sample), number(slope), step, salt)
@@ -199,7 +200,7 @@ def _compute_primal_change(kernel, weights, sample, step):  # `weights` are marg
     return -step.learning_rate * gradient / max(bound, _TINY)
 
 
-def _apply_primal_change(kernel, weights, sample, slope, step, salt):
+def _apply_primal_change(kernel, weights, sample, slope, step, salt):  # `slope` is the change of the feature's w_j
     change = kernel.values.dtype.type(slope)
     start, stop = row_of(kernel.indptr, sample)
     add(kernel.weights, np.uint32(sample), change, step, salt)

@@ -63,7 +63,7 @@ class _Counting(NamedTuple):
 
 
 def _prefetch_indices(kernel, weights, sample):
-    for position in range(kernel.indptr[sample], kernel.indptr[sample + 1], 16):
+    for position in range(kernel.indptr[sample], kernel.indptr[sample + 1], 16):  # 16 indices fill a cache line
         prefetch(kernel.indices, position)
 
 

@@ -6,7 +6,7 @@
 
 This is the update of Hogwild! (Niu, Recht, Re, Wright, NIPS 2011, section 2, "Matrix Completion"), with the regulariser
 split over the entries of a row and of a column: r_u = entries / entries of row u, r_v likewise. `read` computes e;
-`write` multiplies it with the L_u and R_v of its own time. A coordinate is one row of L or R.
+`write` multiplies it with L_u and R_v as they are by then. A coordinate is one row of L or R.
 """
 
 from typing import Any, ClassVar, NamedTuple
@@ -22,8 +22,8 @@ from harness.kernels.functions import define
 from harness.kernels.native import INLINE, LINE_BYTES, inlined, prefetch
 from harness.kernels.numbers import Step, add, load
 
-# In nonzeros of the sparse linear kernel on the same core, of an Intel Xeon with AVX-512: a nonzero took 3.0 ns, a
-# rating 11.1, 18.9, 13.8 and 20.2 ns at widths 16, 30, 32 and 64, float32 in the core's caches.
+# These costs are relative to a nonzero of the sparse linear kernel, which took 3.0 ns on an Intel Xeon with AVX-512.
+# On that core a rating took 11.1, 18.9, 13.8 and 20.2 ns at widths 16, 30, 32 and 64, with float32 in its caches.
 _ROW_COST = 1.5
 _PARAMETER_COST = 0.035
 _NUMBERS = Step(0.0, False, 0.0)  # the settings with which `load` reads a model of floats
@@ -77,17 +77,17 @@ class _Factors(NamedTuple):
     indptr: np.ndarray
     indices: np.ndarray
     values: np.ndarray
-    rarity: np.ndarray
+    rarity: np.ndarray  # r_u or r_v of each row of [L; R]
     width: int
     l2: float
 
-    def prefetch_data(kernel, sample):
+    def prefetch_data(kernel, sample):  # replaces the default of `functions.prefetch_data`
         prefetch(kernel.indices, np.uint64(2) * np.uint64(sample))
         prefetch(kernel.values, np.uint64(sample))
 
 
 def rarity(rows: torch.Tensor, num_rows: int) -> torch.Tensor:
-    """Return entries / entries that touch the row, for each row, float64, shape (num_rows,); 0 if none does.
+    """Return for each row the number of all entries divided by its own, float64, shape (num_rows,); 0 without any.
 
     Args:
         rows: shape (entries, 2).
@@ -140,7 +140,7 @@ def _prefetch_rows(kernel, weights, sample):
     for k in range(np.uint64(0), width, line):
         prefetch(weights, first + k)
         prefetch(weights, second + k)
-    prefetch(weights, first + width - np.uint64(1))
+    prefetch(weights, first + width - np.uint64(1))  # a row that starts inside a cache line may reach into one more
     prefetch(weights, second + width - np.uint64(1))
 
 
@@ -154,7 +154,7 @@ def _compute_error(kernel, weights, sample, step):
     return dot_rows(weights, first, second, width, kernel.values.dtype.type(0), step) - kernel.values[sample]
 
 
-def _descend(kernel, weights, sample, slope, step, salt):
+def _descend(kernel, weights, sample, slope, step, salt):  # implements `write` of functions.py; `slope` is the error e
     number = kernel.values.dtype.type
     width = np.uint64(kernel.width)
     first, second = _locate_rows(kernel.indices, width, sample)
@@ -168,7 +168,7 @@ def _descend(kernel, weights, sample, slope, step, salt):
 
 def _change_rows(weights, first, second, width, scale, first_decay, second_decay, step, salt):
     """Add -(scale * other + decay * own) to both rows, using their old values."""
-    raise NotImplementedError
+    raise NotImplementedError  # only compiled code calls this, for which the overload below chooses an implementation
 
 
 @overload(_change_rows, jit_options=INLINE)
@@ -177,7 +177,7 @@ def _compile_change_rows(weights, first, second, width, scale, first_decay, seco
     return _change_floats if is_float else _change_any
 
 
-def _change_any(weights, first, second, width, scale, first_decay, second_decay, step, salt):
+def _change_any(weights, first, second, width, scale, first_decay, second_decay, step, salt):  # for any kind of model
     for k in range(width):
         left = load(weights, first + k, step)
         right = load(weights, second + k, step)

@@ -7,7 +7,8 @@ A kernel is data (rows, labels, ...) and an update in two steps, so that the sim
     write     adds the resulting changes to the model, which may have changed since
     prefetch  prefetches the rows of a sample that will be visited soon; it has no effect on results
 
-They are compiled for each kind of kernel: `define` makes numba choose by the class of `Kernel.native()`.
+Here they are only stubs. With `define`, each kind of kernel registers its implementations as overloads, among which
+numba chooses by the class of `Kernel.native()`. That NamedTuple is the argument `kernel`, and `weights` is the model.
 """
 
 from typing import Any
@@ -41,7 +42,7 @@ def prefetch_sample(kernel: Any, weights: Any, sample: int) -> None:
 
 
 def prefetch_data(kernel: Any, sample: int) -> None:
-    """Prefetch what `prefetch_sample` will read: where the row begins, or a method of `Kernel.native()`."""
+    """Prefetch what `prefetch_sample` will read: where the row begins, unless `kernel` has a method of this name."""
     raise NotImplementedError
 
 

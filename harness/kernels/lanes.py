@@ -2,6 +2,7 @@
 
 Each worker has a *lane*, a record that only it writes while it trains. All workers share one array of int64 *words*.
 Arrays are given by their addresses, so that one compiled function serves every kind of kernel and model.
+A *stretch* is the time for which all workers train without returning to Python. A *chunk* is a list of sample indices.
 """
 
 import numpy as np
@@ -12,15 +13,15 @@ from harness.kernels.native import LINE_BYTES, cast_to_pointer, inlined
 APART_BYTES = 2 * LINE_BYTES  # processors fetch cache lines in pairs
 APART = APART_BYTES // 8  # the same distance in words
 
-# The places of the words. While workers train they only read STOP, so each core keeps a copy of its cache line.
+# The positions in the words. While workers train they only read STOP, so each core keeps a copy of its cache line.
 STOP = 0  # whether the stretch is to end
 START_NS = APART  # the time at which it began, or 0
-ENTERED = 2 * APART  # the workers that have called their kernel
-AWAKE = ENTERED + 1  # those that are ready to start
-LEFT = ENTERED + 2  # those that have stopped training
-STARVED = ENTERED + 3  # those whose queue needs more chunks
+ENTERED = 2 * APART  # the number of workers that have called their kernel
+AWAKE = ENTERED + 1  # the number of workers that are ready to start
+LEFT = ENTERED + 2  # the number of workers that have stopped training
+STARVED = ENTERED + 3  # the number of workers whose queue needs more chunks
 COUNTED = 3 * APART  # the samples that have reached the evaluated model in this stretch
-TICKETS = COUNTED + 1  # the claims from the first queue, which cost no further cache miss; other queues follow `APART`
+TICKETS = COUNTED + 1  # counts the first queue's claims, in COUNTED's cache line; other queues follow, `APART` apart
 
 # The results of `stretch.advance`.
 FAILED = 0  # a C function of numba prints its exception, and returns 0
@@ -31,14 +32,14 @@ CHUNK = np.dtype([("indices", "i8"), ("length", "i8"), ("samples", "i8"), ("upda
 
 _FIELDS = [
     ("advance", "i8"),  # the address of `stretch.advance`
-    ("words", "i8"),
+    ("words", "i8"),  # the address of the shared words
     ("num_workers", "i8"),
     ("spare_workers", "i8"),  # how many more workers there are than cores
     ("pipe_in", "i8"),  # the ends of the pipe on which workers sleep
     ("pipe_out", "i8"),
     ("due_samples", "i8"),  # the value of COUNTED at which a snapshot is due
     # The queue from which the worker claims chunks.
-    ("queue", "i8"),
+    ("queue", "i8"),  # the address of an array of CHUNK
     ("queue_length", "i8"),
     ("queue_workers", "i8"),  # the number of workers that would starve at its end; 0 if no chunks follow
     ("tickets", "i8"),  # the place of its counter in the words
@@ -56,30 +57,30 @@ _FIELDS = [
     ("counted_updates", "i8"),
     # The worker's replica, as in `contract.kernel_job.Merge`; all 0 if it has none.
     ("model", "i8"),
-    ("known", "i8"),
+    ("known", "i8"),  # the common model as it was after the last merge
     ("common", "i8"),
     ("num_parameters", "i8"),
     ("parameter_bytes", "i8"),
-    ("share", "f8"),
-    ("merge_every", "i8"),
-    ("must_merge", "i8"),
+    ("share", "f8"),  # the fraction of the replica's changes that the common model takes
+    ("merge_every", "i8"),  # the samples between two merges
+    ("must_merge", "i8"),  # whether to merge once at the start, even if that is not due
     ("merge_lock", "i8"),
-    ("turn", "i8"),
-    ("member", "i8"),
+    ("turn", "i8"),  # the address of the index of the replica that may merge next; 0 if all may merge
+    ("member", "i8"),  # the index of the worker's replica, below `members`
     ("members", "i8"),
-    # A straggler waits for `lag` times its CPU time.
+    # A straggler, which is a worker that is slowed down on purpose, waits for `lag` times its CPU time.
     ("lag", "f8"),
-    ("owed_ns", "f8"),
-    ("paid_cpu_ns", "i8"),
+    ("owed_ns", "f8"),  # the time that it has yet to wait
+    ("paid_cpu_ns", "i8"),  # its CPU time at the end of its last wait
     # The times of the stretch.
     ("begin_ns", "i8"),
     ("end_ns", "i8"),  # 0 if the stretch was over before the worker could do anything
     ("is_idle", "i8"),  # whether the worker ended for lack of chunks
-    ("claim_times", "i8"),  # an array for the timeline
+    ("claim_times", "i8"),  # the address of an array of the times at which it claims chunks, for the timeline
     ("num_claim_times", "i8"),
     ("most_claim_times", "i8"),
 ]
-LANE = np.dtype([*_FIELDS, ("padding", "i8", (APART,))])
+LANE = np.dtype([*_FIELDS, ("padding", "i8", (APART,))])  # the padding keeps two lanes out of one pair of cache lines
 
 
 @inlined

@@ -77,14 +77,14 @@ class _Noisy(NamedTuple):
     variance: float  # the variance of the noise, per unit of eta and of rarity: 2 T / n
 
 
-def _descend_with_noise(kernel, weights, sample, slope, step, salt):
+def _descend_with_noise(kernel, weights, sample, slope, step, salt):  # implements `write` of functions.py
     start, stop = row_of(kernel.indptr, sample)
     variance = step.learning_rate * kernel.variance
     for position in range(start, stop):
         j = np.uint32(kernel.indices[position])
         rarity = kernel.rarity[j]
         gradient = slope * kernel.values[position] + kernel.l2 * rarity * load(weights, j, step)
-        noise = math.sqrt(variance * rarity) * normal(hashed(salt, j))
+        noise = math.sqrt(variance * rarity) * normal(hashed(salt, j))  # `salt` is different for every update
         add(weights, j, kernel.values.dtype.type(noise - step.learning_rate * gradient), step, salt)
 
 

@@ -28,7 +28,7 @@ def parse(
 
     Args:
         text: uint8; the last byte is a line feed.
-        before: nonzeros of earlier lines.
+        before: the number of nonzeros in the lines that precede `text`.
         labels: float64, filled with one for each row.
         ends: int64, filled with the number of nonzeros up to the end of each row, earlier ones included.
         indices: int32, filled with features as they are numbered in the text, ascending within a row.
@@ -37,7 +37,7 @@ def parse(
     Returns:
         the number of rows, the number of nonzeros up to their end, and the position of the first error, or -1.
     """
-    at = 0
+    at = 0  # the position in `text`
     rows = 0
     nonzeros = 0
     while at < len(text):
@@ -46,7 +46,7 @@ def parse(
             at += 1
             continue
         label, end = _parse_number(text, at)
-        if end == at or not _ends_token(text[end]):
+        if end == at or not _ends_token(text[end]):  # the label is missing or malformed
             return rows, before + nonzeros, at
         begin = nonzeros
         at = _skip_query(text, _skip_blanks(text, end))
@@ -57,8 +57,8 @@ def parse(
             if colon == at or colon - at > 10 or feature >= 2**31 - 1 or end == colon + 1 or not _ends_token(text[end]):
                 return rows, before + nonzeros, at
             place = nonzeros
-            while place > begin and indices[place - 1] >= feature:  # some programs write unsorted features
-                if indices[place - 1] == feature:
+            while place > begin and indices[place - 1] >= feature:  # an insertion sort: some programs do not sort them
+                if indices[place - 1] == feature:  # a feature that occurs twice is an error
                     return rows, before + nonzeros, at
                 indices[place] = indices[place - 1]
                 values[place] = values[place - 1]
@@ -101,8 +101,8 @@ def _skip_query(text, at):
 
 @inlined
 def _parse_digits(text, at, before):
-    """Return a whole number, after digits `before`, and the position behind it."""
-    digit = np.uint8(text[at] - np.uint8(48))
+    """Append the digits at `at` to the whole number `before`. Return the result, and the position behind them."""
+    digit = np.uint8(text[at] - np.uint8(48))  # 48 is "0", and smaller bytes wrap around to more than 9
     while digit <= 9:
         before = before * np.uint64(10) + np.uint64(digit)
         at += 1

@@ -1,8 +1,8 @@
 """Compiled functions that take and release locks around a worker's reads and writes; see `harness.kernels.access`.
 
-A worker that finds a lock taken adds its wait to `clock`, int64 with shape (3,): the last reading in seconds and
-nanoseconds, and the nanoseconds waited. A worker that spins reads the clock between its polls, and not once it has the
-lock, so that the timing hardly delays the others.
+A worker that finds a lock taken adds its wait to `clock`, an int64 array of shape (3,). Its first two elements get the
+seconds and nanoseconds from `clock_gettime`, and the third sums the nanoseconds waited. A spinning worker reads the
+clock between its polls, and not once it has the lock, so that the timing hardly delays the others.
 """
 
 import time
@@ -56,7 +56,7 @@ def _add_wait(clock: np.ndarray | None, waited_ns: int) -> None:
 
 
 @njit(nogil=True)
-def _wait_for_turn(words: np.ndarray, ticket: int, clock: np.ndarray | None) -> None:
+def _wait_for_turn(words: np.ndarray, ticket: int, clock: np.ndarray | None) -> None:  # for round_robin
     begin_ns = end_ns = read_clock_ns(clock)
     turn = 0
     while load_acquire(words, SERVING) != ticket and not load_acquire(words, ABANDONED):
@@ -70,8 +70,8 @@ def _wait_for_turn(words: np.ndarray, ticket: int, clock: np.ndarray | None) -> 
 def _wait_for_lock(words: np.ndarray, word: int, clock: np.ndarray | None) -> None:
     begin_ns = end_ns = read_clock_ns(clock)
     turn = 0
-    while load_acquire(words, word) != 0 or not compare_and_swap(words, word, 0, 1):
-        if load_acquire(words, ABANDONED):
+    while load_acquire(words, word) != 0 or not compare_and_swap(words, word, 0, 1):  # 0 is open, and 1 is taken
+        if load_acquire(words, ABANDONED):  # a worker has failed, and may never release the lock
             break
         wait_a_little(turn)
         turn += 1
@@ -94,7 +94,7 @@ def _lock(words: np.ndarray, word: int, clock: np.ndarray | None) -> None:
 
 @inlined
 def begin(locking: int, words: np.ndarray, clock: np.ndarray | None = None) -> int:
-    """Take the locks that a gradient needs. Returns a ticket for `before_write`."""
+    """Take the locks that a gradient needs. Return its place in the order of round_robin, or else 0, as a ticket."""
     if locking == GLOBAL_SPIN:
         _lock(words, SPIN, clock)
     elif locking == GLOBAL_MUTEX:

@@ -12,8 +12,8 @@ from harness.kernels.locks import WAITED_NS, before_write, begin, end, read_cloc
 from harness.kernels.native import INLINE, borrowed, call_address, cast_to_pointer, load_acquire
 from harness.kernels.numbers import Step
 
-AHEAD = 4  # samples from the prefetch of a row to its use
-FURTHER_AHEAD = 12  # samples from the prefetch of the data that `prefetch_sample` reads to the use of the row
+AHEAD = 4  # a row is prefetched this many samples before its use
+FURTHER_AHEAD = 12  # and this many before its use, the data that `prefetch_sample` needs to find the row
 
 
 @njit(nogil=True, cache=True)
@@ -36,16 +36,16 @@ def run(
         locking: the code of the locking (harness.kernels.access).
         words: locks, shared by all workers; None without locks and delays, whose code is then not compiled.
         delay_s: seconds by which each gradient is delayed.
-        lane_address: if it is not 0, the worker goes on with the chunks of its lane, for one stretch (`stretch.py`).
+        lane_address: 0, or the worker's record (`lanes.py`), through which it gets further chunks until all stop.
     """
     kernel = borrowed(kernel)
-    waited = np.zeros(WAITED_NS + 1, np.int64)
+    waited = np.zeros(WAITED_NS + 1, np.int64)  # keeps the memory of `clock` alive; locks.py describes its elements
     clock = borrowed(waited)
     samples = borrowed(samples)
-    salt = np.uint64(salt)
-    lane = open_lane(lane_address)
+    salt = np.uint64(salt)  # selects the random numbers of an update
+    lane = open_lane(lane_address)  # without an address, neither `lane` nor `flags` is read
     flags = open_words(lane.words if lane_address else 0, STOP + 1)
-    while True:
+    while True:  # one chunk in each turn
         last = len(samples) - 1
         visit = 0
         while visit <= last and not (lane_address and load_acquire(flags, STOP)):
@@ -66,7 +66,7 @@ def run(
             break
         lane.position += visit
         lane.visits += visit
-        status = call_address(lane.advance, lane_address, clock.ctypes.data)
+        status = call_address(lane.advance, lane_address, clock.ctypes.data)  # `stretch.advance` finds further work
         if status == FAILED:
             raise RuntimeError("the compiled code between two chunks has failed, and has printed its error")
         if status == IS_OVER:

@@ -13,7 +13,7 @@ from numba import njit
 
 from harness.errors import require
 
-RELATIVE_COST = 0.08  # per parameter in cache, in nonzeros of SparseLinearKernel; measured: 0.2 of 2.5 ns, a Xeon
+RELATIVE_COST = 0.08  # a cached parameter took 0.2 ns on a Xeon, where a nonzero of SparseLinearKernel took 2.5 ns
 
 
 def merge(model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share: float) -> None:

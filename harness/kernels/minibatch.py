@@ -24,8 +24,8 @@ from harness.kernels.numbers import Step
 from harness.kernels.sparse_linear import HINGE, LOGISTIC, prefetch_row, row_of, slope_of
 from harness.kernels.sparse_rows import dot
 
-# The work of a pass, in nonzeros of the per-sample kernel on the same core. Measured on a virtual Xeon of 2 GHz, with
-# the default problems in float32, and batches of 1 and 4096 random samples.
+# The work of a pass. The unit is the time of a nonzero in the per-sample kernel on the same core. Measured on a virtual
+# Xeon of 2 GHz, with the default problems in float32, and batches of 1 and 4096 random samples.
 _CALL_COST = 16_000  # the Python code around the loop
 _NONZERO_COST = 1.3  # a nonzero of a sparse row
 _DENSE_COST = 0.18  # an element of a dense row or of the regulariser, by vector instructions
@@ -36,7 +36,7 @@ _LINEAR_SOFTPLUS = 20.0  # torch's softplus(x) is x above this
 _NUMBERS = Step(0.0, False, 0.0)  # the settings with which `load` reads a model of floats
 _ARGUMENTS = "Tensor[] weights, Tensor(a!)[] gradients, Tensor[] data, Tensor? samples, int loss_code, float l2"
 _LIBRARY = torch.library.Library("twinclock", "FRAGMENT")
-_WORK: dict[Any, Callable[..., float]] = {}  # by operator
+_WORK: dict[Any, Callable[..., float]] = {}  # for each operator, the function that returns the cost of its loop
 
 
 class _Thread(threading.local):
@@ -76,8 +76,8 @@ def count_work(operator: Any, arguments: tuple) -> float:
 def _define_pass(name: str, run: Callable[..., float], work: Callable[..., float]) -> Any:
     """Return an operator that adds the gradient of a batch's loss to `gradients`, and returns that loss.
 
-    Its `data` has an entry for each sample in its last tensor. `samples` selects the batch; None takes all of `data`,
-    which then has the form that the problem's `gather` returns.
+    The last tensor of the operator's `data` has one entry for each sample. Its `samples` selects the batch. With None,
+    the batch is all of `data`, which then has the form that the problem's `gather` returns.
 
     Args:
         run: takes the operator's arguments as NumPy arrays, with the weights and gradients flat.
@@ -107,7 +107,7 @@ def _define_pass(name: str, run: Callable[..., float], work: Callable[..., float
 
 
 def _view_flat(tensor: Tensor) -> np.ndarray:
-    """Return the memory of a contiguous tensor. After `Tensor.numpy`, FSDP could no longer free it."""
+    """Return a contiguous tensor's memory as a flat array. After `Tensor.numpy`, FSDP could no longer free it."""
     memory = (ctypes.c_char * tensor.nbytes).from_address(tensor.data_ptr())
     return np.frombuffer(memory, _DTYPES[tensor.dtype])
 
@@ -163,6 +163,7 @@ def _run_sparse_loop(
     loss_code: int,
     l2: float,
 ) -> float:
+    """Add the gradient of a linear classifier on a batch of sparse rows to `gradient`, and return the batch's loss."""
     _check_samples(samples, len(labels))
     size = len(samples)
     total = 0.0
@@ -196,7 +197,7 @@ def _run_sparse(
 
 
 def _count_sparse_work(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
-    nonzeros = len(data[0])
+    nonzeros = len(data[0])  # `data` is indices, values, indptr and labels
     if samples is not None:
         indptr = data[2].numpy()
         nonzeros = int((indptr[1:][samples.numpy()] - indptr[samples.numpy()]).sum())
@@ -233,7 +234,7 @@ def _run_dense(weights: np.ndarray, gradient: np.ndarray, matrix: np.ndarray, *o
 
 
 def _count_dense_work(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
-    rows = len(data[-1] if samples is None else samples) + bool(l2)
+    rows = len(data[-1] if samples is None else samples) + bool(l2)  # the regulariser costs as much as one more row
     return _DENSE_COST * rows * weights[0].numel()
 
 
@@ -257,23 +258,24 @@ def _run_factor_loop(
     loss_code: int,
     l2: float,
 ) -> float:
+    """Add the gradients of the factors L (`users`) and R (`items`) on a batch of ratings, and return its loss."""
     _check_samples(samples, len(values))
     size = len(samples)
     number = values.dtype.type
-    width = np.uint64((len(users) + len(items)) // len(rarity))
+    width = np.uint64((len(users) + len(items)) // len(rarity))  # both are flat, and `rarity` has a number for each row
     total = 0.0
     for visit in range(size):
         ahead = samples[min(visit + FURTHER_AHEAD, size - 1)]
         prefetch(rows, 2 * ahead)
         prefetch(values, ahead)
-        user, item = rows[samples[min(visit + AHEAD, size - 1)]]
+        user, item = rows[samples[min(visit + AHEAD, size - 1)]]  # a later rating, whose rows are prefetched
         left = np.uint64(user) * width
-        right = np.uint64(item) * width - np.uint64(len(users))
+        right = np.uint64(item) * width - np.uint64(len(users))  # `item` is a row of [L; R], so L is subtracted
         _prefetch_block(users, left, width)
         _prefetch_block(items, right, width)
         _prefetch_block(user_gradient, left, width)
         _prefetch_block(item_gradient, right, width)
-        user, item = rows[samples[visit]]
+        user, item = rows[samples[visit]]  # the current rating
         left = np.uint64(user) * width
         right = np.uint64(item) * width - np.uint64(len(users))
         error = _dot_rows(users, left, items, right, width) - values[samples[visit]]

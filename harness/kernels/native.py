@@ -1,4 +1,7 @@
-"""Prefetches, atomic operations and waiting, which numba lacks, as LLVM instructions and calls of the C library."""
+"""Prefetches, atomic operations and waiting, which numba lacks, as LLVM instructions and calls of the C library.
+
+An `@intrinsic` gets the types of its arguments. It returns its signature, and a function that emits its instructions.
+"""
 
 import platform
 from collections.abc import Callable
@@ -9,20 +12,20 @@ from numba import njit, types
 from numba.core import cgutils
 from numba.extending import intrinsic, register_jitable
 
-# a call per sample costs as much as ten nonzeros
+# The options of numba for functions that must be inlined, since a call per sample costs as much as ten nonzeros.
 INLINE = {"nogil": True, "forceinline": True, "no_cfunc_wrapper": True}
 
-# Decorators of functions that only compiled functions call. They are compiled once, whichever kernel calls them: they
-# must not call functions of a kernel, which users write.
+# Decorators for functions that only compiled code calls. Such a function is compiled once for all kernels, so it must
+# not call a kernel's own functions, which users may write.
 called = register_jitable(nogil=True, no_cfunc_wrapper=True, cache=True)
 inlined = register_jitable(**INLINE, cache=True)
 LINE_BYTES = 64  # of a cache line
 SPINS = 64  # polls of a waiting worker before it yields its core between polls
-_PAUSES = {
+_PAUSES = {  # for each processor, the LLVM intrinsic that marks a spinning loop, and its arguments
     "x86_64": ("llvm.x86.sse2.pause", []),
     "aarch64": ("llvm.aarch64.hint", [1]),
     "arm64": ("llvm.aarch64.hint", [1]),  # macOS's name for it
-}  # spinning hints
+}
 
 lock_mutex = types.ExternalFunction("pthread_mutex_lock", types.int32(types.intp))
 try_mutex = types.ExternalFunction("pthread_mutex_trylock", types.int32(types.intp))
@@ -51,14 +54,14 @@ def borrowed(typing_context: Any, data: Any) -> Any:
         if not isinstance(kind, types.Array):
             return value
         array = context.make_array(kind)(context, builder, value)
-        array.meminfo = cgutils.get_null_value(array.meminfo.type)
+        array.meminfo = cgutils.get_null_value(array.meminfo.type)  # numba keeps the count of references there
         array.parent = cgutils.get_null_value(array.parent.type)
         return array._getvalue()
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return borrow(context, builder, data, arguments[0])
 
-    return data(data), generate
+    return data(data), generate  # in this signature, the result has the type of the argument
 
 
 def _make_prefetch(is_for_writing: bool) -> Callable[..., Any]:

@@ -3,7 +3,7 @@
     float32, float64  plain or atomic additions
     int16             the bits of a bfloat16, the upper half of a float32, rounded stochastically
     int8              a fixed-point number of `quantum` steps in [-127, 127], rounded stochastically
-    Hot               a float model whose hottest coordinates are replicated
+    Hot               a float model whose hottest (most often updated) coordinates are replicated
 
 Stochastic rounding takes the upper neighbour with the probability that makes the mean right: Buckwild! (De Sa, Zhang,
 Olukotun, Re, NIPS 2015, section 4). Its random bits are a hash of the update and the coordinate, so that they do
@@ -19,7 +19,7 @@ from numba.extending import intrinsic, overload
 
 from harness.kernels.native import INLINE, atomic_add, inlined
 
-_SLOT = np.empty(0, np.int32)
+_SLOT = np.empty(0, np.int32)  # tells `_read_at` the type of the elements of `Hot.slots`
 
 
 class Step(NamedTuple):
@@ -30,8 +30,8 @@ class Step(NamedTuple):
     """
 
     learning_rate: float
-    atomic: bool
-    quantum: float
+    atomic: bool  # whether additions to the model are atomic
+    quantum: float  # the value of one step of an int8 model; 0 for other models
     scratch: int = 0
 
 
@@ -45,7 +45,7 @@ class Hot(NamedTuple):
         cold, hot: addresses of numbers.
         slots: address of int32.
         number: an empty array of the numbers' type.
-        prefix: see `SplitModel`.
+        prefix: K if the hot coordinates are the first K, in their order, so that `slots` need not be read; else 0.
     """
 
     cold: int
@@ -72,11 +72,8 @@ def uniform(bits: int) -> float:
 
 @njit(nogil=True)
 def normal(bits: int) -> float:
-    """Return a standard normal number, made from 64 random bits (Box and Muller, Ann. Math. Statist. 1958).
-
-    It is at most 6.7 from 0.
-    """
-    radius = (np.float64(bits >> np.uint64(32)) + 1.0) * 2.0**-32
+    """Return a standard normal number, made from 64 random bits (Box and Muller, Ann. Math. Statist. 1958)."""
+    radius = (np.float64(bits >> np.uint64(32)) + 1.0) * 2.0**-32  # at least 2^-32, so the result is within 6.7 of 0
     angle = np.float64(bits & np.uint64(0xFFFFFFFF)) * 2.0**-32
     return math.sqrt(-2.0 * math.log(radius)) * math.cos(2.0 * math.pi * angle)
 
@@ -143,21 +140,21 @@ def _cast_float_to_bits(typing_context: Any, number: Any) -> Any:
 
 def load(weights: Any, j: int, step: Step) -> float:
     """Return coordinate j of a model, as a float."""
-    raise NotImplementedError
+    raise NotImplementedError  # only compiled code calls `load` and `add`, and the overloads below implement them
 
 
 def add(weights: Any, j: int, change: float, step: Step, salt: int) -> None:
     """Add to coordinate j of a model.
 
     Args:
-        salt: uint64, different for every update.
+        salt: uint64, different for every update; it seeds the stochastic rounding.
     """
     raise NotImplementedError
 
 
 @overload(load, jit_options=INLINE)
 def _load(weights, j, step):
-    if isinstance(weights, types.NamedTuple):
+    if isinstance(weights, types.NamedTuple):  # a `Hot`
         return _load_hot
     return {types.int8: _load_int8, types.int16: _load_bfloat16}.get(weights.dtype, _load_float)
 
@@ -237,7 +234,7 @@ def _load_hot(weights, j, step):
     return _read_at(address, position, weights.number)
 
 
-def _add_hot(weights, j, change, step, salt):
+def _add_hot(weights, j, change, step, salt):  # only additions to `cold` are ever atomic
     if j < weights.prefix:
         _add_at(weights.hot, j, weights.number, change, False)
     elif weights.prefix:

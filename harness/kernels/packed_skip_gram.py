@@ -1,7 +1,7 @@
 """Skip-gram on a long text, whose samples take 3 bytes each instead of 37. The update is that of `skip_gram.py`.
 
-A sample is two positions in the text. Its negatives come from a pool, whose sets the samples take in turn. Each set has
-a spare word, which replaces a negative that is the sample's context word.
+A sample is two positions in the text: a word and its context word. Its negatives come from a pool of sets of words,
+which the samples take in turn. Each set has a spare word, which replaces a negative that is the sample's context word.
 """
 
 import operator
@@ -52,11 +52,11 @@ class PackedPairs:
         """Return the rows of [U; V] that samples touch, and the index of the context word among those of V."""
         samples = samples + self.first
         pairs = self.words[self.starts[samples // GROUP, None] + self.offsets[samples]]  # (batch, 2)
-        drawn = self.pool[samples % len(self.pool)]
+        drawn = self.pool[samples % len(self.pool)]  # (batch, negatives + 1), with the spare last
         negatives = torch.where(drawn[:, :-1] == pairs[:, 1:], drawn[:, -1:], drawn[:, :-1])
         rows = torch.cat([pairs, negatives], dim=1)
-        rows[:, 1:] += self.vocabulary_size
-        return rows, rows.new_zeros(len(rows), dtype=torch.uint8)
+        rows[:, 1:] += self.vocabulary_size  # all but the word itself are rows of V
+        return rows, rows.new_zeros(len(rows), dtype=torch.uint8)  # the context word always comes first
 
     def build_kernel(self, width: int, dtype: torch.dtype) -> "PackedSkipGramKernel":
         """Return the kernel that trains vectors of this length on the samples."""
@@ -106,9 +106,9 @@ class _Indices(NamedTuple):
     starts: np.ndarray
     offsets: np.ndarray
     pool: np.ndarray
-    pool_mask: int
+    pool_mask: int  # the number of sets - 1; that number is a power of two, so `sample & pool_mask` is the sample's set
     vocabulary_size: int
-    sample_rows: int
+    sample_rows: int  # 2 + negatives, so a set of the pool has `sample_rows - 1` words
 
 
 @inlined
@@ -122,7 +122,7 @@ def _locate_sample(data, sample):
 
 
 @inlined
-def _find_coordinate(data, location, column):
+def _find_coordinate(data, location, column):  # column 0 is the word, 1 its context word, and the others are negatives
     word, context, first, spare = location
     if column < 2:
         return data.vocabulary_size + context if column else word
@@ -130,7 +130,7 @@ def _find_coordinate(data, location, column):
     return data.vocabulary_size + (spare if negative == context else negative)
 
 
-class _Packed(NamedTuple):
+class _Packed(NamedTuple):  # the kernel's data in compiled code, with the methods that `define_skip_gram` needs
     indptr: _Indptr
     indices: _Indices
     number: np.ndarray  # an empty array of the dtype in which it computes
@@ -158,7 +158,7 @@ class _Packed(NamedTuple):
 
 
 @overload(operator.getitem, jit_options=INLINE)
-def _compile_indexing(data, index):
+def _compile_indexing(data, index):  # makes `indptr[i]` and `indices[start:stop]` work on the two stand-ins
     return {_Indptr: _find_start, _Indices: _list_coordinates}.get(getattr(data, "instance_class", None))
 
 
@@ -166,7 +166,7 @@ def _find_start(data, index):
     return np.int64(index) * data.sample_rows
 
 
-def _list_coordinates(data, index):
+def _list_coordinates(data, index):  # `index` is the slice of one sample
     coordinates = np.empty(data.sample_rows, np.int32)
     _sort_coordinates(data, index.start // data.sample_rows, coordinates)
     return coordinates

@@ -9,7 +9,7 @@ from numba import njit
 
 from harness.kernels.native import LINE_BYTES, prefetch
 
-_AHEAD = 4  # rows from the prefetch of a row to its copy
+_AHEAD = 4  # a row is prefetched this many rows before it is copied
 
 
 @dataclass(frozen=True)
@@ -65,11 +65,11 @@ class RowData:
         """Copy rows rows[begin] .. rows[end - 1] to their places in `target`, which is to hold `rows` in order.
 
         Args:
-            target: as long as this; other workers may fill other parts of it at the same time.
-            rows: a permutation of consecutive rows, int32, shape (n,).
-            first: the first of these rows.
+            target: rows of the same total size as these; other workers may fill other parts of it at the same time.
+            rows: a permutation of consecutive row numbers, int32, shape (n,).
+            first: the lowest number in `rows`. Row rows[i] becomes row first + i of `target`.
         """
-        position = int(self.indptr[first]) + self.nonzeros_before(rows, begin)
+        position = int(self.indptr[first]) + self.nonzeros_before(rows, begin)  # where the copied nonzeros begin
         starts = self.indptr.numpy()
         order = rows.numpy()[begin:end]
         _gather_indptr(starts, order, position, target.indptr.numpy()[first + begin : first + end + 1])
@@ -98,6 +98,7 @@ def _gather_indptr(indptr: np.ndarray, rows: np.ndarray, position: int, out: np.
 
 @njit(nogil=True, cache=True)
 def _gather_nonzeros(indptr: np.ndarray, rows: np.ndarray, array: np.ndarray, position: int, out: np.ndarray) -> None:
+    """Copy the nonzeros of these rows from `array` to `out`, one row after the other, starting at `position`."""
     line = LINE_BYTES // array.itemsize
     for i in range(len(rows)):
         ahead = rows[min(i + _AHEAD, len(rows) - 1)]

@@ -4,7 +4,7 @@
         V_c <- V_c - eta * g_c * U_w
         U_w <- U_w - eta * sum_c g_c * V_c        both from the old U_w and V_c
 
-`read` computes each g_c; `write` multiplies them with the vectors of its own time. A coordinate is a row of U or V.
+`read` computes each g_c. `write` multiplies them with the vectors as they are by then. A coordinate is a row of U or V.
 """
 
 from dataclasses import dataclass
@@ -23,8 +23,8 @@ from harness.kernels.functions import define
 from harness.kernels.native import INLINE, LINE_BYTES, cast_to_pointer, inlined, prefetch, prefetch_to_write
 from harness.kernels.numbers import add, load
 
-# In nonzeros of the sparse linear kernel on the same core, of an Intel Xeon with AVX-512: a row took 7.4, 14 and 41 of
-# them at widths 25, 100 and 300, float32 in a model of 39,000 rows.
+# The unit of these costs is the time of a nonzero of the sparse linear kernel. On one core of an Intel Xeon with
+# AVX-512, a row took 7.4, 14 and 41 units at widths 25, 100 and 300, with float32 in a model of 39,000 rows.
 _ROW_COST = 3.5
 _PARAMETER_COST = 0.12
 
@@ -44,11 +44,11 @@ class SkipGramKernel(Kernel):
     ) -> None:
         self.sample_rows = sample_rows
         self.block = width
-        self.scratch_bytes = (width + sample_rows) * dtype.itemsize
+        self.scratch_bytes = (width + sample_rows) * dtype.itemsize  # see `_view_scratch`
         self.relative_cost = _ROW_COST / width + _PARAMETER_COST
         self._num_samples = num_samples
         self._vocabulary_size = vocabulary_size
-        self._number = torch.empty(0, dtype=dtype)
+        self._number = torch.empty(0, dtype=dtype)  # carries the dtype into compiled code
 
     @override
     def count_samples(self) -> int:
@@ -115,7 +115,7 @@ class ListedSkipGramKernel(SkipGramKernel):
         return _Pairs(*views, self.sample_rows, self.block)
 
 
-class _Pairs(NamedTuple):
+class _Pairs(NamedTuple):  # the kernel's data in compiled code; the overloads below make its methods callable there
     indptr: np.ndarray
     indices: np.ndarray
     contexts: np.ndarray
@@ -195,7 +195,7 @@ def _prefetch_nothing(kernel, weights, sample):
     pass
 
 
-def _compute_slopes(kernel, weights, sample, step):
+def _compute_slopes(kernel, weights, sample, step):  # implements `read`, and leaves each g_c in the scratch memory
     number = kernel.number.dtype.type
     slopes = _view_scratch(kernel, step)[kernel.width :]
     location = _locate_sample(kernel, sample)
@@ -206,16 +206,16 @@ def _compute_slopes(kernel, weights, sample, step):
     for other in range(kernel.sample_rows - 1):
         slopes[other] = number(1) / (number(1) + np.exp(-slopes[other]))
     slopes[_find_context(kernel, sample)] -= number(1)
-    return 0.0
+    return 0.0  # `_descend` does not use its `slope`
 
 
-def _descend(kernel, weights, sample, slope, step, salt):
+def _descend(kernel, weights, sample, slope, step, salt):  # implements `write`: the rows of V first, and then U_w
     number = kernel.number.dtype.type
     width = np.uint64(kernel.width)
     scratch = _view_scratch(kernel, step)
     location = _locate_sample(kernel, sample)
     word = _find_row(kernel, location, 0)
-    for k in range(width):
+    for k in range(width):  # the change of U_w is summed here
         scratch[k] = 0
     for other in range(kernel.sample_rows - 1):
         scale = number(-step.learning_rate * scratch[kernel.width + other])
@@ -247,7 +247,7 @@ def _compile_update_word(weights, word, width, change, step, salt):
     return _update_word_floats if _is_of_floats(weights) else _update_word_numbers
 
 
-def _update_other_numbers(weights, word, row, width, scale, change, step, salt):
+def _update_other_numbers(weights, word, row, width, scale, change, step, salt):  # for any model of numbers.py
     for k in range(width):
         change[k] += scale * load(weights, row + k, step)
         add(weights, row + k, scale * load(weights, word + k, step), step, salt)

@@ -49,7 +49,7 @@ class SparseLinearKernel(OnRows):
 
     @cached_property
     def rarity(self) -> torch.Tensor:
-        """Samples / samples that have the feature, for each feature, shape (features,)."""
+        """r_j: the number of samples divided by the number of those that have feature j, shape (features,)."""
         return self.rows.rarity()
 
     @property
@@ -59,7 +59,7 @@ class SparseLinearKernel(OnRows):
         return RowData(rows.indptr, {"indices": rows.indices, "values": rows.values}, {"labels": self.labels})
 
     def over(self, data: RowData) -> "SparseLinearKernel":
-        """Return the same updates over other rows, with the rarities of its own ones."""
+        """Return the same updates over other rows. The result keeps the `rarity` of the original rows."""
         other = copy.copy(self)
         values = data.by_nonzero
         other.rarity = self.rarity
@@ -81,7 +81,7 @@ class SparseLinearKernel(OnRows):
     @override
     def native(self) -> "_Linear":
         rows = self.rows
-        rarity = self.rarity if self.l2 else rows.values[:0]
+        rarity = self.rarity if self.l2 else rows.values[:0]  # only the regulariser reads it
         views = (part.numpy() for part in (rows.indptr, rows.indices, rows.values, self.labels, rarity))
         return _Linear(*views, self.loss_code, float(self.l2))
 
@@ -141,7 +141,7 @@ def slope_of_row(kernel, weights, sample, step):
     return slope_of(kernel.loss_code, margin, kernel.labels[sample])
 
 
-def _descend(kernel, weights, sample, slope, step, salt):
+def _descend(kernel, weights, sample, slope, step, salt):  # implements `write` of functions.py; `slope` is l'(m, y_i)
     number = kernel.values.dtype.type
     start, stop = row_of(kernel.indptr, sample)
     scale = number(step.learning_rate * slope)

@@ -45,7 +45,7 @@ class SparseRows:
         starts = self.indptr[samples]  # (batch,)
         lengths = self.indptr[samples + 1] - starts  # (batch,)
         offsets = lengths.cumsum(0) - lengths  # (batch,)
-        positions = torch.repeat_interleave(starts - offsets, lengths)  # (n,)
+        positions = torch.repeat_interleave(starts - offsets, lengths)  # (n,): the shift from the batch to `indices`
         positions += torch.arange(len(positions), device=positions.device)
         return self.indices[positions], self.values[positions], offsets.int()
 
@@ -63,7 +63,7 @@ class SparseRows:
         """
         indices = places.to(torch.int32)[self.indices]
         values = self.values
-        if not bool((places.diff() > 0).all()):
+        if not bool((places.diff() > 0).all()):  # the features change their order
             values = values.clone()
             _sort_rows(self.indptr.numpy(), indices.numpy(), values.numpy())
         return SparseRows(self.indptr, indices, values, num_features)
@@ -82,7 +82,7 @@ class SparseRows:
         return replace(self, values=values)
 
     def rarity(self) -> torch.Tensor:
-        """Return samples / samples that have the feature, by feature, in the dtype of `values`; 0 if none has it."""
+        """Return len(self) divided by the number of rows with each feature, in the dtype of `values`; 0 without any."""
         counts = np.bincount(self.indices.numpy(), minlength=self.num_features)
         rarity = np.divide(len(self), counts, out=np.zeros(self.num_features), where=counts > 0)
         return self._convert_like_values(rarity)
@@ -97,7 +97,7 @@ class SparseRows:
     def _convert_like_values(self, array: np.ndarray) -> torch.Tensor:
         """Return an array as a tensor of the dtype of `values`.
 
-        NumPy converts it. The simulator would charge an operator of torch to the first run that needs a cached result.
+        NumPy converts it, since the simulator would charge a torch operator only to the run that first fills the cache.
         """
         return torch.from_numpy(array.astype(self.values.numpy().dtype))
 
@@ -130,7 +130,7 @@ def dot(indices: np.ndarray, values: np.ndarray, weights: Any, start: int, stop:
     second = zero
     third = zero
     fourth = zero
-    whole = start + (stop - start) // np.uint64(4) * np.uint64(4)
+    whole = start + (stop - start) // np.uint64(4) * np.uint64(4)  # the end of the last full group of four
     for p in range(start, whole, np.uint64(4)):
         q = p + np.uint64(1)
         r = p + np.uint64(2)

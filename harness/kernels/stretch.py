@@ -6,7 +6,7 @@
 
 That is one *stretch*. The worker whose count reaches an evaluation point sets STOP. The others see it before their next
 sample, and keep the rest of their chunk. So a snapshot makes nobody wait for a slow worker, and changes no chunk.
-`hardware/real/stretches.py` prepares the stretches, and `lanes.py` describes the memory.
+`hardware/real/stretches.py` prepares the stretches. `lanes.py` describes a worker's `lane` and the shared `words`.
 """
 
 import time
@@ -57,15 +57,15 @@ def advance(lane_address: int, clock_address: int) -> int:
     lane = open_lane(lane_address)
     words = open_words(lane.words, TICKETS + APART * lane.num_workers)
     clock = open_words(clock_address, WAITED_NS + 1)
-    is_late = False
-    if lane.begin_ns == 0:
+    is_late = False  # whether the stretch was over before this worker could do anything
+    if lane.begin_ns == 0:  # the worker's first call in this stretch
         _start_together(lane, words, clock)
         is_late = load_acquire(words, STOP) != 0
     if _find_work(lane, words, clock):
         return HAS_WORK
     if not is_late:
         lane.end_ns = read_clock_ns(clock)
-    _sleep_until_all_arrive(lane, words, LEFT, clock)  # its Python would take the core from a worker that still trains
+    _sleep_until_all_arrive(lane, words, LEFT, clock)  # in Python it would take a core from a worker that still trains
     return IS_OVER
 
 
@@ -73,12 +73,12 @@ def advance(lane_address: int, clock_address: int) -> int:
 def _start_together(lane: Any, words: np.ndarray, clock: np.ndarray) -> None:
     """Sleep while any worker is in Python, and then spin, so that waking up is off the clock too."""
     _sleep_until_all_arrive(lane, words, ENTERED, clock)
-    if atomic_add(words, AWAKE, 1) == lane.num_workers - 1:
+    if atomic_add(words, AWAKE, 1) == lane.num_workers - 1:  # the last worker to wake up starts the clock
         store_release(words, START_NS, read_clock_ns(clock))
     turn = 0
     while load_acquire(words, START_NS) == 0 and load_acquire(words, STOP) == 0:
         wait_a_little(turn)
-        turn += lane.spare_workers > 0  # a worker that yields its own core to another program may miss the start
+        turn += lane.spare_workers > 0  # with a core for each worker, none yields it, since it might miss the start
     lane.begin_ns = read_clock_ns(clock)
     if lane.lag > 0:
         lane.paid_cpu_ns = read_clock_ns(clock, _CPU_TIME)
@@ -87,7 +87,7 @@ def _start_together(lane: Any, words: np.ndarray, clock: np.ndarray) -> None:
 @called
 def _sleep_until_all_arrive(lane: Any, words: np.ndarray, counter: int, clock: np.ndarray) -> None:
     """Wait at a barrier. It is made of a pipe, since macOS has no `pthread_barrier_t`, and Python can break it."""
-    if atomic_add(words, counter, 1) == lane.num_workers - 1:
+    if atomic_add(words, counter, 1) == lane.num_workers - 1:  # the last to arrive writes a byte for each sleeper
         _write(lane.pipe_in, lane.words, lane.num_workers - 1)  # any bytes will do
         return
     while _read(lane.pipe_out, clock.ctypes.data, 1) < 0:  # a signal has interrupted the call
@@ -108,7 +108,7 @@ def _find_work(lane: Any, words: np.ndarray, clock: np.ndarray) -> bool:
         lane.unmerged_updates += lane.updates
         lane.samples = 0
         lane.updates = 0
-        if lane.common == 0 or _merge_if_due(lane, clock):
+        if lane.common == 0 or _merge_if_due(lane, clock):  # with a replica, samples count only once they are merged
             lane.uncounted_samples += lane.unmerged_samples
             lane.uncounted_updates += lane.unmerged_updates
             lane.unmerged_samples = 0
@@ -141,7 +141,7 @@ def _claim_chunk(lane: Any, words: np.ndarray, clock: np.ndarray) -> bool:
     ticket = atomic_add(words, lane.tickets, 1)
     if ticket >= lane.queue_length:
         lane.is_idle = 1
-        starved = lane.queue_workers if ticket == lane.queue_length else 0
+        starved = lane.queue_workers if ticket == lane.queue_length else 0  # only the first failed claim counts them
         if atomic_add(words, STARVED, starved) + starved > lane.spare_workers:  # a core would be left without work
             store_release(words, STOP, 1)
         return False
@@ -167,7 +167,7 @@ def _merge_if_due(lane: Any, clock: np.ndarray) -> bool:
     lock = carray(cast_to_pointer(lane.merge_lock), COORDINATES, np.int32)
     locking = GLOBAL_MUTEX if lane.spare_workers else GLOBAL_SPIN
     ticket = locks.begin(locking, lock, clock)
-    turn = open_words(lane.turn, 1)
+    turn = open_words(lane.turn, 1)  # which replica has the token of the ring; without a ring the address is 0
     has_token = lane.turn != 0 and turn[0] == lane.member
     may_merge = lane.turn == 0 or has_token or lane.must_merge != 0
     if may_merge and lane.parameter_bytes == 8:
@@ -176,7 +176,7 @@ def _merge_if_due(lane: Any, clock: np.ndarray) -> bool:
         _merge(lane, np.float32)
     if has_token:
         turn[0] = (lane.member + 1) % lane.members
-    locks.end(locking, lock, ticket, lock[:0])
+    locks.end(locking, lock, ticket, lock[:0])  # a global lock needs no coordinates
     lane.must_merge = 0
     return may_merge
 
@@ -191,7 +191,7 @@ def _merge(lane: Any, dtype: Any) -> None:
 
 @called
 def _wait_as_straggler(lane: Any, words: np.ndarray, clock: np.ndarray) -> None:
-    """Make a straggler wait in proportion to its CPU time. What STOP cuts off is owed in the next stretch."""
+    """Make a straggler wait in proportion to its CPU time. If STOP interrupts the wait, the next stretch ends it."""
     lane.owed_ns += lane.lag * (read_clock_ns(clock, _CPU_TIME) - lane.paid_cpu_ns)
     until_ns = read_clock_ns(clock) + np.int64(lane.owed_ns)
     while lane.owed_ns > 0 and load_acquire(words, STOP) == 0:

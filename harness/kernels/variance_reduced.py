@@ -97,13 +97,13 @@ class _Reduced(NamedTuple):
     l2: float
 
 
-def _compute_snapshot_slope(kernel, weights, sample, step):
+def _compute_snapshot_slope(kernel, weights, sample, step):  # implements `read` of functions.py for `_Full`
     start, stop = row_of(kernel.indptr, sample)
     margin = dot(kernel.indices, kernel.values, kernel.snapshot, start, stop, step)
     return slope_of(kernel.loss_code, margin, kernel.labels[sample])
 
 
-def _add_to_gradient(kernel, weights, sample, slope, step, salt):
+def _add_to_gradient(kernel, weights, sample, slope, step, salt):  # implements `write`; `weights` are the gradient
     kernel.slopes[sample] = slope
     scale = kernel.values.dtype.type(step.learning_rate * slope)
     start, stop = row_of(kernel.indptr, sample)
@@ -111,13 +111,13 @@ def _add_to_gradient(kernel, weights, sample, slope, step, salt):
         add(weights, np.uint32(kernel.indices[position]), scale * kernel.values[position], step, salt)
 
 
-def _compute_slope_difference(kernel, weights, sample, step):
+def _compute_slope_difference(kernel, weights, sample, step):  # implements `read` for `_Reduced`
     start, stop = row_of(kernel.indptr, sample)
     margin = dot(kernel.indices, kernel.values, weights, start, stop, step)
     return slope_of(kernel.loss_code, margin, kernel.labels[sample]) - kernel.slopes[sample]
 
 
-def _descend(kernel, weights, sample, slope, step, salt):
+def _descend(kernel, weights, sample, slope, step, salt):  # implements `write`; `slope` is l'(x_i . w, y_i) - s~_i
     number = kernel.values.dtype.type
     scale = number(step.learning_rate * slope)
     rate = number(step.learning_rate)

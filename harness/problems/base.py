@@ -70,9 +70,9 @@ from twinclock_imports.users_modules import is_ours
 if TYPE_CHECKING:
     from harness.problems.streams.stream import Stream
 
-INSPECTED_SAMPLES = 4096
+INSPECTED_SAMPLES = 4096  # the most samples whose labels are inspected before a run
 _OF_THE_RUN = ("_large_bytes", "_run_device", "_has_old_shards", "_pools_mixed_loss", "has_test_target")
-_FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")
+_FINDINGS = (*_OF_THE_RUN, "model_facts", "traits", "loss_terms", "_dry_runs")  # the attributes that `findings` returns
 
 
 @dataclass(frozen=True)
@@ -81,6 +81,9 @@ class Problem(Component, ABC):
 
     The fields are the settings; runs with equal fields share a baseline. Data are loaded on first use and cached on
     the object, in torch tensors, so that they reach other processes through shared memory.
+
+    The object also caches its *findings*: the results of dry runs, which try the model before a run (`dry_runs.py`).
+    A run overrides some class attributes, such as `_large_bytes`, on copies of it, which `with_findings` makes.
 
     Args:
         dtype: the dtype of model and data, one of `dtypes`.
@@ -99,7 +102,7 @@ class Problem(Component, ABC):
     _large_bytes: ClassVar[int] = LARGE_MODEL_BYTES  # the setting `weights.large_bytes`
     _run_device: ClassVar[str] = "cpu"  # a device of the run's workers that this process can use too
     _has_old_shards: ClassVar[bool] = False  # see `with_old_shards`
-    _pools_mixed_loss: ClassVar[bool] = False  # see harness/records/mixed_loss.py
+    _pools_mixed_loss: ClassVar[bool] = False  # whether to evaluate as up to release 0.12 (records/mixed_loss.py)
     has_test_target: ClassVar[bool] = False  # whether the run's target is a metric of the test set
     counting = "auto"  # "always" counts labels even if no inspected sample ignores any (docs/reference/models.md)
 
@@ -113,6 +116,7 @@ class Problem(Component, ABC):
     training_hints: Hints | None = advisory()
 
     def __init_subclass__(cls, **options: Any) -> None:
+        """Wrap a subclass's `build_model` (harness/state/building.py), and a `loss` that a user has written."""
         super().__init_subclass__(**options)
         owner = next(base for base in cls.__mro__ if "build_model" in vars(base))
         if owner is cls or not issubclass(owner, Problem):  # a method inherited from a problem is wrapped already
@@ -170,7 +174,7 @@ class Problem(Component, ABC):
 
     def to(self, device: torch.device) -> Self:
         """Return the problem with the data that `loss` reads on a device. Its models must be on that device too."""
-        self.traits, self.loss_terms  # noqa: B018 - found while the data are on the CPU
+        self.traits, self.loss_terms  # noqa: B018 - reading them does their dry runs while the data are on the CPU
         data_on_device = self._data_on(device)
         moved = copy.copy(self)
         moved.__dict__.update(data_on_device)
@@ -286,7 +290,7 @@ class Problem(Component, ABC):
 
     @property
     def _inert_settings(self) -> tuple[str, ...]:
-        """The names of the settings that `reading_option` declares, and that have no effect on this problem's files."""
+        """The names of the settings for reading files (`reading_option`) that have no effect in this problem."""
         return ()
 
     @property
@@ -306,9 +310,9 @@ class Problem(Component, ABC):
         samples = self._pick_first(DRY_RUN_SAMPLES)
         with dry_run_model(self) as model:
             traits = find_traits(model, lambda: self.loss(model, on_dry_run_device(samples)))
-            may_fail = self.runs_user_code and traits.batch_norm is None and not self.is_large
+            may_fail = self.runs_user_code and traits.batch_norm is None and not self.is_large  # on a single sample
             fails_on_one = may_fail and not can_take_batch(self, model, samples[:1])
-        if fails_on_one:  # the model may only have kept a hidden state of the larger batch
+        if fails_on_one:  # try a new model, since the first may only have kept a hidden state of the larger batch
             with dry_run_model(self) as model:
                 fails_on_one = not can_take_batch(self, model, samples[1:])
         return replace(traits, is_random=traits.is_random or self.runs_user_code, fails_on_one=fails_on_one)
@@ -322,7 +326,7 @@ class Problem(Component, ABC):
         tolerated = [torch.OutOfMemoryError] if self.is_large else []
         with suppress(*tolerated), dry_run_model(self, needs_values=True) as model:
             return find_terms(cast(Inspected, self), model)
-        with dry_run_model(self) as model:  # the terms are still found, though not tested
+        with dry_run_model(self) as model:  # a large model ran out of memory; its terms are still found, but not tested
             return find_terms(cast(Inspected, self), model, has_values=False)
 
     def _build_rank_loss(self, device: torch.device) -> RankLoss | None:
@@ -341,7 +345,7 @@ class Problem(Component, ABC):
         """Return the samples whose labels are inspected before a run, in order. Dry runs take the first four."""
         count = min(self._num_at_hand, INSPECTED_SAMPLES)
         order = torch.randperm(count, generator=torch.Generator().manual_seed(0))
-        return order * self._num_at_hand // count
+        return order * self._num_at_hand // count  # spreads them evenly over the samples
 
     @property
     def _num_at_hand(self) -> int:
@@ -430,7 +434,7 @@ class Problem(Component, ABC):
 
     def for_loaders(self) -> Self:
         """Return the problem with its data loaded, which loader processes then share."""
-        _ = self.num_samples
+        _ = self.num_samples  # loads the data
         return self
 
     def as_batch(self, rows: tuple[torch.Tensor, ...], size: int) -> Batch:

@@ -54,10 +54,10 @@ class RowReader(Protocol):
         """Return the rows of some samples; None if they are not part of a batch that the worker has been given."""
 
     def readings(self) -> list[int]:
-        """Return counts of the reads so far, for `forget`."""
+        """Return the counts of the reads so far, which `forget` can restore."""
 
     def forget(self, readings: list[int]) -> None:
-        """Reset the counts of reads to an earlier result of `readings`."""
+        """Reset the counts of reads to an earlier result of `readings`, so that later reads repeat the augmentation."""
 
 
 _thread = threading.local()
@@ -86,7 +86,7 @@ def read_rows(problem: "Problem", samples: torch.Tensor) -> tuple[torch.Tensor, 
     if rows is not None:
         return rows
     if not getattr(samples, "is_cuda", False) or problem.loss_reads or problem.is_fake:
-        return problem.gather(samples)
+        return problem.gather(samples)  # the data are on the device of the indices; else they are gathered on the CPU
     return tree_map(partial(move_to_device, device=samples.device, pinned=False), problem.gather(samples.cpu()))
 
 
@@ -110,11 +110,8 @@ def previewing() -> Iterator[None]:
 
 
 def packed(rows: tuple[torch.Tensor, ...]) -> torch.Tensor:
-    """Return the rows as one message on the CPU, uint8, shape (bytes,).
-
-    The largest dtypes come first, so that all are aligned.
-    """
-    order = _order_by_itemsize([row.dtype for row in rows])
+    """Return the rows as one message on the CPU, uint8, shape (bytes,)."""
+    order = _order_by_itemsize([row.dtype for row in rows])  # the largest dtypes come first, so that all are aligned
     return torch.cat([rows[place].contiguous().view(-1).view(torch.uint8) for place in order]).cpu()
 
 

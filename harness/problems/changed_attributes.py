@@ -39,8 +39,8 @@ class ChangedAttributes(NamedTuple):
 
     Args:
         changed: all that training changes, except the model's parameters and buffers.
-        missed: some of these on which the evaluated loss depends.
-        is_loss_shared: whether all uses get one object as their loss, such as one that was made at import.
+        missed: changed attributes on which the loss in eval mode depends, so that an evaluation misses their change.
+        is_loss_shared: whether all uses of the loss get the same object, such as one that was made at import.
         unsaved: the changed attributes of the model that a checkpoint lacks.
     """
 
@@ -63,10 +63,11 @@ def find_changed_attributes(problem: Problem) -> ChangedAttributes:
         with use_rank_loss(loss), warnings.catch_warnings(action="ignore"):
             attributes = _train_and_restore(problem, model, shared if loss is None else loss.function)
         return attributes._replace(is_loss_shared=shared is not None)
-    return ChangedAttributes()
+    return ChangedAttributes()  # the dry run has failed, and the guard has suppressed its error
 
 
 def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None) -> ChangedAttributes:
+    """Take the training passes, and classify the attributes that they have changed. All are restored at the end."""
     modules = list_owners(model, "model")
     model_attributes = _Attributes(modules, tensors_too=False)
     loss_attributes = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
@@ -110,11 +111,11 @@ class _Attributes:
         self._tensors_too = tensors_too
         self._readings: list[dict[Attribute, float | str]] = []
 
-    def keep(self) -> KeptAttributes:
+    def keep(self) -> KeptAttributes:  # a context that restores the attributes at its end, or singly by `restore`
         return KeptAttributes(self._owners, self._tensors_too)
 
     def take_reading(self) -> None:
-        """Note each attribute that is a number, and a text that stands for each other one."""
+        """Record the current value of each attribute: a number as it is, and anything else as a hash in a string."""
         owner_ids = set(map(id, self._owners.values()))
         reading = {}
         for path, owner in self._owners.items():
@@ -141,7 +142,7 @@ class _Attributes:
 
 
 def _hash_items(container: list | dict | set) -> int:
-    """Return a hash of a long container's items, in which a tensor counts by its identity; else its length."""
+    """Return a hash of a container's items, in which a tensor counts by its identity; its length if that fails."""
     try:
         return hash(tuple(container.values() if isinstance(container, dict) else container))
     except TypeError:
@@ -167,7 +168,7 @@ def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Cal
     for attribute in changed[_TRIED:]:
         initial.restore(*attribute)
     if not _are_close(trained, evaluate()):  # only the end counts, since a half-restored cache gives wrong values too
-        return missed or changed[_TRIED:]
+        return missed or changed[_TRIED:]  # if no single one has moved the loss, those restored at once have
     return []
 
 

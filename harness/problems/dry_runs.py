@@ -47,7 +47,7 @@ _device = ContextVar("the device of the dry run", default=CPU)
 
 
 class DryRunMode(NamedTuple):
-    """How a model's dry runs run, except for dry runs that compare values.
+    """The device and the kind of tensors of a model's dry runs, except of those that compare values.
 
     Args:
         is_fake: whether a large model has fake tensors.
@@ -95,11 +95,11 @@ def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0)
 @cached_on_problem
 def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
     """Return the cheapest way in which the model completes a pass. If none works, a later dry run raises the error."""
-    devices = list(dict.fromkeys(["cpu", problem._run_device]))
+    devices = list(dict.fromkeys(["cpu", problem._run_device]))  # the CPU, and then the run's device if that differs
     fake = [DryRunMode(device, is_fake=True) for device in devices]
     sharing = [DryRunMode(device, shares_activations=True) for device in devices[1:]]
     *cheap, last = [*fake, *sharing, DryRunMode(devices[-1])] if problem.is_large else map(DryRunMode, devices)
-    return next((mode for mode in cheap if _can_complete_pass(problem, mode)), last)
+    return next((mode for mode in cheap if _can_complete_pass(problem, mode)), last)  # `last` is taken without a test
 
 
 def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.Module:
@@ -110,7 +110,7 @@ def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.
 
 
 def first_samples(problem: "Problem", count: int = 2) -> torch.Tensor:
-    """Return the indices of a dry run's samples, which have labels. BatchNorm needs at least two samples."""
+    """Return the indices of a dry run's samples, those known to have labels first. BatchNorm needs at least two."""
     labelled = problem.loss_terms.labelled
     others = [index % problem.num_samples for index in range(count + len(labelled)) if index not in labelled]
     return on_dry_run_device(torch.tensor([*labelled, *others][:count], dtype=torch.int32))
@@ -125,13 +125,13 @@ def on_dry_run_device(tensor: torch.Tensor) -> torch.Tensor:
 def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
     """Return a context for a dry run, in which the problem's data are on `device`."""
     with ExitStack() as undo:
-        undo.callback(_device.reset, _device.set(device))
+        undo.callback(_device.reset, _device.set(device))  # sets the device now, and resets it at the end
         if device.type != "cpu":
             torch.cuda.init()  # initialise CUDA before its generator is forked
             undo.callback(torch.cuda.empty_cache)  # a worker is going to need the memory
             data_on_device = problem._data_on(device)
             undo.callback(vars(problem).update, {name: getattr(problem, name) for name in data_on_device})
-            vars(problem).update(data_on_device)
+            vars(problem).update(data_on_device)  # the callback above puts the original data back
         yield
 
 
@@ -140,9 +140,9 @@ def isolate_dry_run(problem: "Problem", device: torch.device, seed: int) -> Iter
     """Return a context in which models are built and run without affecting a rank, a clock or the generators."""
     with (
         _disable_current_modes(),
-        unwatched(),
-        use_rank_loss(None),
-        send_calls_to(EARLY),
+        unwatched(),  # the model's buffers stay out of snapshots
+        use_rank_loss(None),  # a rank's own copy of the loss is not used
+        send_calls_to(EARLY),  # the user's calls to wandb count as made outside of training
         dry_run_on(problem, device),
         forked_generators(seed),
         torch.enable_grad(),
@@ -152,6 +152,7 @@ def isolate_dry_run(problem: "Problem", device: torch.device, seed: int) -> Iter
 
 @contextmanager
 def _provide_model(problem: "Problem", mode: DryRunMode, seed: int) -> Iterator[nn.Module]:
+    """Yield a throwaway model of this mode, in a block that is isolated from the run and runs eagerly."""
     device = torch.device(mode.device)
     with isolate_dry_run(problem, device, seed), ExitStack() as stack:
         if problem.is_fake:

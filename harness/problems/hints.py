@@ -1,6 +1,6 @@
 """The hints in a problem's file, from which algorithms get further defaults (harness/runner/defaults).
 
-Hints are no part of the problem. A run records the values that they have given it, and not the hints themselves.
+Hints are not part of a problem's identity. A run records the settings that result from them, and not the hints.
 """
 
 from dataclasses import dataclass
@@ -37,9 +37,9 @@ class Hints(Component):
     """A problem's defaults for training, other than a tuned recipe.
 
     Args:
-        scaling: for a problem without a recipe. It gives no baseline, since faster settings exist.
+        scaling: how rate and budget follow the batch without a recipe. It gives no baseline: faster settings exist.
         learning_rates: the rates of other optimizers than plain SGD, by the names of their classes or options.
-        algorithms: settings of algorithms, by their option. They also hold for the options that extend it.
+        algorithms: settings for each option of `algorithm`. They also hold for the options that extend that one.
         measured_on: the settings of the data that the problem's rates were measured on, each as a value or as
             [lowest, highest]. With other values, trial steps find a stable rate.
         torchvision_name: the folder of the problem's images below a root of torchvision, such as "MNIST".

@@ -44,16 +44,16 @@ class Layered(Problem):
     docs/guides/splitting.md says which models pipelines and tensor parallelism take.
     """
 
-    opened_layers: ClassVar[frozenset[str]] = frozenset()  # see algorithms/parts/pipeline/nesting.py
+    opened_layers: ClassVar[frozenset[str]] = frozenset()  # nested `nn.Sequential`s inside which a pipeline may cut
     may_open_layers: ClassVar[bool] = True  # False to ask whether the outermost layers suffice for a pipeline
 
     def copy_with_opened_layers(self, names: frozenset[str]) -> Self:
-        """Return a copy of the problem whose chain has the layers of these nested `nn.Sequential`s."""
+        """Return a copy in which a pipeline may cut inside these modules (algorithms/parts/pipeline/nesting.py)."""
         return self.with_findings({"opened_layers": names, "outlines": {}})
 
     @cached_property
     def outlines(self) -> dict[int, list[Outline]]:
-        """The outlines of the layers by batch size, cached for all workers that share this object."""
+        """Each layer's output shape and cost, by batch size. `outline.py` fills this cache, which workers share."""
         return {}
 
     @cached_property
@@ -83,7 +83,7 @@ class Layered(Problem):
 
     @property
     def has_objective_of_part(self) -> bool:
-        """Whether the problem has a method `objective_of_part`, and no subclass has changed `objective` since."""
+        """Whether the last subclass to define `objective` or `objective_of_part` has defined `objective_of_part`."""
         owner = next(base for base in type(self).__mro__ if {"objective", "objective_of_part"} & vars(base).keys())
         return owner is not Layered and "objective_of_part" in vars(owner)
 

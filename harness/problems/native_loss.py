@@ -26,7 +26,7 @@ from harness.problems.batch import Batch, Samples, rows_from_reader
 
 @dataclass
 class PassesTaken:
-    """How a worker has called the native pass. Autograd adds its bookkeeping to the time of every step."""
+    """The ways in which a worker has called the native pass. Through autograd, every step takes longer."""
 
     through_autograd: bool = False
     directly: bool = False
@@ -61,7 +61,7 @@ class NativePass(NamedTuple):
     operator: Any
     model_class: type[nn.Module]
     shapes: list[tuple[int, ...]]
-    loss_code: int
+    loss_code: int  # one of the constants of harness/kernels/sparse_linear.py, such as LOGISTIC
     l2: float
 
 
@@ -98,14 +98,14 @@ class NativeLoss(Problem):
             return False
         _thread.passes.directly = True
         self._run_pass(samples, weights, gradients)
-        increment_version(gradients)  # type: ignore[arg-type]
+        increment_version(gradients)  # type: ignore[arg-type]  # the pass has changed them behind torch's back
         return True
 
     def _run_pass(self, samples: Samples, weights: Sequence[Tensor], gradients: Sequence[Tensor | None]) -> Tensor:
         """Add the gradient of a batch's loss to `gradients`, and return the loss."""
         native = self.describe_pass()
         rows = samples.rows if isinstance(samples, Batch) else rows_from_reader(self, samples)
-        indices = samples if rows is None else None
+        indices = samples if rows is None else None  # without gathered rows, the pass indexes the whole training set
         with torch.no_grad():
             return native.operator(weights, gradients, self.data_of_pass(rows), indices, native.loss_code, native.l2)
 
@@ -139,7 +139,7 @@ class _Pass(torch.autograd.Function):
         return loss
 
     @staticmethod
-    def backward(ctx: Any, *of_loss: Tensor) -> tuple[Tensor | None, ...]:
+    def backward(ctx: Any, *of_loss: Tensor) -> tuple[Tensor | None, ...]:  # `of_loss` is the loss's own gradient
         if torch.is_grad_enabled():  # `create_graph` asks for gradients that can be differentiated again
             return None, None, *torch.autograd.grad(ctx.by_torch(), ctx.weights, of_loss, create_graph=True)
         return None, None, *[gradient * of_loss[0] for gradient in ctx.saved_tensors]

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 
 CPU = torch.device("cpu")
 META = torch.device("meta")
-_SMALL = 1024  # a tensor that is this many times smaller than a large model is computed at once
+_SMALL = 1024  # tensors below the size of a large model divided by this are computed while the model is built
 
 
 class ModelFacts(NamedTuple):
     """The sizes of a model's parameters, in bytes.
 
     Args:
-        why_whole: why the model cannot be built on "meta"; "" if it can.
+        why_whole: why the model must be built whole, with all its values, and not on "meta"; "" if it need not.
         is_reused: whether parameters outlive their model, as in a module that the user's code caches.
         key: the name of the copy that a host's processes share if the model cannot be built on "meta"; "" if they
             cannot share one.
@@ -78,7 +78,7 @@ def without_large_values(problem: "Problem") -> Iterator[None]:
 
 
 def hollow_from(problem: "Problem") -> int:
-    """Return the size from which a tensor's values are not computed while a model is built."""
+    """Return the bytes from which a tensor is hollow: a build records its operators, and does not compute it."""
     return max(problem._large_bytes // _SMALL, 64)
 
 
@@ -90,7 +90,7 @@ def examine(problem: "Problem") -> ModelFacts:
                 return _measure_model(problem, recording)
         except Exception as error:  # an error in the model itself is raised again below
             if isinstance(error, UserError) and problem._weights_file is not None:
-                fresh = examine(problem.starting_from(None))
+                fresh = examine(problem.starting_from(None))  # the same model without the file of `weights.load`
                 if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:
                     raise  # the file does not fit the model, and building the whole model would not help
             reason = summarize_error(error)
@@ -98,6 +98,7 @@ def examine(problem: "Problem") -> ModelFacts:
 
 
 def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFacts:
+    """Build the model, and return its facts. With a `recording` its large tensors are hollow, and else it is whole."""
     if recording is None:
         model = problem.build_model(CPU, 0)
     else:
@@ -110,7 +111,7 @@ def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFact
     facts = ModelFacts(sum(sizes), trained_bytes, max(sizes, default=0))
     is_large = facts.total_bytes >= problem._large_bytes
     unrecorded_bytes = sum(size for size in unrecorded_sizes if size >= hollow_from(problem))
-    is_unrecorded = is_large and 4 * unrecorded_bytes > facts.total_bytes
+    is_unrecorded = is_large and 4 * unrecorded_bytes > facts.total_bytes  # over a quarter has escaped the recording
     shared = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
 
     # Find out whether any parameter outlives its model.
@@ -121,6 +122,6 @@ def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFact
             gc.collect(generation)
     if any(reference() is not None for reference in references):
         return shared._replace(why_whole="other objects keep its parameters", is_reused=True)
-    if is_unrecorded and problem._model_copies.shared:
+    if is_unrecorded and problem._model_copies.shared:  # two builds have had layers in common, so this was a copy
         return shared._replace(why_whole="other objects keep its parameters")
     return shared._replace(why_whole="its constructor makes its weights outside of torch") if is_unrecorded else facts

@@ -1,4 +1,4 @@
-"""Finds the output shapes and the cost of the layers of a chain, once for all workers."""
+"""Finds the output shape and the cost of each layer of a chain (`structure/chain.py`), once for all workers."""
 
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
@@ -63,7 +63,7 @@ def tied_names(problem: Problem) -> list[str]:
 
 
 def model_to_look_at(problem: Problem) -> nn.Module:
-    """Return a model only for inspection, with its ties intact. `shapes_of` may untie a user's parameters."""
+    """Return a model only for inspection, whose tied parameters stay tied. `shapes_of` may untie a user's."""
     if problem.is_fake:
         return _template(problem)
     if problem.is_large:
@@ -93,7 +93,7 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
     Args:
         autocast: the dtype of `torch.autocast`; None without it.
     """
-    by_batch_size = {} if autocast else problem.outlines
+    by_batch_size = {} if autocast else problem.outlines  # that cache has only the outlines without autocast
     opened = problem.opened_layers
     if samples not in by_batch_size:
         if problem.is_fake and not autocast:
@@ -107,7 +107,7 @@ def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> l
 @cached_on_problem
 def _on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> list[Outline]:
     """Return each layer's outline for a batch of this many samples, from a pass over tensors without values."""
-    shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]
+    shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]  # of the model's input
     with _disable_current_modes():
         return _trace_layers(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), True, opened)
 
@@ -119,7 +119,7 @@ def _of_two_and_three(
     """Return each layer's outlines for batches of two and three samples, from a dry run that may read values."""
     # The flop counter misses the CPU's fused attention.
     with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
-        inputs = problem.gather(first_samples(problem, 4))[0][:3]  # a collate_fn may need pairs
+        inputs = problem.gather(first_samples(problem, 4))[0][:3]  # four are read, since a collate_fn may need pairs
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.set_grad_enabled(problem.traits.differentiates):
             two = _trace_layers(model, inputs[:2].clone(), problem.is_large, opened)
@@ -127,7 +127,7 @@ def _of_two_and_three(
             return list(zip(two, three, strict=True))
 
 
-def _extrapolate_outline(two: Outline, three: Outline, samples: int) -> Outline:
+def _extrapolate_outline(two: Outline, three: Outline, samples: int) -> Outline:  # sizes are linear in the samples
     shape = [small + (samples - 2) * (large - small) for small, large in zip(two.shape, three.shape, strict=True)]
     return replace(two, shape=torch.Size(shape), flops=max(two.flops / 2, three.flops / 3) * samples)
 
@@ -151,7 +151,7 @@ def _keeps_shape(inputs: Outline, outputs: Outline) -> bool:
 
 
 def _trace_layers(model: nn.Module, inputs: Any, skips_equal: bool, opened: frozenset[str]) -> list[Outline]:
-    """Run the layers of a chain in turn, and return their outlines. `skips_equal` runs no repeated layer."""
+    """Run a chain's layers in turn, and return their outlines. With `skips_equal`, repeats of a layer do not run."""
     layer_outlines: list[Outline] = []
     kind = None
     for layer in chain_of(model, inputs.shape[1:], opened):
@@ -161,7 +161,7 @@ def _trace_layers(model: nn.Module, inputs: Any, skips_equal: bool, opened: froz
         if is_repeated and len(layer_outlines) > 1 and _keeps_shape(*layer_outlines[-2:]):
             layer_outlines.append(layer_outlines[-1])  # an equal layer with an equal input has the same outline
             continue
-        version = getattr(inputs, "_version", 0)
+        version = getattr(inputs, "_version", 0)  # torch counts the writes to a tensor there
         with FlopCounterMode(display=False) as counter:
             outputs = layer(inputs)
         shape, dtype = (outputs.shape, outputs.dtype) if isinstance(outputs, torch.Tensor) else (torch.Size(), None)

@@ -36,13 +36,13 @@ class Recipe(Component):
         largest_batch: many workers get smaller batches, so that the global batch is at most this; None for no limit.
         batch_size: the batch that `learning_rate` and `epochs` hold for; None for the problem's `minibatch_size`.
         tuned_rates: pairs of a global batch and its best rate, with rising batches; None to follow the formula.
-        stale_share: each of W asynchronous workers gets this / W of the rate; None for 1 / W ** exponent.
-        highest_local_rate: workers that step on their own models get at most this, or else the rate of their own batch;
-            None for no limit.
+        stale_share: each of W asynchronous workers gets `stale_share` / W of the rate; None for 1 / W ** exponent.
+        highest_local_rate: workers that step on their own models get at most this rate, or the rate of their own batch
+            if that is higher; None for no limit.
         untuned_epochs_factor: the factor of the budget for algorithms that do not take the steps of plain all-reduce.
     """
 
-    is_sharp: ClassVar[bool] = False
+    is_sharp: ClassVar[bool] = False  # see `SharpRecipe`
 
     optimizer: str
     learning_rate: Positive

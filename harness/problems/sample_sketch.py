@@ -20,7 +20,7 @@ from harness.state.random_streams import forked_generators
 
 MANIFEST_KEY = "quick_sample_sketch"  # release 0.14 wrote "sample_sketch", for other samples and for slow datasets too
 SKETCHED_SAMPLES = 16
-SKETCHED_VALUES = 2**16  # about this many values of a larger tensor count
+SKETCHED_VALUES = 2**16  # of a larger tensor, at most this many evenly spaced values are summed
 FLOAT_TOLERANCE = 1e-2  # as a fraction of the tensor's norm; it allows for the rounding of bfloat16
 INTEGER_TOLERANCE = 1e-9
 
@@ -29,7 +29,7 @@ Sketch = list[tuple[float, float]]  # the sum of each tensor, and its tolerance
 
 @cached_on_problem
 def keep_sketch(problem: Problem) -> Sketch:
-    """Sketch this process's samples for its workers. The result is empty if they differ each time they are read."""
+    """Sketch this process's samples, and cache that on the problem for its workers; empty if two reads differ."""
     if problem.is_fake or not problem.runs_user_code or problem.training_stream is not None:
         return []
     sketch = _sketch_samples(problem, problem.num_samples)
@@ -38,7 +38,7 @@ def keep_sketch(problem: Problem) -> Sketch:
 
 def warn_about_other_samples(problem: Problem) -> str:
     """Return a warning if this process has other samples than the one that has called `keep_sketch`, or else ""."""
-    expected = get_dry_run_results(problem).get((keep_sketch.__name__,))
+    expected = get_dry_run_results(problem).get((keep_sketch.__name__,))  # the cached result, if there is one
     if not expected or not do_sketches_differ(expected, _sketch_samples(problem, problem.num_samples)):
         return ""
     return (
@@ -76,7 +76,9 @@ def sketch_tensors(values: Iterable[Any]) -> Sketch:
             continue
         stride = value.numel() // SKETCHED_VALUES + 1
         numbers = value.detach().flatten()[::stride].cpu().double().nan_to_num(0, 0, 0)
-        weights = torch.arange(len(numbers), dtype=torch.float64).square().cos()
+        weights = (
+            torch.arange(len(numbers), dtype=torch.float64).square().cos()
+        )  # irregular, and equal in all processes
         tolerance = FLOAT_TOLERANCE if value.is_floating_point() else INTEGER_TOLERANCE
         sketch.append((float(numbers @ weights), tolerance * float(numbers.norm())))
     return sketch
@@ -93,4 +95,4 @@ def _sketch_samples(problem: Problem, num_samples: int) -> Sketch:
             samples = random.Random(0).sample(range(num_samples), min(num_samples, SKETCHED_SAMPLES))
             return sketch_tensors(problem.gather(torch.tensor(sorted(samples), dtype=torch.int32)))
         return sketch_tensors(tree_leaves([getattr(problem, name) for name in problem.loss_reads]))
-    return []
+    return []  # reading has failed, and the guard has suppressed the error

@@ -35,15 +35,15 @@ def examine_copies(problem: "Problem") -> ModelFacts:
 
 
 def _do_copies_differ(problem: "Problem") -> bool:
-    """Return whether a copy gets other gradients than the original, although those of the original repeat."""
+    """Return whether a copy gets other gradients than the original, and the original's own noise is not the cause."""
     copy_gradients = _compute_gradients(problem)
-    with lend_originals():
+    with lend_originals():  # in this block `build_model` returns the original, and not a copy
         original_gradients = _compute_gradients(problem)
     if not original_gradients or _are_equal(copy_gradients, original_gradients):
         return False
     if copy_gradients.keys() != original_gradients.keys():
         return True
-    with lend_originals():
+    with lend_originals():  # the difference counts only if a second pass of the original repeats the first
         return _are_equal(_compute_gradients(problem), original_gradients)
 
 

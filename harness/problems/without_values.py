@@ -42,10 +42,12 @@ def _build_without_values(kind: Any, settings: dict[str, Any]) -> Problem:
 
 @cache
 def _derive_class_without_values(kind: Any) -> Any:  # noqa: C901 - it counts the methods of the class
+    """Return a subclass of a problem's class, with the same name, whose model and rows are fake tensors."""
+
     class WithoutValues(kind):
         """The same problem with fake tensors in place of its weights and its rows."""
 
-        class_with_values = kind
+        class_with_values = kind  # for `make_rebuilder`
         is_fake = True
         kernel = None
 
@@ -62,7 +64,7 @@ def _derive_class_without_values(kind: Any) -> Any:  # noqa: C901 - it counts th
             return [((len(samples), *row.shape[1:]), row.dtype) for row in self._real_row]
 
         def notices(self) -> list[str]:
-            check_fake_step(self)
+            check_fake_step(self)  # refuses code that needs values
             return [*notes_of_even_load(shapes_of(self)), *super().notices()]
 
         def model_size(self) -> None:
@@ -81,7 +83,7 @@ def _derive_class_without_values(kind: Any) -> Any:  # noqa: C901 - it counts th
             return self._real_row
 
         @cached_property
-        def _real_row(self) -> tuple[torch.Tensor, ...]:
+        def _real_row(self) -> tuple[torch.Tensor, ...]:  # real data, from which all fake rows take their shapes
             with _disable_current_modes():
                 return super().gather(self._pick_first(2))
 

@@ -10,20 +10,20 @@ from typing import Any, NamedTuple
 
 import torch
 
-_NOT_THE_LOSS = (f"{Path(torch.__file__).parent}/", f"{Path(__file__).parent}/")
+_NOT_THE_LOSS = (f"{Path(torch.__file__).parent}/", f"{Path(__file__).parent}/")  # the folders that `caller` skips
 
 
 class Site(NamedTuple):
-    """The call site of a reduction. `site[:3]` is its line and the function called, and the rest numbers repetitions.
+    """The place where a loss calls a mean, a sum or a division. `site[:3]` is equal for all repetitions of that call.
 
     Args:
-        turn: the loop iteration, counted by the last `if` on a tensor, so that a loop may skip a task.
+        turn: the loop iteration. It counts the runs of the last `if` on a tensor, so that a loop may skip a task.
         number: how often the line has made the call before, in that turn.
     """
 
     file: str
     line: int
-    function: str
+    function: str  # the name of the function that is called
     turn: int
     number: int
 
@@ -32,7 +32,7 @@ class Sites:
     """Numbers the calls of one computation of a loss."""
 
     def __init__(self) -> None:
-        self._calls = Counter[tuple]()  # how often each branch has run, and each call in its turn
+        self._calls = Counter[tuple]()  # counts branches by (code, offset), and calls by (file, line, function, turn)
         self._last_if = dict[CodeType, int]()  # the bytecode offset of each function's last branch on a tensor
 
     def note_branch(self) -> None:

@@ -51,7 +51,7 @@ class LossTerms:
         is_sum: whether the whole loss is a sum over samples, although no term was seen.
         in_model: whether some of the terms are computed inside the model.
         sites: all reductions that were seen.
-        loops: the call sites that run more often for a larger batch.
+        loops: the call sites, as `site[:3]`, that run more often for a larger batch.
         may_ignore: whether uninspected samples may have ignored labels, although no term counts labels.
         difference: the relative error of the gradient from two halves of a batch, against the whole batch; 0 if equal.
         is_untested: whether that comparison was impossible, since the loss has noise or state, or its passes fit no
@@ -96,11 +96,12 @@ class LossTerms:
         return self.is_sum or (self.is_weighted and {term.kind for term in self.terms.values()} == {"sum"})
 
     def site_of(self, site: Site) -> Site | None:
-        """Return the site of the term to which a reduction belongs, if any. A line may sum any number of chunks."""
+        """Return the site of the term to which the reduction at `site` belongs; None if it belongs to no term."""
         if site in self.terms:
             return site
-        if site in self.sites:
+        if site in self.sites:  # the dry runs have seen it, and it is no term
             return None
+        # A line may sum any number of chunks, so a further call from that line belongs to the last of its sums.
         for term_site, term in reversed(list(self.terms.items())):
             if term.kind == "sum" and term_site[:3] == site[:3]:
                 return term_site
@@ -141,7 +142,7 @@ class LossTerms:
 
 
 def _compute_count_share(used: Any, total: Any) -> Any:
-    """Return d / D, or 1 if D is 0."""
+    """Return d / D, or 1 if D is 0. Both may be scalars on a GPU, for which an `if` would make the host wait."""
     return used / (total + (total == 0) * used)
 
 

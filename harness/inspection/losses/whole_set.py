@@ -38,7 +38,7 @@ def whole_loss(
     """
     batches = list[Part]()
     losses = list[float]()
-    by_batch = list[dict[Site, Reduction]]()
+    by_batch = list[dict[Site, Reduction]]()  # the terms that each batch has computed
     for batch in parts:
         watcher = Reductions(terms.in_model)
         with watcher.watching() if terms.sites or seen else nullcontext():
@@ -55,7 +55,7 @@ def whole_loss(
     by_term = _group_by_term(terms, by_batch)
     means = {site: reductions for site, reductions in by_term.items() if reductions[0].kind != "sum"}
     nonempty = {site for site, reductions in by_term.items() if any(reduction.count for reduction in reductions)}
-    if means and nonempty.isdisjoint(means):
+    if means and nonempty.isdisjoint(means):  # no mean or divisor has counted any label
         return None
     is_even = all(_is_proportional(reductions, sizes) for reductions in means.values())
     is_plain_mean = is_even and not (terms.is_weighted or terms.difference)
@@ -64,7 +64,7 @@ def whole_loss(
     pooled = {site: _pool_reductions(reductions) for site, reductions in by_term.items()}
     for site, reductions in by_term.items():
         if reductions[0].kind != "divisor" and [float(reduction.value) for reduction in reductions] == losses:
-            return pooled[site]
+            return pooled[site]  # this term is the whole loss of every batch
 
     # The second pass repeats the batches that have all terms, with the pooled values in place of their own.
     complete = [number for number, reductions in enumerate(by_batch) if nonempty <= reductions.keys()]
@@ -85,6 +85,7 @@ def _group_by_term(terms: LossTerms, by_batch: Sequence[Mapping[Site, Reduction]
 
 
 def _get_pooled(terms: LossTerms, pooled: Mapping[Site, float], site: Site) -> float | None:
+    """Return the value that replaces a reduction's result in the second pass; None leaves the result as it is."""
     return pooled.get(site, 0.0 if terms.site_of(site) else None)  # a sum's term already includes its further chunks
 
 
@@ -95,9 +96,9 @@ def _add_term_by_term(
     by_batch: Sequence[Mapping[Site, Reduction]],
     pooled: Mapping[Site, float],
 ) -> float:
-    """Return an additive loss: its value without any term, plus each term's part from a batch that has it."""
+    """Return a loss that adds up its terms: its value with all terms at 0, plus what each pooled term adds to that."""
 
-    def compute_loss(number: int, active_site: Site | None) -> float:
+    def compute_loss(number: int, active_site: Site | None) -> float:  # only the active term, if any, is switched on
         def get_replacement(site: Site) -> float | None:
             reduction = by_batch[number].get(site)
             if site == active_site or (reduction and reduction.kind == "divisor"):
@@ -116,11 +117,11 @@ def _add_term_by_term(
 
 
 def _select_terms(terms: LossTerms, watcher: Reductions) -> dict[Site, Reduction]:
-    """Return the terms of a batch: those that the dry run knows, and means that only some batches or modes have."""
+    """Return a batch's reductions that are terms: those of the dry runs, and means of only some batches or modes."""
     selected = {}
     for site, reduction in watcher.found.items():
         is_new = site not in terms.sites and site[:3] not in terms.loops and reduction.kind == "mean"
-        may_be_counted = reduction.is_loss or reduction.code in watcher.selecting
+        may_be_counted = reduction.is_loss or reduction.code in watcher.selecting  # a loss of torch, or after a mask
         if terms.site_of(site) or (is_new and may_be_counted):
             selected[site] = replace(reduction, labelled=None, node=None)
     return selected

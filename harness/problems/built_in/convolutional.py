@@ -29,7 +29,7 @@ class SmallCNN(ImageClassification):
     @override
     def layers(self) -> nn.Sequential:
         inputs, rows, columns = self.image_shape
-        pixels = (rows // 4) * (columns // 4)
+        pixels = (rows // 4) * (columns // 4)  # after both poolings
         return nn.Sequential(
             *(nn.Conv2d(inputs, self.channels, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2)),
             *(nn.Conv2d(self.channels, 2 * self.channels, 3, padding=1), nn.ReLU(), nn.MaxPool2d(2)),
@@ -39,7 +39,7 @@ class SmallCNN(ImageClassification):
 
     def tensor_plan(self) -> Mapping[str, str]:
         """Make the linear layers column-parallel and row-parallel; convolutions are replicated."""
-        return {"7": "column", "9": "row"}
+        return {"7": "column", "9": "row"}  # their indices in `layers`
 
 
 class Residual(nn.Module):
@@ -50,7 +50,7 @@ class Residual(nn.Module):
 
     def __init__(self, inputs: int, outputs: int, groups: int) -> None:
         super().__init__()
-        self.stride, self.added = (1, 0) if inputs == outputs else (2, outputs - inputs)
+        self.stride, self.added = (1, 0) if inputs == outputs else (2, outputs - inputs)  # `added` zero channels
         self.first = nn.Conv2d(inputs, outputs, 3, stride=self.stride, padding=1, bias=False)
         self.first_norm = nn.GroupNorm(groups, outputs)
         self.second = nn.Conv2d(outputs, outputs, 3, padding=1, bias=False)
@@ -107,7 +107,7 @@ class ResNet(ImageClassification):
     def layers(self) -> nn.Sequential:
         """Return the layers; convolutions are initialised as in He et al., ICCV 2015, section 2.2."""
         first = nn.Conv2d(self.image_shape[0], self.channels, 3, padding=1, bias=False)
-        stages = [stage * self.channels for stage in (1, 2, 4) for _ in range(self.blocks)]
+        stages = [stage * self.channels for stage in (1, 2, 4) for _ in range(self.blocks)]  # each block's channels
         sizes = zip([self.channels, *stages], stages, strict=False)
         model = nn.Sequential(
             nn.Sequential(first, nn.GroupNorm(self.groups, self.channels), nn.ReLU()),

@@ -169,12 +169,12 @@ class VGG16(SyntheticImageNet):
     def build_layers(self) -> nn.Sequential:
         model = nn.Sequential()
         inputs = 3
-        for factor, convolutions in (1, 2), (2, 2), (4, 3), (8, 3), (8, 3):
+        for factor, convolutions in (1, 2), (2, 2), (4, 3), (8, 3), (8, 3):  # each stage has factor x `channels`
             for _ in range(convolutions):
                 block = nn.Sequential(nn.Conv2d(inputs, factor * self.channels, 3, padding=1), nn.ReLU(inplace=True))
                 model.append(block)
                 inputs = factor * self.channels
-            block.append(nn.MaxPool2d(2))
+            block.append(nn.MaxPool2d(2))  # the pooling joins the stage's last block
         features = inputs * (self.image_size // _SHRINKING) ** 2
         model.append(nn.Sequential(nn.Flatten(), nn.Linear(features, self.hidden), nn.ReLU()))
         model.append(nn.Sequential(nn.Linear(self.hidden, self.hidden), nn.ReLU()))

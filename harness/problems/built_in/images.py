@@ -110,7 +110,7 @@ class ImageClassification(Layered):
 
     @override
     def notices(self) -> list[str]:
-        return note_untested_samples(self, self.evaluated_samples, len(self._sets[1]))
+        return note_untested_samples(self, self.evaluated_samples, len(self._sets[1]))  # the test set's size
 
     def _read_evaluation_batches(self, images: Images, most: int) -> Iterator[tuple[torch.Tensor, ...]]:
         return (self._gather_normalized(images, part) for part in evenly(len(images), most).split(AT_ONCE))
@@ -128,13 +128,13 @@ class ImageClassification(Layered):
 
     @cached_property
     def _sets(self) -> tuple[Images, Images, tuple[torch.Tensor, torch.Tensor]]:
-        """The training set, test set and `scale`, which are all that workers get from the process that reads files."""
+        """The training set, the test set and `scale`. Workers get only these from the process that reads the files."""
         sets = image_files.read(self._files) if self._files else image_files.digits(self.test_fraction, self.seed)
         return *sets, _measure_mean_and_deviation(sets[0].images, getattr(torch, self.dtype))
 
 
 def _measure_mean_and_deviation(images: torch.Tensor, dtype: torch.dtype) -> tuple[torch.Tensor, torch.Tensor]:
-    counts = [torch.bincount(channel.flatten(), minlength=256) for channel in images.unbind(1)]
+    counts = [torch.bincount(channel.flatten(), minlength=256) for channel in images.unbind(1)]  # histograms
     counted = torch.stack(counts).double()  # (channels, values of a byte)
     shares = counted / counted.sum(1, keepdim=True)
     values = torch.arange(256, dtype=torch.float64)

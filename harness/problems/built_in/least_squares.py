@@ -81,7 +81,7 @@ class LeastSquares(NativeLoss):
     def optimum(self) -> torch.Tensor:
         """The minimiser of f, float64, shape (features,)."""
         matrix, labels = self._exact
-        penalty = math.sqrt(self.l2 * len(labels)) * torch.eye(self.features, dtype=torch.float64)
+        penalty = math.sqrt(self.l2 * len(labels)) * torch.eye(self.features, dtype=torch.float64)  # l2 as more rows
         labels = torch.cat([labels, labels.new_zeros(self.features)])
         return torch.linalg.lstsq(torch.cat([matrix, penalty]), labels.unsqueeze(1)).solution.squeeze(1)
 

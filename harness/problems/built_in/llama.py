@@ -61,7 +61,7 @@ class Llama(LanguageModel):
 
     def tensor_plan(self) -> Mapping[str, str]:
         """Split heads, hidden units and the vocabulary: the embedding and the output layer are sharded too."""
-        return {**super().tensor_plan(), "0": "row", f"{self.layers + 1}.output": "column"}
+        return {**super().tensor_plan(), "0": "row", f"{self.layers + 1}.output": "column"}  # "0" is the embedding
 
     @override
     def evaluate(self, model: nn.Module) -> dict[str, float]:

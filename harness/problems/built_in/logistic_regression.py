@@ -28,5 +28,5 @@ class LogisticRegression(SparseLinear):
         return softplus(-labels * margins)
 
     def together(self, margins: torch.Tensor) -> torch.Tensor:
-        """Return the log-odds of the mean probability, shape (batch,)."""
+        """Return the log-odds of an ensemble's mean probability, shape (batch,), from shape (models, batch)."""
         return logsigmoid(margins).logsumexp(0) - logsigmoid(-margins).logsumexp(0)

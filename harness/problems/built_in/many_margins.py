@@ -19,13 +19,13 @@ from harness.environment.limits import count_usable_cores
 from harness.kernels.native import LINE_BYTES, prefetch
 from harness.kernels.sparse_rows import SparseRows
 
-_AHEAD = 32  # nonzeros from the prefetch of a feature's weights to their use
+_AHEAD = 32  # a feature's weights are prefetched this many nonzeros before their use
 _MOST_THREADS = 4
 _SUMS = 4  # independent sums of a row, as in `dot` of harness/kernels/sparse_rows.py
 
 
 def count_lanes(dtype: torch.dtype) -> int:
-    """Return the number of models that one pass takes."""
+    """Return the number of models that one pass takes. Each has a lane, which is one number of a cache line."""
     return LINE_BYTES // dtype.itemsize
 
 
@@ -36,7 +36,7 @@ def compute_margins(sets: Sequence[SparseRows], models: Sequence[torch.Tensor]) 
         models: at most `count_lanes` vectors of the rows' dtype, shape (features,).
     """
     dtype = sets[0].values.dtype
-    table = torch.zeros(sets[0].num_features, count_lanes(dtype), dtype=dtype)
+    table = torch.zeros(sets[0].num_features, count_lanes(dtype), dtype=dtype)  # (features, lanes)
     table[:, : len(models)] = torch.stack(list(models)).T
     margins = [table.new_empty(len(models), len(rows)) for rows in sets]
     threads = min(_MOST_THREADS, count_usable_cores())
@@ -60,13 +60,13 @@ def _add_line(typing_context: Any, sums: Any, number: Any, table: Any, feature: 
         itemsize = value.bitwidth // 8
         line = ir.VectorType(context.get_value_type(value), LINE_BYTES // itemsize)
 
-        def find_line(place: int) -> Any:
+        def find_line(place: int) -> Any:  # the address of sums[number] for place 0, and of table[feature] for 2
             data = context.make_array(signature.args[place])(context, builder, arguments[place]).data
             row = context.cast(builder, arguments[place + 1], signature.args[place + 1], types.intp)
             return builder.gep(builder.bitcast(data, line.as_pointer()), [row])
 
         first = builder.insert_element(line(None), arguments[4], ir.IntType(32)(0))
-        factors = builder.shuffle_vector(first, first, ir.VectorType(ir.IntType(32), line.count)(None))
+        factors = builder.shuffle_vector(first, first, ir.VectorType(ir.IntType(32), line.count)(None))  # all `value`
         products = builder.fmul(factors, builder.load(find_line(2), align=itemsize))
         total = builder.fadd(builder.load(find_line(0), align=itemsize), products)
         builder.store(total, find_line(0), align=itemsize)
@@ -79,12 +79,13 @@ def _add_line(typing_context: Any, sums: Any, number: Any, table: Any, feature: 
 def _fill_margins(
     begin: int, end: int, indptr: Any, indices: Any, values: Any, table: Any, sums: Any, out: Any
 ) -> None:
+    """Write the margins of rows begin .. end - 1 to `out`, shape (models, samples). `sums` is scratch memory."""
     for row in range(begin, end):
         for number in range(_SUMS):
             for lane in range(sums.shape[1]):
                 sums[number, lane] = 0
         start = indptr[row]
-        whole = indptr[row + 1] - (indptr[row + 1] - start) % _SUMS
+        whole = indptr[row + 1] - (indptr[row + 1] - start) % _SUMS  # the end of the last full group of nonzeros
         for first in range(start, whole, _SUMS):
             for number in range(_SUMS):
                 position = np.uint64(first + number)

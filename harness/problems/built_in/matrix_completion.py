@@ -36,9 +36,9 @@ from harness.problems.hints import Suggestion
 from harness.problems.native_loss import NativeLoss, NativePass
 from harness.rules import BelowOne, Count, Natural, NonNegative, Several
 
-_Sets = tuple[int, int, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]
+_Sets = tuple[int, int, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]  # see `_sets`
 _START = 0.1  # standard deviation of the initial L_u . R_v: small, but not so small that learning takes long to begin
-_PRIOR = 9.0  # the default of l2 x training ratings for a file; measured on MovieLens 100K
+_PRIOR = 9.0  # for a file, l2 defaults to this divided by the number of training ratings; measured on MovieLens 100K
 
 
 class FactorModel(nn.Module):
@@ -49,7 +49,7 @@ class FactorModel(nn.Module):
     ) -> None:
         super().__init__()
         generator = torch.Generator().manual_seed(seed)
-        scale = (_START / rank**0.5) ** 0.5
+        scale = (_START / rank**0.5) ** 0.5  # L_u . R_v has the standard deviation scale^2 sqrt(rank)
         both = scale * torch.randn(num_users + num_items, rank, generator=generator, dtype=dtype)
         self.users = nn.Parameter(both[:num_users].to(device, copy=True))
         self.items = nn.Parameter(both[num_users:].to(device, copy=True))
@@ -168,7 +168,7 @@ class MatrixCompletion(NativeLoss):
     def suggest_defaults(self) -> list[Suggestion]:
         if self.path is None:
             return []
-        l2 = float(f"{_PRIOR / self.num_samples:.2g}")
+        l2 = float(f"{_PRIOR / self.num_samples:.2g}")  # rounded to two digits
         return [Suggestion("problem.l2", l2, f"that keeps {self.num_samples:,} real ratings from being overfitted")]
 
     @override
@@ -197,7 +197,7 @@ class MatrixCompletion(NativeLoss):
 
     def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         """Return half the mean squared error over the batch, plus its part of the regulariser."""
-        rows, values, *rarities = self.rows_of(samples)
+        rows, values, *rarities = self.rows_of(samples)  # `gather` adds the rarities only with a regulariser
         left, right = model(rows[:, 0], rows[:, 1] - self.num_users)  # (batch, rank) each
         errors = (left * right).sum(1) - values  # (batch,)
         mean = 0.5 * errors.square().mean()
@@ -216,7 +216,7 @@ class MatrixCompletion(NativeLoss):
         train, test = self._sets[2:]
         penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in flat_models)
         metrics = {"train/loss": 0.5 * self._compute_mean_square(flat_models, *train) + penalty}
-        if len(test[1]):
+        if len(test[1]):  # there are held-out ratings
             square = self._compute_mean_square(flat_models, *test)
             metrics |= {"eval/loss": 0.5 * square, "eval/rmse": square**0.5}
         return metrics
@@ -230,7 +230,7 @@ class MatrixCompletion(NativeLoss):
 
     @override
     def notices(self) -> list[str]:
-        _ = self._sets
+        _ = self._sets  # reads the file, which fills `_file_notes`
         return list(self._file_notes)
 
     @cached_property
@@ -268,7 +268,7 @@ class MatrixCompletion(NativeLoss):
     def _divide_ratings(self, all_ratings: Ratings) -> _Sets:
         train, test = self._split(all_ratings)
         mean = train.values.mean() if self.center and self.path is not None else 0.0
-        users, items = (numbered(ids)[0] for ids in (train.users, train.items))
+        users, items = (numbered(ids)[0] for ids in (train.users, train.items))  # the distinct ids, ascending
         test = test[np.isin(test.users, users) & np.isin(test.items, items)]
         train_set, test_set = (self._convert_to_rows(part, users, items, mean) for part in (train, test))
         return len(users), len(items), train_set, test_set

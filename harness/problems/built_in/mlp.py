@@ -20,7 +20,7 @@ from harness.rules import Count, Natural, ProperFraction
 
 _PIXELS = 64
 _CLASSES = 10
-_WHITE = 16.0
+_WHITE = 16.0  # the largest value of a pixel
 _WIDTH = 64  # the hidden size that is suggested for a model without hidden layers
 
 
@@ -63,7 +63,7 @@ class MLP(Layered):
             torch.default_generator.manual_seed(seed)  # torch.manual_seed takes milliseconds to seed absent devices
             for fan_in, fan_out in pairwise([self.outer_sizes[0], *self.hidden_sizes, self.outer_sizes[1]]):
                 layers += [nn.Linear(fan_in, fan_out, dtype=getattr(torch, self.dtype), device="cpu"), nn.ReLU()]
-        return nn.Sequential(*layers[:-1]).to(device)
+        return nn.Sequential(*layers[:-1]).to(device)  # no ReLU follows the last layer
 
     @override
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
@@ -78,14 +78,13 @@ class MLP(Layered):
 
     def tensor_plan(self) -> Mapping[str, str]:
         """Pair the linear layers, column-parallel then row-parallel; an unpaired last one is replicated."""
-        # The indices of the linear layers, which have ReLUs between them.
-        linear = range(0, 2 * len(self.hidden_sizes) + 1, 2)
+        linear = range(0, 2 * len(self.hidden_sizes) + 1, 2)  # the indices of the linear layers; ReLUs lie between them
         pairs = zip(linear[::2], linear[1::2], strict=False)
         return {str(layer): style for pair in pairs for layer, style in zip(pair, ("column", "row"), strict=True)}
 
     @override
     def tensor_divisors(self, sequence_parallel: bool) -> Mapping[str, int]:
-        split = range(0, len(self.hidden_sizes), 2)
+        split = range(0, len(self.hidden_sizes), 2)  # the hidden layers that come out of a column-parallel layer
         return {f"problem.hidden_sizes[{layer}]": self.hidden_sizes[layer] for layer in split}
 
 

@@ -26,7 +26,7 @@ from harness.problems.layered import Layered
 from harness.rules import BelowOne, Count, Natural
 
 _KERNEL_SIZE = 5
-_GROUPS = 4
+_GROUPS = 4  # of GroupNorm
 _EVALUATED_AT_ONCE = 256  # the activations of larger batches leave the core's cache
 
 
@@ -95,7 +95,7 @@ class MNIST1D(Layered):
     @override
     def tensor_plan(self) -> Mapping[str, str]:
         """Make the linear layer column-parallel; convolutions are replicated."""
-        return {f"{self.layers}.2": "column"}
+        return {f"{self.layers}.2": "column"}  # the third module of the head, which follows the blocks
 
     @override
     def deepened(self, layers: int) -> str:

@@ -25,12 +25,12 @@ _TEMPLATES = np.array(
 )
 _PADDINGS = range(36, 61)  # the numbers of zeros that may follow a template
 _LENGTH = 72  # the points of a signal while it is transformed
-_SHIFTS = 48
-_SCALING = 0.4
-_SHEAR = 0.75
+_SHIFTS = 48  # a signal is rotated by fewer points than this
+_SCALING = 0.4  # the width of the range of random factors, which lies around 1
+_SHEAR = 0.75  # the width of the range of the rise of a ramp that is subtracted, which lies around 0
 _BACKGROUND = 0.25  # the standard deviation of the noise around the template, before it is smoothed
 _SMOOTHING = 2  # the standard deviation of the Gaussian filter, in points
-_NOISE = 0.02
+_NOISE = 0.02  # the standard deviation of the noise on every point
 _MARK = 1e-8  # added to a template, so that exactly its padding is zero
 _AT_ONCE = 4096  # the samples that are transformed together
 
@@ -54,13 +54,13 @@ def _stretch_templates() -> np.ndarray:
 
 def _transform_shapes(shapes: np.ndarray, classes: np.ndarray, random: np.random.RandomState) -> np.ndarray:
     """Return a random signal of each of these classes, shape (samples, 40)."""
-    draws = [
+    draws = [  # sample by sample, to keep the authors' order of random numbers
         (random.random(), random.random(), random.randint(_SHIFTS), random.randn(2, _LENGTH), random.random())
         for _ in classes
     ]
     padding, scale, shift, noise, shear = map(np.array, zip(*draws, strict=True))
     signals = shapes[classes, (padding * len(_PADDINGS)).astype(int)] * (1 + _SCALING * (scale[:, None] - 0.5))
-    signals = np.take_along_axis(signals, (np.arange(_LENGTH) - shift[:, None]) % _LENGTH, axis=1)
+    signals = np.take_along_axis(signals, (np.arange(_LENGTH) - shift[:, None]) % _LENGTH, axis=1)  # rotates each row
     signals = np.where(signals != 0, signals, _smooth(_BACKGROUND * noise[:, 0])) + _NOISE * noise[:, 1]
     signals -= _SHEAR * (shear[:, None] - 0.5) * np.linspace(-0.5, 0.5, _LENGTH)
     return _resample(signals, POINTS)

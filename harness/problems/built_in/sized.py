@@ -19,7 +19,7 @@ from harness.problems.fake.spending import spend_time
 from harness.rules import Count, Positive
 
 
-class _Pass(torch.autograd.Function):
+class _Pass(torch.autograd.Function):  # spends a layer's simulated time, and gives its weights empty gradients
     @staticmethod
     @override
     def forward(context: Any, inputs: torch.Tensor, forward_s: float, *weights: torch.Tensor) -> torch.Tensor:
@@ -41,7 +41,7 @@ class _Layer(nn.Module):
         side = math.isqrt(size - 1)
         self.weight = nn.Parameter(torch.empty(side, side, dtype=dtype, device=device))
         self.bias = nn.Parameter(torch.empty(size - side * side, dtype=dtype, device=device))
-        self.sample_s = sample_s
+        self.sample_s = sample_s  # the seconds of the layer's forward and backward pass for one sample
 
     @override
     def forward(self, inputs: torch.Tensor) -> torch.Tensor:
@@ -53,9 +53,9 @@ class Sized(Problem):
     """A stand-in with fake tensors for a measured model.
 
     Args:
-        parameters: their number.
+        parameters: the number of parameters.
         layers: the number of equal layers.
-        step_s: the seconds of the passes over one batch.
+        step_s: the seconds of the forward and backward pass over one batch.
         batch_size: the samples of that batch.
         samples: the samples of an epoch.
     """
@@ -95,7 +95,7 @@ class Sized(Problem):
     @override
     def build_model(self, device: torch.device, seed: int) -> nn.Module:
         assert self.step_s is not None
-        size, rest = divmod(round(self.parameters), self.layers)
+        size, rest = divmod(round(self.parameters), self.layers)  # the first `rest` layers get one parameter more
         sample_s = self.step_s / self.batch_size / self.layers
         dtype = getattr(torch, self.dtype)
         return nn.Sequential(*(_Layer(size + (layer < rest), sample_s, dtype, device) for layer in range(self.layers)))

@@ -122,7 +122,7 @@ class SparseLinear(NativeLoss):
         return features * self.rows.values.itemsize, f"{features:,} features, the largest feature index in the data,"
 
     @override
-    def notices(self) -> list[str]:
+    def notices(self) -> list[str]:  # warns if the file is sorted by class, so that its last rows are a poor test set
         if self.path is None or self.test_path is not None or len(self._sets) < 2:
             return []
         (_, train), (_, held_out) = self._sets
@@ -205,12 +205,13 @@ class SparseLinear(NativeLoss):
         """Return the metrics of a model or an ensemble, given its weights and its margins on each set."""
         penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in models)
         metrics = {"train/loss": self._compute_mean_loss(set_margins[0], self._sets[0][1]) + penalty}
-        for margins, (_, test_labels) in zip(set_margins[1:], self._sets[1:], strict=True):
+        for margins, (_, test_labels) in zip(set_margins[1:], self._sets[1:], strict=True):  # the test set, if any
             metrics["eval/loss"] = self._compute_mean_loss(margins, test_labels)
             metrics["eval/accuracy"] = float(((margins >= 0) == (test_labels > 0)).double().mean())
         return metrics
 
     def _compute_joint_margins(self, rows: SparseRows, flat_models: Sequence[torch.Tensor]) -> torch.Tensor:
+        """Return the margins of one model, or those of the mean prediction of several, shape (samples,)."""
         if 1 < len(flat_models) <= self.models_per_pass:
             return self.together(compute_margins([rows], flat_models)[0].double())
         margins = [rows.margins(weights) for weights in flat_models]

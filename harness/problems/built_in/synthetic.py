@@ -28,7 +28,7 @@ from harness.kernels.sparse_rows import SparseRows
 Popularity = Literal["zipf", "uniform"]
 _PLANTED = 0.1  # fraction of features with a nonzero weight
 _SPREAD = 0.5  # standard deviation of the logarithm of the term frequency
-_SENTENCE = 20  # words
+_SENTENCE = 20  # the words of a sentence
 _OFF_TOPIC = 0.25  # the fraction of a sentence's words that are drawn from any topic
 
 
@@ -90,7 +90,7 @@ def low_rank_ratings(
     while len(pairs) < num_ratings:
         user, item = (random.choice(len(law), num_ratings, p=law) for law in laws)
         pairs = np.sort(np.concatenate([pairs, user * items + item]))
-        pairs = pairs[np.diff(pairs, prepend=-1) > 0]
+        pairs = pairs[np.diff(pairs, prepend=-1) > 0]  # drops repeats; a pair is the number user * items + item
     user, item = np.divmod(random.permutation(pairs)[:num_ratings], items)
     left, right = (random.standard_normal((count, rank)) for count in (users, items))
     values = np.einsum("nk,nk->n", left[user], right[item]) / np.sqrt(rank)
@@ -105,12 +105,12 @@ def markov_text(num_characters: int, num_words: int, successors: int, seed: int)
         successors: the number of words that may follow each word, <= num_words.
     """
     random = np.random.default_rng(seed)
-    lexicon: dict[str, None] = {}
+    lexicon: dict[str, None] = {}  # a set that keeps its order
     while len(lexicon) < num_words:
         letters = random.integers(ord("a"), ord("z") + 1, random.integers(2, 9))
         lexicon[bytes(letters.astype(np.uint8)).decode()] = None
     words = list(lexicon)
-    follow = [random.permutation(num_words)[:successors].tolist() for _ in range(num_words)]
+    follow = [random.permutation(num_words)[:successors].tolist() for _ in range(num_words)]  # each word's successors
     word = 0
     length = 0
     text = []
@@ -137,9 +137,9 @@ def _count_draws(chances: np.ndarray, nonzeros: float) -> int:
     log_miss = np.log1p(-chances)
     low = 0
     high = 1
-    while -np.expm1(high * log_miss).sum() < nonzeros:
+    while -np.expm1(high * log_miss).sum() < nonzeros:  # doubles the draws until they suffice
         low, high = high, 2 * high
-    while high - low > 1:
+    while high - low > 1:  # then bisects
         middle = (low + high) // 2
         low, high = (middle, high) if -np.expm1(middle * log_miss).sum() < nonzeros else (low, middle)
     return high
@@ -148,10 +148,7 @@ def _count_draws(chances: np.ndarray, nonzeros: float) -> int:
 def _draw_distinct_features(
     random: np.random.Generator, num_samples: int, chances: np.ndarray, draws: int, popularity: str
 ) -> list[np.ndarray]:
-    """Draw features row by row and drop repeats.
-
-    Return the row and the feature of each nonzero, sorted, shape (nonzeros,) each.
-    """
+    """Draw each row's features without its repeats. Return each nonzero's row and feature, as two sorted arrays."""
     num_features = len(chances)
     by_rank = np.argsort(-chances).astype(np.int32)
     uniform = random.random((num_samples, draws))
@@ -167,7 +164,7 @@ def _draw_distinct_features(
 
 
 def _draw_labels(random: np.random.Generator, rows: SparseRows, presence: np.ndarray, noise: float) -> torch.Tensor:
-    matters = random.random(len(presence)) < _PLANTED
+    matters = random.random(len(presence)) < _PLANTED  # the features that have a weight in the planted model
     planted = matters * np.sqrt(presence) * random.standard_normal(len(presence))
     margins = rows.margins(torch.from_numpy(planted)).numpy()
     flip = np.where(random.random(len(rows)) < noise, -1.0, 1.0)

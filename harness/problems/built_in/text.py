@@ -24,7 +24,7 @@ from harness.problems.evaluation.tested_samples import count_tested_samples, not
 from harness.problems.tokens.next_token import LanguageModel
 from harness.rules import Count, Natural, ProperFraction, Several
 
-_SPEAKER = re.compile(r"(?:\A|\n\r?\n)([^\r\n:]{1,40}):\r?\n")
+_SPEAKER = re.compile(r"(?:\A|\n\r?\n)([^\r\n:]{1,40}):\r?\n")  # a line such as "ROMEO:"; the group is the name
 _PREFACE = "before the first speech:"  # no speaker has this name, since it has a colon
 
 
@@ -63,7 +63,7 @@ class CharacterTransformer(LanguageModel):
     @property
     @override
     def num_tokens(self) -> int:
-        return self._text[1]
+        return self._text[1]  # the number of distinct characters
 
     @property
     @override
@@ -82,7 +82,7 @@ class CharacterTransformer(LanguageModel):
         speeches = [(heading.start(1), heading[1]) for heading in _SPEAKER.finditer("".join(pieces(self._file)))]
         if not speeches:
             return None
-        starts, speakers = zip((0, _PREFACE), *speeches, strict=True)
+        starts, speakers = zip((0, _PREFACE), *speeches, strict=True)  # each speech is its position and its speaker
         middles = self.context * np.arange(self.num_samples) + self.context // 2
         return np.array(speakers)[np.searchsorted(starts, middles, side="right") - 1]
 
@@ -134,7 +134,7 @@ class CharacterTransformer(LanguageModel):
     @property
     def _held_out_from(self) -> int:
         """The character at which the held-out set begins."""
-        length = len(self._text[0])
+        length = len(self._text[0])  # `_text[0]` has the id of each character
         return length - round(self.test_fraction * length)
 
     @cached_property
