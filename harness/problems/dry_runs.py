@@ -98,7 +98,8 @@ def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
     devices = list(dict.fromkeys(["cpu", problem._run_device]))  # the CPU, and then the run's device if that differs
     fake = [DryRunMode(device, is_fake=True) for device in devices]
     sharing = [DryRunMode(device, shares_activations=True) for device in devices[1:]]
-    *cheap, last = [*fake, *sharing, DryRunMode(devices[-1])] if problem.is_large else map(DryRunMode, devices)
+    modes_if_large = [*fake, *sharing, DryRunMode(devices[-1])]
+    *cheap, last = modes_if_large if problem.is_large else map(DryRunMode, devices)
     return next((mode for mode in cheap if _can_complete_pass(problem, mode)), last)  # `last` is taken without a test
 
 

@@ -110,18 +110,15 @@ class LossTerms:
     def list_weighted_nodes(self, reductions: Mapping[Site, Reduction]) -> set[Any]:
         """Return the autograd nodes of the sums and the counted means among the reductions of a part."""
         nodes = set()
-        for site, reduction in reductions.items() if self.is_weighted else ():
+        candidates = reductions if self.is_weighted else {}
+        for site, reduction in candidates.items():
             term = self.terms.get(self.site_of(site) or site)
             if term and (term.kind == "sum" or (term.kind == "mean" and term.is_counted)):
                 nodes.add(reduction.node)
         return nodes
 
     def weigh_(
-        self,
-        found: Mapping[Site, Reduction],
-        share: float,
-        totals: Mapping[Site, Any],
-        multiplier: float,
+        self, found: Mapping[Site, Reduction], share: float, totals: Mapping[Site, Any], multiplier: float
     ) -> None:
         """Register hooks that multiply the gradient of each term of a part by its factor.
 

@@ -126,13 +126,13 @@ class SparseLinear(NativeLoss):
         if self.path is None or self.test_path is not None or len(self._sets) < 2:
             return []
         (_, train), (_, held_out) = self._sets
-        shares = [float((labels > 0).double().mean()) for labels in (train, held_out)]
-        share = (shares[0] * len(train) + shares[1] * len(held_out)) / (len(train) + len(held_out))
-        if abs(shares[1] - shares[0]) <= _SORTED * sqrt(share * (1 - share) / len(held_out)):
+        train_share, test_share = (float((labels > 0).double().mean()) for labels in (train, held_out))  # of class +1
+        share = (train_share * len(train) + test_share * len(held_out)) / (len(train) + len(held_out))
+        if abs(test_share - train_share) <= _SORTED * sqrt(share * (1 - share) / len(held_out)):
             return []
         return [
-            f"problem.test_fraction={self.test_fraction} holds out the last rows, of which {shares[1]:.0%} are of the "
-            f"second class, and {shares[0]:.0%} of the others: the file is sorted, shuffle its lines (`shuf`)"
+            f"problem.test_fraction={self.test_fraction} holds out the last rows, of which {test_share:.0%} are of the "
+            f"second class, and {train_share:.0%} of the others: the file is sorted, shuffle its lines (`shuf`)"
         ]
 
     def build_model(self, device: torch.device, seed: int) -> LinearModel:

@@ -60,9 +60,8 @@ def sparse_rows(
     row, feature = _draw_distinct_features(random, num_samples, chances, draws, popularity)
     values = np.log1p(1 / presence)[feature] * np.exp(_SPREAD * random.standard_normal(len(feature)))
     indptr = np.concatenate([[0], np.bincount(row, minlength=num_samples).cumsum()])
-    rows = SparseRows(
-        torch.from_numpy(indptr), torch.from_numpy(feature), torch.from_numpy(values), num_features
-    ).normalized()
+    rows = SparseRows(torch.from_numpy(indptr), torch.from_numpy(feature), torch.from_numpy(values), num_features)
+    rows = rows.normalized()
     return rows, _draw_labels(random, rows, presence, label_noise)
 
 
