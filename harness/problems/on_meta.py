@@ -112,7 +112,7 @@ def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFact
     is_large = facts.total_bytes >= problem._large_bytes
     unrecorded_bytes = sum(size for size in unrecorded_sizes if size >= hollow_from(problem))
     is_unrecorded = is_large and 4 * unrecorded_bytes > facts.total_bytes  # over a quarter has escaped the recording
-    shared = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
+    facts_with_key = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
 
     # Find out whether any parameter outlives its model.
     references = list(map(weakref.ref, parameters))
@@ -121,7 +121,11 @@ def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFact
         if any(reference() is not None for reference in references):
             gc.collect(generation)
     if any(reference() is not None for reference in references):
-        return shared._replace(why_whole="other objects keep its parameters", is_reused=True)
+        return facts_with_key._replace(why_whole="other objects keep its parameters", is_reused=True)
     if is_unrecorded and problem._model_copies.shared:  # two builds have had layers in common, so this was a copy
-        return shared._replace(why_whole="other objects keep its parameters")
-    return shared._replace(why_whole="its constructor makes its weights outside of torch") if is_unrecorded else facts
+        return facts_with_key._replace(why_whole="other objects keep its parameters")
+    return (
+        facts_with_key._replace(why_whole="its constructor makes its weights outside of torch")
+        if is_unrecorded
+        else facts
+    )
