@@ -83,7 +83,7 @@ class Kernel(ABC):
 
     @property
     def row_data(self) -> RowData | None:
-        """The rows that the kernel reads; None if they cannot be copied. Else `over` and `renumbered` must work."""
+        """The kernel's rows; None if they cannot be copied. If they can, `over` and `renumbered` must work."""
         return None
 
     @property

@@ -66,10 +66,10 @@ def define(native: type, ask: Any, slope: Any, update: Any, ask_hot: Any = None)
     """
 
     # Numba skips an overload that returns None, and so finds the function of the kernel's own class.
-    def chosen(kernel: Any, function: Any) -> Any:
+    def chosen(kernel: Any, function: Any) -> Any:  # `kernel` is numba's type of that argument, and not its value
         return function if isinstance(kernel, types.NamedTuple) and kernel.instance_class is native else None
 
-    def asked(weights: Any) -> Any:
+    def asked(weights: Any) -> Any:  # returns the implementation of `prefetch_sample` for this kind of model
         return ask if ask_hot is None or isinstance(weights, types.Array) else ask_hot
 
     overload(prefetch_sample, jit_options=INLINE)(lambda kernel, weights, sample: chosen(kernel, asked(weights)))

@@ -57,7 +57,7 @@ def parse(
             if colon == at or colon - at > 10 or feature >= 2**31 - 1 or end == colon + 1 or not _ends_token(text[end]):
                 return rows, before + nonzeros, at
             place = nonzeros
-            while place > begin and indices[place - 1] >= feature:  # an insertion sort: some programs do not sort them
+            while place > begin and indices[place - 1] >= feature:  # insertion sort: features may come unsorted
                 if indices[place - 1] == feature:  # a feature that occurs twice is an error
                     return rows, before + nonzeros, at
                 indices[place] = indices[place - 1]

@@ -39,7 +39,7 @@ class ChangedAttributes(NamedTuple):
 
     Args:
         changed: all that training changes, except the model's parameters and buffers.
-        missed: changed attributes on which the loss in eval mode depends, so that an evaluation misses their change.
+        missed: some of these on which the loss in eval mode depends, so that an evaluation misses their change.
         is_loss_shared: whether all uses of the loss get the same object, such as one that was made at import.
         unsaved: the changed attributes of the model that a checkpoint lacks.
     """

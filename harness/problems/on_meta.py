@@ -122,10 +122,8 @@ def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFact
             gc.collect(generation)
     if any(reference() is not None for reference in references):
         return facts_with_key._replace(why_whole="other objects keep its parameters", is_reused=True)
-    if is_unrecorded and problem._model_copies.shared:  # two builds have had layers in common, so this was a copy
+    if is_unrecorded and problem._model_copies.shared:  # two builds have had layers in common
         return facts_with_key._replace(why_whole="other objects keep its parameters")
-    return (
-        facts_with_key._replace(why_whole="its constructor makes its weights outside of torch")
-        if is_unrecorded
-        else facts
-    )
+    if is_unrecorded:
+        return facts_with_key._replace(why_whole="its constructor makes its weights outside of torch")
+    return facts

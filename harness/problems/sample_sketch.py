@@ -76,9 +76,7 @@ def sketch_tensors(values: Iterable[Any]) -> Sketch:
             continue
         stride = value.numel() // SKETCHED_VALUES + 1
         numbers = value.detach().flatten()[::stride].cpu().double().nan_to_num(0, 0, 0)
-        weights = (
-            torch.arange(len(numbers), dtype=torch.float64).square().cos()
-        )  # irregular, and equal in all processes
+        weights = torch.arange(len(numbers), dtype=torch.float64).square().cos()  # irregular, but not random
         tolerance = FLOAT_TOLERANCE if value.is_floating_point() else INTEGER_TOLERANCE
         sketch.append((float(numbers @ weights), tolerance * float(numbers.norm())))
     return sketch

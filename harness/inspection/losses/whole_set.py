@@ -112,7 +112,7 @@ def _add_term_by_term(
     contributions = []
     for site in pooled:
         first = next(number for number, reductions in enumerate(by_batch) if site in reductions)
-        contributions.append(compute_loss(first, site) - bare_losses[first])
+        contributions.append(compute_loss(first, site) - bare_losses[first])  # from the first batch that has the term
     return _compute_weighted_mean(bare_losses, list(map(len, batches))) + math.fsum(contributions)
 
 

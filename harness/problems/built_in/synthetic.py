@@ -147,7 +147,7 @@ def _count_draws(chances: np.ndarray, nonzeros: float) -> int:
 def _draw_distinct_features(
     random: np.random.Generator, num_samples: int, chances: np.ndarray, draws: int, popularity: str
 ) -> list[np.ndarray]:
-    """Draw each row's features without its repeats. Return each nonzero's row and feature, as two sorted arrays."""
+    """Draw features, and drop a row's repeats. Return the nonzeros' rows and features, sorted by row and feature."""
     num_features = len(chances)
     by_rank = np.argsort(-chances).astype(np.int32)
     uniform = random.random((num_samples, draws))
