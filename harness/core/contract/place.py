@@ -36,7 +36,7 @@ class Place(PlaceCounters, PlaceMemory, PlaceKernels, PlaceCoordination, PlaceTi
     """
 
     rank: int
-    num_workers: int
+    num_workers: int  # all ranks, including the servers
     device: torch.device
     on_gpu: bool = False
     mortal_ranks: frozenset[int] = frozenset()
@@ -49,5 +49,5 @@ class Place(PlaceCounters, PlaceMemory, PlaceKernels, PlaceCoordination, PlaceTi
 
     @property
     def nodes(self) -> tuple[int, ...]:
-        """The socket of every rank, numbered like `node`."""
+        """The NUMA node (usually a socket) of every rank, numbered like `PlaceMemory.node`."""
         return (0,) * self.num_workers

@@ -9,7 +9,7 @@ from harness.core.contract.observation import MeasuredNote, Observation, SentNot
 
 
 class PlaceReporting(ABC):
-    """Passes snapshots, measures and counts to the harness.
+    """Passes snapshots, measures and counts to the harness. A "probe" is an extra snapshot that locates the target.
 
     Attributes:
         interleaving: the worker's timing-dependent decisions, recorded for replay.
@@ -31,7 +31,7 @@ class PlaceReporting(ABC):
 
     @property
     def probes_from(self) -> float:
-        """The last value of `Monitor.probes_from` that this worker knows. Reading it takes no run time."""
+        """The sample count from which probes are needed, as last heard from `Monitor`. Reading it takes no run time."""
         return 0.0
 
     def wait_for_probe(self, step: int, probe_samples: int | None) -> None:  # noqa: B027 - real workers go on
@@ -46,7 +46,7 @@ class PlaceReporting(ABC):
         """Evaluate and record the snapshots taken so far, since a resumed run cannot take them again."""
 
     def evaluate_snapshots(self) -> Mapping[str, float]:
-        """Return `Monitor.evaluate_snapshots`. Real workers get no metrics here, since they evaluate by themselves."""
+        """Have the snapshots evaluated, and return the latest metrics; {} for real workers, which compute their own."""
         return {}
 
     def totals(self) -> dict[str, Any]:
@@ -58,10 +58,10 @@ class PlaceReporting(ABC):
         return 0
 
     def leave_out_bytes(self, size_bytes: int) -> None:  # noqa: B027 - not all workers send messages
-        """Take bytes that this rank has sent again after a restart off the results of `read_sent_bytes`."""
+        """Subtract bytes from the results of `read_sent_bytes`, since this rank has sent them again after a restart."""
 
     def note_sent(self, note: SentNote) -> None:  # noqa: B027 - not all workers send messages
-        """Pass a note to `Monitor.sent_notes`. This takes no run time."""
+        """Pass a note of the bytes that this worker has sent to `Monitor.sent_notes`. This takes no run time."""
 
     def note_measured(self, note: MeasuredNote) -> None:  # noqa: B027 - the history then has no such curves
-        """Pass a note to `Monitor.add_note`. This takes no run time."""
+        """Pass a note with the sums of `worker.measure` to `Monitor.add_note`. This takes no run time."""

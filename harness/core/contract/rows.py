@@ -38,7 +38,7 @@ def copied(
     share: Share,
     shared: Callable[[str, torch.Tensor, int | None], torch.Tensor],
 ) -> Rows:
-    """Return a kernel over copies of its rows, in the memory of the nodes that `shares` names; see `Place.rows`.
+    """Copy each node's share of the rows into that node's memory, and return this worker's copy; see `Place.rows`.
 
     Args:
         shared: returns a tensor that all workers see, given its name, content and node.
@@ -49,6 +49,7 @@ def copied(
     for node, stored in shares.items():
         title = name if node is None else f"{name} of node {node}"
 
+        # The defaults bind the values of this iteration.
         def common(array: str, tensor: torch.Tensor, title: str = title, node: int | None = node) -> torch.Tensor:
             return shared(f"{title}: {array}", tensor, node)
 
@@ -82,8 +83,8 @@ class StoredRows:
 class PermutedRows:
     """Two copies of a share's rows: workers read one while the other is filled in the order of the next epoch.
 
-    A worker that begins an epoch may overwrite the copy of the epoch before last: all workers have passed a barrier
-    since, so that none still reads it.
+    A worker that begins an epoch may overwrite the copy of the epoch before last. No worker still reads that copy,
+    because all have passed a barrier since.
 
     Args:
         shares: the rows that each node's memory holds; see `Place.rows`.
@@ -100,7 +101,7 @@ class PermutedRows:
         order: Callable[[Rows], Order],
     ) -> None:
         names = "permuted rows of even epochs", "permuted rows of odd epochs"
-        self._source = place.rows("rows", kernel, shares, share)
+        self._source = place.rows("rows", kernel, shares, share)  # in storage order
         self._targets = [place.rows(name, kernel, shares, share, fresh=True, sequential=True) for name in names]
         self._order = order(self._source)
         self._epoch_rows = share.rows
@@ -130,7 +131,7 @@ class PermutedRows:
 
     def samples(self, epoch: int, start: int, stop: int) -> torch.Tensor:
         """Return the kernel's row indices, int32, for positions start .. stop - 1 of an epoch."""
-        return self._numbers[start:stop]
+        return self._numbers[start:stop]  # consecutive indices, since the copy is in the epoch's order
 
     def _compile(self) -> None:
         """Call the copying kernel with no rows, so that it is compiled before the clock starts."""
@@ -161,7 +162,7 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
     >>> [tuple(batch) for batch in within_epochs(iter([(0, 3), (3, 4)]), rows=5, epochs=3)]
     [(0, 0, 3), (0, 3, 5), (1, 0, 2), (2, 0, 0)]
     """
-    reached = 0
+    reached = 0  # the first epoch that has not been yielded
     for position, size in positions:
         stop = position + size
         while position < stop:
@@ -177,7 +178,7 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
 
 
 def _find_rows_to_copy(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:
-    """Return the range of rows that this worker copies. The workers of a node divide the rows evenly."""
+    """Return the rows that this worker copies. The workers of a node (all, if it is None) divide the rows evenly."""
     sharers = [other for other, other_node in enumerate(nodes) if node in (None, other_node)]
     index = sharers.index(rank)
     return rows * index // len(sharers), rows * (index + 1) // len(sharers)

@@ -26,9 +26,9 @@ class SentNotes:
             self._has_sent = True
 
     def correct_bytes(self, stamp: Observation, num_workers: int) -> Observation:
-        """Return a point's snapshot with the bytes for its row, which are None if the run has sent nothing.
+        """Return `stamp`, an evaluation point's snapshot, with the sum of the notes, or None if no bytes were sent.
 
-        The snapshot keeps its own reading unless every worker has noted its step.
+        The snapshot keeps its own `sent_bytes` unless every worker has sent a note for that step.
         """
         if not self._has_sent:
             return replace(stamp, sent_bytes=None)

@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from harness.core.contract.clock import Clock
 
-REST_S = 0.005  # a real worker that is absent looks this often whether it is needed
+REST_S = 0.005  # the interval at which an absent real worker checks whether it is needed
 NO_UNTIMED_MESSAGES = (
     "worker.off_the_clock() takes collectives, but no send or recv: use dist.all_gather or dist.broadcast in it"
 )
@@ -48,7 +48,7 @@ class PlaceTime(ABC):
         return None
 
     def keep_clock(self) -> float | None:
-        """Leave all time so far on the clock, unless `start_clock` has set it already; return what that returns."""
+        """Leave all time so far on the clock. If `start_clock` has reset the clock already, return its result instead."""
         return None
 
     @contextmanager

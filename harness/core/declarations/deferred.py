@@ -11,7 +11,7 @@ from typing import Any
 
 import torch
 
-_thread = threading.local()
+_thread = threading.local()  # `waiting` has a thread's pending checks, oldest first: (CUDA event, check, host copies)
 
 
 def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> None:
@@ -29,7 +29,7 @@ def check_later(check: Callable[..., None], *numbers: float | torch.Tensor) -> N
 def make_checks() -> None:
     """Run the calling thread's pending checks whose values have reached the host."""
     waiting: deque[tuple[Any, Callable[..., None], list[Any]]] = getattr(_thread, "waiting", deque())
-    while waiting and waiting[0][0].query():
+    while waiting and waiting[0][0].query():  # the event of the oldest check says that its copies have arrived
         _, check, copies = waiting.popleft()
         check(*map(float, copies))
 

@@ -1,7 +1,9 @@
 """Lets a message of fake tensors carry the few values that its receiver reads, such as a header.
 
 A fake tensor has no values, so the header travels as an attribute, which the simulator copies from the sent tensor to
-the receiving one. The header adds no bytes and takes no time. Real tensors are not changed.
+the receiving one. The header adds no bytes and takes no time. `announce` does not change real tensors.
+
+The other functions mark real or fake messages and receive buffers, with attributes that the hardware reads.
 """
 
 from collections.abc import Collection
@@ -48,7 +50,7 @@ def get_expected_senders(buffer: torch.Tensor) -> frozenset[int]:
 
 
 def watch_senders(buffer: torch.Tensor, ranks: Collection[int]) -> torch.Tensor:
-    """Let the wait for a receive from any rank fail once one of these global ranks has died. They may change later."""
+    """Let the wait for a receive from any rank fail once one of these global ranks has died. `ranks` may change."""
     vars(buffer)["watched_senders"] = ranks
     return buffer
 
@@ -61,8 +63,9 @@ def get_watched_senders(buffer: torch.Tensor) -> Collection[int]:
 def copy_in_background(tensor: torch.Tensor) -> torch.Tensor:
     """Let a GPU compute on while this message or receive buffer is copied to or from its host, and return the tensor.
 
-    The caller leaves the tensor alone until `wait`, and marks all sends with the same tag, since others could overtake
-    them. A receive names its sender and fills the buffer, and it ends only after all earlier marked receives.
+    The caller must not touch the tensor until `wait`. It must mark all sends with the same tag, since unmarked ones
+    could overtake marked ones. A marked receive must name its sender and fill the buffer. It ends only after all
+    earlier marked receives.
     """
     vars(tensor)["is_copied_in_background"] = True
     return tensor

@@ -1,7 +1,7 @@
 """Lets an algorithm mark the work inside a replica, as opposed to communication between replicas.
 
-With `timed_as`, marked work of a small model takes as long as the same work of the large model, including its
-collectives (hardware/simulated/timed_as). Other runs ignore the marks.
+With `timed_as`, a small model trains and is charged the times of a large one: each piece of marked work takes as long
+as in the large model, including its collectives (hardware/simulated/timed_as). Other runs ignore the marks.
 """
 
 import threading
@@ -17,7 +17,7 @@ Watcher = Callable[[str], AbstractContextManager[object]]  # maps a marked funct
 
 class _Thread(threading.local):
     watcher: Watcher | None = None
-    outside: object = None  # what the context of the running work has yielded; see `call_outside`
+    outside: object = None  # what the watcher's context has yielded; if it is callable, it takes over `call_outside`
 
 
 _thread = _Thread()
@@ -43,8 +43,8 @@ def inner_work(function: Callable[Arguments, Result]) -> Callable[Arguments, Res
 def call_outside(name: str, send: Callable[[], None]) -> None:
     """Call `send` from marked work, as communication between replicas.
 
-    With `timed_as` the call is made when the large model's work gets to the call of this name, and the small model's
-    work is over by then. So each piece of work must use the same names with any model, once each.
+    With `timed_as`, `send` is postponed until the large model's work would reach the call of this name. The small
+    model's work is over by then. So each piece of work must use the same names with any model, and each name once.
     """
     if callable(_thread.outside):
         _thread.outside(name, send)

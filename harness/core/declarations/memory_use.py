@@ -62,12 +62,12 @@ class MemoryUse:
         return self.peak_bytes - self.kept_bytes
 
     def kept_less(self, typed: str, times: float, passing_too: bool = False) -> Saving:
-        """Return a setting that divides persistent memory by `times` and, if `passing_too`, activations as well."""
+        """Return the saving of a setting that divides persistent memory (with `passing_too`, all memory) by `times`."""
         saved = 1 - 1 / times
         return Saving(typed, saved * self.kept_bytes, saved * (self.peak_bytes if passing_too else self.kept_bytes))
 
     def passing_less(self, typed: str, times: float = math.inf) -> Saving:
-        """Return a setting that divides transient memory, such as activations, by at most `times`."""
+        """Return the saving of a setting that divides transient memory, such as activations, by at most `times`."""
         return Saving(typed, 0.0, (1 - 1 / times) * self.passing_bytes)
 
     def sharers(self, now: int) -> int:
@@ -81,7 +81,7 @@ class MemoryUse:
         >>> MemoryUse(peak_bytes=100, kept_bytes=80, limit_bytes=50).sharers(4)
         16
         """
-        room = self.limit_bytes - self.passing_bytes
+        room = self.limit_bytes - self.passing_bytes  # what is left for persistent memory
         room = room if room > 0 else self.limit_bytes / 2
         return now * 2 ** max(1, math.ceil(math.log2(self.kept_bytes / room))) if self.kept_bytes else 0
 
@@ -92,7 +92,7 @@ class MemoryUse:
         2
         """
         passing = self.passing_bytes
-        room = self.limit_bytes - self.kept_bytes
+        room = self.limit_bytes - self.kept_bytes  # what is left for transient memory
         return 0 if room < 0 or not passing else int(now * room / passing)
 
     def advice(self, savings: Sequence[Saving]) -> str:

@@ -31,7 +31,7 @@ def permute(tensor: torch.Tensor, targets: tuple[int, ...], group: dist.ProcessG
     """
     received = torch.empty_like(tensor)
     rank = group.rank()
-    if hasattr(group, "permute"):
+    if hasattr(group, "permute"):  # a simulated group
         return Arrival(received, tensor, group.permute(received, tensor, targets))
     receive_sizes = [len(tensor) if target == rank else 0 for target in targets]
     send_sizes = [len(tensor) if other == targets[rank] else 0 for other in range(len(targets))]

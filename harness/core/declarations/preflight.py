@@ -107,7 +107,7 @@ class Preflight:
 
     @property
     def replica_size(self) -> int:
-        """The number of consecutive workers in a replica: the product of the other axes, or 1 if none is "replica"."""
+        """The number of consecutive workers in a replica, which spans all axes but "replica"; 1 without that axis."""
         inside = [axis.size for axis in self.axes if axis.name != "replica"]
         return prod(inside) if len(inside) < len(self.axes) else 1
 
@@ -122,7 +122,7 @@ class Preflight:
             return rank, num_workers
         batch = 0
         batches = 1
-        for axis in reversed(self.axes):
+        for axis in reversed(self.axes):  # the last axis varies fastest
             rank, coordinate = divmod(rank, axis.size)
             if axis.own_batches:
                 batch += coordinate * batches

@@ -45,7 +45,7 @@ class Repeats:
         take()
 
 
-_EVERYTHING = Repeats()
+_EVERYTHING = Repeats()  # runs every pass; a thread uses it outside `decided_by`
 _thread = threading.local()
 
 

@@ -18,7 +18,7 @@ def write_models(
         changed: the names of the buffers that training has changed.
         home: the run's folder, to which the files will be moved.
     """
-    for member, model in reversed(list(enumerate(models))):
+    for member, model in reversed(list(enumerate(models))):  # member 0 comes last, since all are saved under its name
         problem.prepare_for_use_(model)
         (save_merged if problem.merges_adapters else save_weights)(model, folder, changed, home)
         if member:

@@ -57,10 +57,11 @@ class Gathering:
         self._device = device
         share_bytes = sum(template.nbytes for template in likes.values()) // place.num_workers
         self._buckets = _group_into_buckets(likes, min(BUCKET_BYTES, share_bytes // 4))
+        # For each parameter, the index of its bucket.
         self._numbers = {name: number for number, names in enumerate(self._buckets) for name in names}
         self._unused: dict[str, torch.Tensor] = {}  # the parameters of the last bucket that have not been handed out
         self._should_stop = should_stop
-        self._poll_s = 0.0
+        self._poll_s = 0.0  # the host time at which `should_stop` is asked again
 
     def whole(self, name: str) -> torch.Tensor:
         """Return a new tensor with all values of a parameter, gathered from its shards.
@@ -72,7 +73,7 @@ class Gathering:
             self._poll_s = time.perf_counter() + POLL_S
             if self._should_stop():
                 self._run_round(_STOP)
-        if self._count_held(name) == self.likes[name].numel():
+        if self._count_held(name) == self.likes[name].numel():  # this worker has all of it, and needs no round
             return self._fill_buffer([name])[1][name]
         if name not in self._unused:
             self._run_round(self._numbers[name])
@@ -89,13 +90,13 @@ class Gathering:
         return self._all_reduce_(torch.tensor(values, dtype=torch.float64), ReduceOp.SUM).tolist()
 
     def averaged(self) -> tuple[Shards, float]:
-        """Return this worker's shards of the mean of several replicas, on the CPU, and their consensus distance."""
+        """Return this worker's CPU shards of the replicas' mean, and the replicas' mean squared distance from it."""
         means = {}
         squares = 0.0
         held_by_all = self.summed(list(map(self._count_held, self.likes)))
         for (name, template), num_held in zip(self.likes.items(), held_by_all, strict=True):
             pieces = self._shards.get(name, ())
-            copies = num_held / max(1, template.numel())
+            copies = num_held / max(1, template.numel())  # how many workers hold each element
             # Differences from a common tensor are summed, so that the mean of equal replicas is exact, also in 16 bits.
             common = self._all_reduce_(self._fill_buffer([name])[0], ReduceOp.MAX).view(template.shape)
             shift = torch.zeros_like(common, dtype=torch.promote_types(template.dtype, torch.float32))
@@ -111,10 +112,7 @@ class Gathering:
         return means, self.summed([squares])[0]
 
     def _run_round(self, request: int) -> bool:
-        """Take part in one round of gathering.
-
-        Keep the requested bucket, and return whether any worker requested one.
-        """
+        """Take part in one round, keep the requested bucket in `_unused`, and return whether any worker wanted one."""
         requests = torch.zeros(self._place.num_workers, dtype=torch.int64)
         self._unused = {}
         requests[self._place.rank] = request
@@ -125,10 +123,11 @@ class Gathering:
             flat, views = self._fill_buffer(self._buckets[number])
             self._all_reduce_(flat, ReduceOp.MAX)
             self._unused = views if number == request else self._unused
-            del flat, views
+            del flat, views  # frees a bucket that only other workers need, before the next is allocated
         return bool(numbers)
 
     def _count_held(self, name: str) -> int:
+        """Return how many elements of a parameter this worker holds."""
         return sum(piece.values.numel() for piece in self._shards.get(name, ()))
 
     def _fill_buffer(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
@@ -160,7 +159,7 @@ def from_all_workers(place: Place, tensors: Mapping[str, torch.Tensor]) -> list[
     parts = joined.split(lengths.tolist())
     if payload:
         parts[place.rank].copy_(torch.frombuffer(payload, dtype=torch.uint8))
-    place.all_reduce_aside(joined, ReduceOp.SUM)
+    place.all_reduce_aside(joined, ReduceOp.SUM)  # the sum gathers, since each worker leaves the others' parts zero
     return [torch.load(io.BytesIO(part.numpy().tobytes()), weights_only=True) if len(part) else {} for part in parts]
 
 

@@ -111,15 +111,16 @@ class WorkerEvaluator:
         gathering.finish()
 
     @cached_property
-    def _initial(self) -> OnMeta:
+    def _initial(self) -> OnMeta:  # the model on meta, which can compute the initial values of each parameter
         return on_meta(self._problem, self._seed, CPU)
 
     @cached_property
     def _likes(self) -> dict[str, torch.Tensor]:
+        """A meta tensor with the shape and dtype of each trainable parameter, by name."""
         return {name: parameter.detach() for name, parameter in trainable(self._initial.model).items()}
 
     def _widen_templates(self, shards: Shards) -> dict[str, torch.Tensor]:
-        """Return `_likes`, in float32 if the shards are master weights, since 16 bits would lose their updates."""
+        """Return `_likes`, in float32 if any worker holds master weights, since 16 bits would lose their updates."""
         pieces = chain.from_iterable(shards.values())
         num_masters = torch.tensor([sum(piece.values.dtype == torch.float32 for piece in pieces)])
         self._place.all_reduce_aside(num_masters, dist.ReduceOp.SUM)
@@ -139,8 +140,7 @@ class WorkerEvaluator:
         with _hide_other_ranks():
             model = on_meta(self._problem, self._seed, device).model
             replace_parameters_(model, lambda name, _: gathering.likes.get(name))
-            # Cache the last read when saving, since a file may store a parameter as several tensors, such as one per
-            # expert.
+            # Saving caches the last read, since a file may store a parameter as several tensors, e.g. one per expert.
             make_lazy_(model, device, source := lru_cache(1)(read) if is_saved else read, postpones=is_saved)
             model.eval()  # only now, since `eval` of transformers refuses meta tensors
             if is_saved:  # discard changes that `eval` made to weights, such as loralib's merge of adapters
@@ -160,6 +160,7 @@ def _hide_other_ranks() -> Iterator[None]:
     original = dist.is_initialized
 
     def is_initialized() -> bool:
+        # Code that keeps this function after the block, when the original is back in place, gets the true answer.
         return (get_ident() != thread or dist.is_initialized is original) and original()
 
     with patch(dist, "is_initialized", is_initialized):

@@ -13,20 +13,21 @@ from harness.problems.streams.overlap import WHOLE, Hashes, estimate_overlap, fi
 
 Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a `Tally`, a list or a `Conclusion`
 MOST_BINS = tally.MOST_BINS
-CHECKSUMS = "checksums of rank "  # with a rank, the key of its parameters' checksums, which all ranks should share
-USERS_SUMMARY = "wandb.summary of rank "  # with a rank, the key of the values that it has put there
-SKETCHES = "sketches of rank "  # with a rank, the key of the hashes of the samples that it has read from a stream
-LOSS_WARNING = "loss warning of rank "  # with a rank, the key of its warning about a term that lacks a weight
-DATA_WARNING = "data warning of rank "  # with a rank, the key of its warning that its process has made other samples
-PLAN_WARNING = "plan warning of rank "  # with a rank, the key of its warning that the tensor plan may no longer fit
-OTHER_SAMPLES = "data/other_samples"
-OVERLAP = "data/overlap"
-DIFFERS_AT = "data/differs_at"
-UNWEIGHTED = "run/unweighted_loss"
-UNCHECKED_PLAN = "run/unchecked_plan"
-UNEQUAL = "run/unequal_parameters"
-LOST_STATE = "run/lost_state"
-SHARED_STATE = "run/shared_state"
+# A rank appends its number to these prefixes, to get keys of its own. `_merge_keys_of_ranks` combines their values.
+CHECKSUMS = "checksums of rank "  # the checksums of its parameters, which should be equal on all ranks
+USERS_SUMMARY = "wandb.summary of rank "  # the values that the user's code has put into `wandb.summary`
+SKETCHES = "sketches of rank "  # the hashes of the samples that it has read from a stream
+LOSS_WARNING = "loss warning of rank "  # a warning that a term of the loss lacks a weight
+DATA_WARNING = "data warning of rank "  # a warning that its process has made other samples than are evaluated
+PLAN_WARNING = "plan warning of rank "  # a warning that the tensor plan may no longer fit
+OTHER_SAMPLES = "data/other_samples"  # the first `DATA_WARNING`; this and the next keys are those of the summary
+OVERLAP = "data/overlap"  # the estimated fraction of a divided stream's samples that several readers got
+DIFFERS_AT = "data/differs_at"  # the position at which readers of the same stream got different samples
+UNWEIGHTED = "run/unweighted_loss"  # the first `LOSS_WARNING`
+UNCHECKED_PLAN = "run/unchecked_plan"  # the first `PLAN_WARNING`
+UNEQUAL = "run/unequal_parameters"  # the parameters whose `CHECKSUMS` differ
+LOST_STATE = "run/lost_state"  # the state of users' parts that a resume could not restore
+SHARED_STATE = "run/shared_state"  # the class attributes of users' parts that training has changed
 
 
 @dataclass(frozen=True)
@@ -37,13 +38,10 @@ class Conclusion:
 
 
 def check_kind(measures: Measures, key: str, kind: type) -> None:
-    """Refuse a key that is used with both `Worker.measure` and `Worker.conclude`.
+    """Raise a UserError if a key is used with both `Worker.measure` and `Worker.conclude`.
 
     Args:
         kind: `Tally` for a call of `measure`, `Conclusion` for a call of `conclude`.
-
-    Raises:
-        UserError: if the key already holds the other kind.
     """
     if key in measures and isinstance(measures[key], Conclusion) != (kind is Conclusion):
         raise UserError(f"{key!r} is recorded by both worker.measure and worker.conclude: use one of them, or two keys")
@@ -85,8 +83,8 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
 
     Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
     returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
-    `SKETCHES` are compared too. Of the ranks that have a warning or have set a key of `wandb.summary`, the first
-    one counts.
+    `SKETCHES` are compared too. If several ranks have the same kind of warning, or have set the same key of
+    `wandb.summary`, the first rank's value counts.
 
     Args:
         measures: one mapping per rank.
@@ -119,13 +117,13 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
 def _merge_keys_of_ranks(summary: dict[str, Any]) -> dict[str, Any]:
     """Replace the keys that name a rank, such as those of `CHECKSUMS`, by keys for the whole run."""
     for values in _pop_prefixed(summary, USERS_SUMMARY):
-        summary = values | summary
+        summary = values | summary  # keys that the summary has already win
     replicas = _pop_prefixed(summary, CHECKSUMS)
     unequal = []
     for checksums in replicas:
         unequal += [name for name in checksums if checksums[name] != replicas[0].get(name)]
     if unequal:
-        summary[UNEQUAL] = list(dict.fromkeys(unequal))
+        summary[UNEQUAL] = list(dict.fromkeys(unequal))  # each name once
     for prefix, key in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
         for warning in _pop_prefixed(summary, prefix):
             summary.setdefault(key, warning)

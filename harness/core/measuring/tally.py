@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 MOST_BINS = 1_000_000  # the maximum number of bins in a histogram
-MOST_VALUES = 4096  # with more distinct values than this, neighbours are merged unless they have a histogram
+MOST_VALUES = 4096  # with more distinct values than this, neighbouring values are merged, unless they get a histogram
 
 _merging = Lock()  # background activities measure too
 
@@ -26,14 +26,14 @@ class Tally:
     recent: list[Any] = field(default_factory=list)
 
     def append(self, value: float) -> None:
-        """Count a value."""
+        """Count a value. Once `recent` is long, fold it into `pairs`."""
         self.recent.append(value)
         if len(self.recent) >= MOST_VALUES:
             with _merging:
                 counted = list(self.recent)
                 num_counted = len(counted)
                 self.pairs = count_pairs([Tally(self.pairs, counted)])
-                del self.recent[:num_counted]
+                del self.recent[:num_counted]  # another thread may have appended more meanwhile
 
 
 def count_values(measures: Iterable[Any]) -> tuple[np.ndarray, np.ndarray]:
@@ -62,10 +62,10 @@ def count_pairs(measures: Iterable[Any]) -> list[Any]:
     """
     values, counts = count_values(measures)
     if len(values) > MOST_VALUES and not has_histogram(values):
-        ends = np.cumsum(counts)
-        groups = (ends - counts / 2) // (2 * ends[-1] / MOST_VALUES)
+        ends = np.cumsum(counts)  # where each distinct value ends in the sorted list of all values
+        groups = (ends - counts / 2) // (2 * ends[-1] / MOST_VALUES)  # MOST_VALUES / 2 groups, by each value's middle
         groups[-1] += 1  # the maximum stays alone
-        firsts = np.unique(groups, return_index=True)[1]
+        firsts = np.unique(groups, return_index=True)[1]  # the index at which each group begins
         sums = np.add.reduceat(values.astype(float) * counts, firsts)
         counts = np.add.reduceat(counts, firsts)
         values = np.append((sums / counts)[:-1], values[-1])

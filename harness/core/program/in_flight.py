@@ -6,6 +6,8 @@ from collections.abc import Callable
 class InFlight:
     """Tracks the running kernel calls of all workers, which are real or simulated threads of one process.
 
+    A worker calls `claim` for a chunk, and processes it in one or more pieces. For each piece it calls `begin` before
+    the kernel, and `count` in `worker.observe`. Between these two calls the piece's samples are "in flight".
     Attributes:
         exact: the samples in flight while all workers are stopped, which need no estimate; otherwise None.
     """
@@ -23,13 +25,13 @@ class InFlight:
         self._left[rank] = samples
 
     def count_finished(self, rank: int, before: int, after: int) -> tuple[int, int]:
-        """Convert the run's sample counts around a worker's `observe` to counts of the samples in finished chunks."""
+        """Return the run's sample counts `before` and `after` a worker's `observe`, without all unfinished chunks."""
         if self.exact is not None:
             return before, after
         own_unfinished = self._unfinished.pop(rank, 0)
         others_unfinished = sum(list(self._unfinished.values()))
         self._left[rank] = self._left.get(rank, 0) - (after - before)
-        if self._left[rank] > 0:
+        if self._left[rank] > 0:  # this worker's chunk has further pieces
             self._unfinished[rank] = own_unfinished + after - before
         return before - others_unfinished - own_unfinished, after - others_unfinished - self._unfinished.get(rank, 0)
 
@@ -41,7 +43,7 @@ class InFlight:
         """Record that a worker has counted its samples. `now` is called only if the worker has run a kernel."""
         if updates := self._running.pop(rank, 0):
             time_s = now()
-            since_s = self._last[rank][0] if rank in self._last else 0.0
+            since_s = self._last[rank][0] if rank in self._last else 0.0  # the time of its last count
             self._last[rank] = time_s, (time_s - since_s) / updates, samples / updates
 
     def samples(self, rank: int, time_s: float) -> int:
@@ -49,7 +51,7 @@ class InFlight:
         if self.exact is not None:
             return self.exact
         done = 0.0
-        _, *default_speed = self._last.get(rank, (0.0, 0.0, 0.0))
+        _, *default_speed = self._last.get(rank, (0.0, 0.0, 0.0))  # seconds per update, and samples per update
         for other, updates in list(self._running.items()):
             since_s, update_s, samples = self._last.get(other, (0.0, *default_speed))
             done += samples * min(updates, max(0.0, time_s - since_s) / update_s) if update_s > 0 else 0.0

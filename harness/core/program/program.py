@@ -150,7 +150,7 @@ class Program:
 
     @property
     def observes_own(self) -> bool:
-        """Whether each worker observes a model of its own, or its shard of one."""
+        """Whether each worker takes snapshots of a model of its own, or of its shard of the model."""
         return self.algorithm.decentralised or self.algorithm.splits_model
 
     @property
@@ -186,7 +186,7 @@ class Program:
         Args:
             worker: the word for a worker; "rank" if all ranks do the same.
         """
-        number = rank - self.workers(num_ranks)
+        number = rank - self.workers(num_ranks)  # the index among all servers; negative for a worker
         if number < 0:
             return f"{worker} {rank}"
         data_server = number - self.algorithm.servers()
@@ -215,7 +215,8 @@ class Program:
             return "the algorithm chooses its samples itself"
         if self.division is not None:
             return ""
-        batches = self.preflight.batch_of(0, workers)[1]
+        batches = self.preflight.batch_of(0, workers)[1]  # the number of different batches in a step
+        # An example share, of a made-up size, shows whether several workers draw from the same order of samples.
         if not algorithm.synchronous and self.data.share(batches, batches, 0, [0] * batches).workers > 1:
             fix = "" if problem.training_stream else " (with data=sharded or data=replicated each has its own samples)"
             return f"an asynchronous worker takes whichever batch is next when it asks{fix}"
@@ -255,7 +256,7 @@ class Program:
         self.prepare_stream()
 
     def prepare_stream(self) -> None:
-        """Tell a stream whether its copies must be equal. If it is read whole, read it up to the checkpoint."""
+        """Tell a stream whether all ranks must read the same samples. If so, skip to the checkpoint's position."""
         stream = self.problem.training_stream
         if stream is None:
             return

@@ -43,7 +43,7 @@ def ignore_users_errors(problem: Problem) -> Iterator[None]:
 def load_data(problem: Problem, batch: torch.Tensor) -> None:
     """Load the data that the loss of a batch needs, without building a model."""
     for name in problem.loss_reads:
-        getattr(problem, name)
+        getattr(problem, name)  # these tensors are cached, so the first access loads them
     if problem.has_rows:
         problem.rows_of(batch)
 
@@ -58,9 +58,8 @@ def whole_pass(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: 
 def pass_of_one_layer(problem: Problem, batch: torch.Tensor, seed: int, compute_dtype: str) -> None:
     """Warm up all kernels of a pass, using only the memory of one layer.
 
-    Identical layers share their tensors, so the computed values are wrong.
-
-    If even one layer does not fit, or the model fails under autocast, there is no warm-up.
+    Identical layers share their tensors, so the computed values are wrong. If even one layer does not fit, or the model
+    fails under autocast, there is no warm-up.
     """
     with suppress(RuntimeError), eager():
         model = with_one_layer(on_meta(problem, seed, batch.device), batch.device)

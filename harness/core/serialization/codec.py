@@ -71,12 +71,12 @@ class Decoder:
     def classes(self) -> dict[str, Any]:
         """The accepted classes by name, without the subclasses of errors."""
         classes: dict[str, Any] = {}
-        hints = list(self._kinds)
+        hints = list(self._kinds)  # the types that remain to be visited
         while hints:
             hint = hints.pop()
-            hints += get_args(hint)
+            hints += get_args(hint)  # the members of a union or of a container
             if isinstance(hint, type) and _name(hint) not in classes:
-                if is_dataclass(hint) or hasattr(hint, "_fields"):
+                if is_dataclass(hint) or hasattr(hint, "_fields"):  # a named tuple has `_fields`
                     classes[_name(hint)] = hint
                     hints += get_type_hints(hint).values()
                 elif issubclass(hint, BaseException) and hint in self._kinds:
@@ -105,10 +105,11 @@ class _Writer:
 
     def __init__(self, aside: Callable[[torch.Tensor], int | None] | None) -> None:
         self._aside = aside
-        self._length = 0
+        self._length = 0  # the bytes of all blocks
         self.blocks: list[memoryview] = []
 
     def tree(self, value: Any) -> Any:
+        """Return a scalar unchanged, and any other value as a list that begins with its kind."""
         if type(value) in _SCALARS:
             return value
         if isinstance(value, torch.Tensor):
@@ -130,6 +131,7 @@ class _Writer:
         return [value if type(value) in _SCALARS else self.tree(value) for value in values]
 
     def _leaf(self, value: Any) -> list[Any]:
+        """Return the list for a value that is neither a container nor a tensor."""
         match value:
             case bytes() | bytearray() | memoryview():
                 return ["bytes", self._block(value)]
@@ -150,6 +152,7 @@ class _Writer:
         raise NoData(f"a {_name(type(value))} cannot be sent to another process: use numbers, texts, lists or tensors")
 
     def _tensor(self, tensor: torch.Tensor) -> list[Any]:
+        """Return the list for a tensor. A sparse or quantized one is taken apart into plain tensors."""
         if tensor.layout != torch.strided:
             sparse = tensor.detach().to_sparse_coo().coalesce()
             block = tensor.values().shape[1:3] if tensor.layout in (torch.sparse_bsr, torch.sparse_bsc) else None
@@ -167,6 +170,7 @@ class _Writer:
         return ["tensor", str(tensor.dtype), tensor.shape, self._block(bytes_of(tensor) if tensor.numel() else b"")]
 
     def _block(self, content: Any) -> list[int]:
+        """Add a block of bytes, and return its start and its end among the bytes of all blocks."""
         self.blocks.append(block := memoryview(content))
         self._length += block.nbytes
         return [self._length - block.nbytes, self._length]
@@ -181,6 +185,7 @@ class _Reader:
         self._aside = aside
 
     def value(self, tree: Any) -> Any:
+        """Return the value for which `_Writer.tree` has returned this tree."""
         match tree:
             case _ if type(tree) in _SCALARS:
                 return tree
@@ -216,7 +221,7 @@ class _Reader:
                 return array(code, bytes(self._block(span)))
             case ["ndarray" | "number" as kind, str(dtype), shape, span]:  # `frombuffer` refuses arrays of objects
                 numbers = np.frombuffer(bytearray(self._block(span)), dtype).reshape(shape)
-                return numbers if kind == "ndarray" else numbers[()]
+                return numbers if kind == "ndarray" else numbers[()]  # `[()]` makes a scalar of a 0-d array
             case ["aside", int(number)] if self._aside is not None:
                 return self._aside(number)
             case ["constant", name]:
@@ -244,7 +249,7 @@ class _Reader:
             raise NoData(f"{name} has other fields here")
         if issubclass(kind, tuple):
             return tuple.__new__(kind, values.values())
-        instance = object.__new__(kind)
+        instance = object.__new__(kind)  # a dataclass, built without its constructor, and perhaps frozen
         for field, value in values.items():
             object.__setattr__(instance, field, value)
         return instance

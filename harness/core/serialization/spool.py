@@ -34,9 +34,9 @@ HELD_FRAC = 1 / 8
 BULKY_BYTES = 1 << 25
 
 _SNAPSHOTS = Decoder(Observation)
-_mapped: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
-_held: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()
-_holding = threading.Lock()
+_mapped: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()  # the tensors that are mapped from files
+_held: weakref.WeakSet[torch.UntypedStorage] = weakref.WeakSet()  # the large tensors of snapshots that stay in memory
+_holding = threading.Lock()  # guards `_held`
 
 
 @dataclass(frozen=True)
@@ -97,7 +97,7 @@ def release_pages(tensor: torch.Tensor) -> None:
 
 
 def spooled(observation: Observation, folder: Path | None) -> Observation:
-    """Return a snapshot whose large tensors are on disk."""
+    """Return a copy of a snapshot whose large tensors are "spooled": written to disk, and mapped from there."""
 
     def moved(tensor: torch.Tensor) -> torch.Tensor:
         return TensorFile.of(tensor, folder).open() if _is_plain(tensor, MAPPED_BYTES) else tensor
@@ -135,13 +135,13 @@ def free_earlier_runs() -> None:
 
 
 class Packer:
-    """Packs the snapshots of one rank. The indices of its shard are sent only when they change."""
+    """Packs the snapshots of one rank. The indices of its shard, `Observation.part`, are sent only when they change."""
 
     def __init__(self) -> None:
         self._part: torch.Tensor | None = None
 
     def pack(self, observation: Observation) -> tuple[bytes, list[torch.Tensor]]:
-        """Return a snapshot without its large tensors, and those tensors separately."""
+        """Return the bytes of a snapshot without its large tensors, and those tensors separately."""
         repeats = observation.part is self._part
         self._part = observation.part
         large: list[torch.Tensor] = []

@@ -1,8 +1,8 @@
 """Keeps what a user's metrics pass to `wandb.log` in the run's folder, from where W&B gets it with the rows.
 
 An evaluation after n samples writes `logged/n.json`, and its pictures go to `logged/media/`. So it may take place in
-any process, and before the W&B run has begun. The file has a nested value under two spellings:
-`values["errors"]["worst"]` and `values["errors.worst"]`. W&B gets only the second.
+any process, and before the W&B run has begun. The file has each value of a nested dict twice, as in
+`values["errors"]["worst"]` and `values["errors.worst"]`. W&B gets only the second form.
 """
 
 import json
@@ -90,8 +90,8 @@ class _EvaluationReceiver(Receiver):
         self._folder = folder
         self._samples = samples
         self._stack = stack
-        self._run: Any = None
-        self._nested: dict[str, Any] = {}
+        self._run: Any = None  # a `FolderRun`, which `prepare` creates on first use
+        self._nested: dict[str, Any] = {}  # the row's values again, in the nested dicts in which they were logged
 
     @override
     def prepare(self) -> None:
@@ -123,7 +123,7 @@ class _EvaluationReceiver(Receiver):
         return str(self._folder)
 
     def _copy_converted(self, data: Mapping[str, Any], nested: dict[str, Any], prefix: str = "") -> None:
-        """Put the row's values into `nested`, at the places that they have in `data`. So media are saved only once."""
+        """Fill `nested` with the structure of `data` and the row's converted values, so that media are saved once."""
         for key, value in data.items():
             name = str(key)
             if is_nested(value):

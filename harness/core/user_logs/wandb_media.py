@@ -98,12 +98,12 @@ def _decode_arrays(value: Any) -> Any:
 
 
 def use_own_temporary_folder(folder: str | None = None) -> Patch:
-    """Let W&B make media in a folder, by default one of this process. Any fork that ends would delete its usual one."""
+    """Let W&B make media in `folder`, or in one of this process, since any fork that ends deletes W&B's usual one."""
     return patch(MEDIA_TMP, "name", folder or _make_temporary_folder(os.getpid()))
 
 
 @cache
-def _make_temporary_folder(pid: int) -> str:
+def _make_temporary_folder(pid: int) -> str:  # cached by `pid`, so that a forked process makes a folder of its own
     folder = tempfile.mkdtemp(prefix=f"twinclock-media-{pid}-")
     Finalize(None, shutil.rmtree, (folder, True), exitpriority=0)  # it runs only in this process, also in a worker
     return folder

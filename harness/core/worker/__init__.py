@@ -71,8 +71,7 @@ class Worker:
         generator: this worker's own random number generator, seeded by (seed, rank).
         sees_values: False if the problem has fake tensors, which have shapes but no values.
         program: the problem and the budget of the run, and this rank's copy of the algorithm.
-        sampler: reports the elapsed epochs and the budget; yields batches by epoch, or of samples that the algorithm
-            picks.
+        sampler: reports the elapsed epochs and the budget; yields batches by epoch, or of samples chosen by the caller.
         memory: tensors that workers share.
         kernels: runs native kernels.
         asynchronous: receives from any rank, and runs background activities.
@@ -116,9 +115,9 @@ class Worker:
 
         # Build the rarer members. `Decisions` record what timing has decided, so that the run can be replayed.
         recording = self.rank, place.interleaving, program.replay
-        sources = Decisions("sources", "receives", *recording)
-        turns = Decisions("turns", "takes turns", *recording)
-        times = Decisions("times", "reads the clock", *recording)
+        sources = Decisions("sources", "receives", *recording)  # the sender of each message from any rank
+        turns = Decisions("turns", "takes turns", *recording)  # the order of the worker and its background activity
+        times = Decisions("times", "reads the clock", *recording)  # the readings of the clock
         self._synchronization = Synchronization(place, self.num_workers)
         self._compile_pauses = CompilePauses(place)
         self.memory = SharedMemory(place)
@@ -208,15 +207,15 @@ class Worker:
     def off_the_clock(self) -> Iterator[None]:
         """Run diagnostics in a block that is charged neither time nor bytes, and leaves training as it is.
 
-        All ranks of a collective's group must call it in such a block. It has ended when its call returns. The ranks
-        meet there, so one that was ahead of the others may lose its lead. Wait for the algorithm's own messages
-        outside the block.
+        All ranks of a collective's group must call that collective in such a block. It has ended when its call returns.
+        The ranks meet in it, so one that was ahead of the others may lose its lead. Wait for the algorithm's own
+        messages outside the block.
 
-        Afterwards the random generators and the buffers of the models are as before. Weights and `.grad` are the
-        caller's to keep, so take gradients with `torch.autograd.grad`.
+        Afterwards the random generators and the buffers of the models are as before. Weights and `.grad` are not
+        restored, so take gradients with `torch.autograd.grad`.
 
-        On real hardware with one common model, the clock of a synchronous run is that of rank 0. So let rank 0 have a
-        block whenever another rank has one, and let it do as much work or join a collective.
+        On real hardware with one common model, the clock of a synchronous run is that of rank 0. So whenever another
+        rank enters such a block, rank 0 must enter one too, and do as much work in it or join a collective.
 
         Raises:
             UserError: in a background activity, and for `send`, `recv`, `observe` or `barrier` in the block.
@@ -267,7 +266,7 @@ class Worker:
         runtime = self.state._runtime
         runtime[OWN_GENERATOR] = self.generator
         runtime[COUNTS] = self._observer
-        runtime[SALT] = self.kernels
+        runtime[SALT] = self.kernels  # their position in their sequence of random numbers
         if program.attempt.folder is None:
             return
         # Workers that are threads share the global generators, so only processes save them.
@@ -295,7 +294,7 @@ class Worker:
             array = np.asarray(value)
         except (ValueError, TypeError, RuntimeError):
             return None
-        return array.ravel().tolist() if array.dtype.kind in "biuf" else None
+        return array.ravel().tolist() if array.dtype.kind in "biuf" else None  # bool, int, unsigned or float
 
     def _run(self) -> None:
         """Train or serve until the run ends. Hardware calls this through `Program.run`."""
@@ -309,9 +308,9 @@ class Worker:
             models.watching(),
             watch_originals(),
             use_rank_loss(self._loss),
-            self._observer.point.collecting(),
+            self._observer.point.collecting(),  # optimizers that evaluate other weights than they train
             self.watch.parameters.watching(),
-            read_by(self.sampler._reader),
+            read_by(self.sampler._reader),  # it serves `problem.rows_of`
             send_calls_to(RankReceiver(self), is_rank=True),
             collect_warnings() as loss_warnings,
             note_passes() as passes,

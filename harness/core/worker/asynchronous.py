@@ -19,8 +19,8 @@ class Asynchronous:
 
     def __init__(self, place: Place, sources: Decisions, turns: Decisions, synchronization: Synchronization) -> None:
         self._place = place
-        self._sources = sources
-        self._turns = turns
+        self._sources = sources  # records or replays the sender of each message
+        self._turns = turns  # records or replays which thread gets each turn
         self._synchronization = synchronization
 
     @property
@@ -43,7 +43,7 @@ class Asynchronous:
             a function that waits for the message and returns the rank of its sender. Call these functions in the order
             in which the receives began.
         """
-        source = self._sources.take()
+        source = self._sources.take()  # None, which means any rank, unless the run is replayed
         work = dist.irecv(tensor, source, tag=tag)
         assert work is not None  # irecv returns None only for a rank outside the group
 
@@ -66,11 +66,11 @@ class Asynchronous:
         A replayed run enters these blocks in the order of the recorded one. Only one background activity may take
         turns.
         """
-        caller = int(self._synchronization.in_background())
+        caller = int(self._synchronization.in_background())  # 0 for the worker, 1 for its background activity
         waits = True
-        while waits:
+        while waits:  # in a replay, release the lock and try again until it is the caller's turn
             with self._synchronization.lock(turn_of(self._place.rank)):
-                if self._turns.foreseen() in (None, caller):
+                if self._turns.foreseen() in (None, caller):  # None unless the run is replayed
                     self._turns.decide(caller)
                     waits = False
                     yield

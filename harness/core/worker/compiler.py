@@ -38,7 +38,7 @@ class Compiler:
     def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function that calls compiled ones, and stop the clock whenever torch compiles, here or in a peer."""
         handler = torch_private.callback_handler
-        with ExitStack() as undo, ExitStack() as pause:
+        with ExitStack() as undo, ExitStack() as pause:  # torch's callbacks fill and close `pause` for each compilation
             # Torch logs a warning for a function that it fails to compile, and runs it eagerly.
             undo.enter_context(torch_private.config.patch(recompile_limit=_MOST_GRAPHS, suppress_errors=True))
             on_start = handler.register_start_callback(lambda _: pause.enter_context(self._time_compilation()))
@@ -79,7 +79,7 @@ def find_compiler(worker: Worker, static_shapes: bool, replica_ranks: Sequence[i
         compiler = Compiler(worker, static_shapes)
         try:
             torch_private.require("compiled blocks")
-            compiler.compile(lambda x: x + 1)(torch.zeros(2, device=worker.device))
+            compiler.compile(lambda x: x + 1)(torch.zeros(2, device=worker.device))  # does compiling work here?
         except Exception as error:  # torch has no common class for a missing C++ compiler, header or Triton
             if worker.rank == 0:
                 reason = str(error).strip().partition("\n")[0]

@@ -40,6 +40,7 @@ class Kernels(Stateful):
         self._place = place
         self._sampler = sampler
         self._barrier = synchronization.barrier
+        # The "salt" is the position in the kernels' sequence of random numbers, below 2**63. Each update uses one.
         self._salt = int(np.random.SeedSequence((program.seed, place.rank)).generate_state(1, np.uint64)[0]) >> 1
         self._program = program
 
@@ -63,11 +64,11 @@ class Kernels(Stateful):
         """
         num_samples = kernel.count_samples()
         indices = self._sampler._indices
-        indices.check_at_hand()
+        indices.check_at_hand()  # refuses data servers
         with self._place.clock.paused():
             rows = indices.rows(kernel, num_samples)
         for batch in indices.within_epochs(self._sampler._iterate_positions(num_samples, batch_size), num_samples):
-            if rows.turn(batch.epoch):
+            if rows.turn(batch.epoch):  # a new epoch for which the workers have copied the rows
                 self._barrier()
             if batch.start < batch.stop:  # other workers may have claimed a whole epoch
                 yield rows.kernel, rows.samples(batch.epoch, batch.start, batch.stop)
@@ -123,7 +124,7 @@ class Kernels(Stateful):
             merge: how this worker's replica is merged; None if it has none.
         """
         assert self._pools is not None
-        queue = self._pools[self._place.rank]
+        queue = self._pools[self._place.rank]  # workers of the same pool may take each other's chunks
         observe = partial(self._observe_for_all, observed)
         job = KernelJob(kernel, model, access, self._salt, chunks, queue, merge, observe, self._find_horizon)
         self._salt = (self._salt + self._place.run_job(job)) % 2**63
@@ -142,7 +143,7 @@ class Kernels(Stateful):
                     yield rows.samples(batch.epoch, batch.start, batch.stop)
 
         def read_epoch(epochs: Iterator[tuple[int, Iterator[RowRange]]]) -> Iterator[torch.Tensor]:
-            _, batches = next(epochs)
+            _, batches = next(epochs)  # in a generator, so that no batch is claimed before the caller reads the group
             yield from read_batches(batches)
 
         for _ in self._sampler._state.intervals():
@@ -158,15 +159,17 @@ class Kernels(Stateful):
                 yield rows.kernel, read_epoch(epochs)
 
     def timing_only_kernels(self) -> AbstractContextManager[None]:
-        """Return a context in which only `run_all` takes run time, unless checkpoints or copies of rows must too."""
+        """Return a context in which only `run_all` is timed. With checkpoints or copies of rows, all work is timed."""
         has_other_work = self._program.attempt.folder is not None or self._program.data.order == "permuted"
         return nullcontext() if has_other_work else self._place.clock.paused()
 
     @cached_property
     def _pools(self) -> list[int] | None:
+        """For each worker, the index of the counter from which it claims samples; see `IndexSampler.list_pools`."""
         return self._sampler._indices.list_pools()
 
     def _observe_for_all(self, observed: Observed, samples: int, updates: int, in_flight: int) -> None:
+        """Observe the model for all workers of `run_all`. They are stopped, so the samples `in_flight` are exact."""
         assert self._observer is not None
         self._program.in_flight.exact = in_flight
         try:

@@ -36,8 +36,7 @@ class SharedMemory:
             node: the node whose memory holds the tensor, 0 .. num_nodes - 1; None lets the hardware's settings decide.
 
         Raises:
-            UserError: if workers share no memory, the name was used before, the node does not exist, or workers' calls
-                differ.
+            UserError: if workers share no memory or differ in their calls, the name is taken, or the node is missing.
         """
         call = f"worker.memory.shared({name!r})"
         require(name not in self._shared, call, "must be given each name once", name)
@@ -47,7 +46,7 @@ class SharedMemory:
         return self._place.shared(name, tensor, node)
 
     def count_writes(self, writes: int) -> int:
-        """Add to the number of updates of the shared model, and return the number before. It gives their staleness."""
+        """Add to the count of the shared model's updates, and return the previous count, which gives the staleness."""
         return self._place.add("writes", writes)
 
     @property

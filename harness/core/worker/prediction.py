@@ -55,7 +55,7 @@ class CountingObserver(Observer):
         if self._synchronous:
             if self._place.rank > 0:
                 return
-            samples *= self._shares
+            samples *= self._shares  # rank 0's step stands for that of all workers
         self._count_step(model, samples, updates, part)
         self.point.keep()
 

@@ -28,7 +28,7 @@ class Timing:
         self._end_setup = end_setup
         self._start_s = start_s
         self._place = place
-        self._times = times
+        self._times = times  # records each reading, or replaces it by that of the replayed run
         self._check_thread = synchronization.check_thread
 
     @property

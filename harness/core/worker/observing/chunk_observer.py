@@ -1,4 +1,4 @@
-"""Takes the probes of a native kernel only where a chunk ends, however the evaluation points cut it into pieces."""
+"""Takes a native kernel's probes only at the end of a chunk, even if the evaluation points cut it into pieces."""
 
 from collections.abc import Sequence
 
@@ -8,10 +8,11 @@ from harness.core.worker.observing.observer import Observer
 
 
 class ChunkObserver(Observer):
-    """An observer of a common model, whose probes are due by the samples of finished chunks."""
+    """An observer of a common model. Its probes, the snapshots that locate the target, count only finished chunks."""
 
     @override
     def _pass_probes(self, before: int) -> Sequence[int]:
+        """Return the last probe that the finished chunks have passed in this step, if the runner still needs it."""
         began, ended = self._program.in_flight.count_finished(self._place.rank, before, self.samples)
         passed = self._probes.count_until(ended)
         if self._probes.count_until(began) < passed and self._probes.samples[passed - 1] >= self._place.probes_from:

@@ -31,13 +31,13 @@ WITHOUT_CURVE = (
 )
 
 Sums = dict[str, tuple[float, int]]  # by key, the sum of the values and their number
-StampedSums = list[tuple[int, Sums]]  # sums, each with a sample count that lies in their row
+StampedSums = list[tuple[int, Sums]]  # sums, each with a "stamp": a sample count that identifies their row
 
 
 class MeasuredCurves:
     """The sums of one rank's measures, which it sends to the runner as notes.
 
-    A rank begins with `_SumsByRun`, and has `_SumsByStep` from the first step that it counts.
+    `_SumsByRun` assigns the values to rows until the rank counts its first step. `_SumsByStep` then takes over.
 
     Attributes:
         samples: the run's samples after the last step that this rank has counted.
@@ -51,7 +51,7 @@ class MeasuredCurves:
         will_count = is_worker and (program.algorithm.synchronous or not program.algorithm.servers())
         self._sums: _SumsByRun | _SumsByStep
         self._sums = _SumsByRun(place, program.milestones, self._outbox, self.samples, will_count)
-        self._notices: set[str] = set()
+        self._notices: set[str] = set()  # the sentences that have been sent
 
     def add_value(self, key: str, value: float) -> None:
         """Add a value of `worker.measure`."""
@@ -160,7 +160,7 @@ class _SumsByStep:
 
     def list_unsent(self) -> StampedSums:
         """Return copies of the sums that have not been sent."""
-        with self._lock:
+        with self._lock:  # the current step has no sample count yet, so it gets the first one after the last step
             return [(self._samples, dict(self._row)), (self._samples + 1, dict(self._step))]
 
     def _has_point_between(self, before: int, after: int) -> bool:
@@ -195,8 +195,8 @@ class _SumsByRun:
         self._outbox = outbox
         self._first_samples = first_samples
         self._lock = threading.Lock()
-        self._held: dict[int, Sums] | None = {} if will_count else None
-        self._stamp = 0  # the sample count of the last value; it changes only with the row, so that sums join
+        self._held: dict[int, Sums] | None = {} if will_count else None  # by stamp; None while values are sent at once
+        self._stamp = 0  # the stamp of the last value; it changes only with the row, so that a row's values are added
 
     def add(self, sums: Sums) -> None:
         """Add values to the step that the run counts next."""
@@ -232,7 +232,7 @@ class _SumsByRun:
         return held_back
 
     def _stamp_next_step(self) -> int:
-        """Return a sample count in the row of the run's next step."""
+        """Return a stamp for the row of the run's next step. The last stamp is reused until the run leaves its row."""
         milestones = self._milestones
         counted = min(max(self._first_samples, self._place.peek_samples()), milestones[-1] - 1)
         if not self._stamp or bisect_right(milestones, counted) > bisect_right(milestones, self._stamp - 1):

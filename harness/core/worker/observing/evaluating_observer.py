@@ -43,8 +43,8 @@ class EvaluatingObserver(Observer):
         should_stop = bool if folder is None or program.steering_metrics else folder.stop_file.exists  # bool() is False
         self._evaluator = WorkerEvaluator(place, program.problem, program.seed, program.pass_size, should_stop)
         self._check_model = check_model
-        self._has_ended = False
-        self._needs_initial = not program.knows_initial_metrics
+        self._has_ended = False  # whether the last meeting of the workers, with the final model, has begun
+        self._needs_initial = not program.knows_initial_metrics  # whether the initial model remains to be evaluated
 
     @override
     def finish(self) -> None:
@@ -72,7 +72,7 @@ class EvaluatingObserver(Observer):
             self._require_finite(local_values(self._model))
 
     def _meet(self, milestone: int | None, probe: int | None, is_last: bool) -> None:
-        """Evaluate the model with the other workers if an evaluation is due, and save the model if it is final."""
+        """Meet the other workers, evaluate the model for a milestone or a probe (by index), and save it if final."""
         place = self._place
         if is_last:
             self._has_ended = True
@@ -119,6 +119,7 @@ class EvaluatingObserver(Observer):
         return probe if self._probes.samples[probe] >= float(needed_from) else None
 
     def _evaluate_and_save(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
+        """Save the model if it is final. Return `stamp`, which has the time and the counts, with any needed metrics."""
         with self.point.entered():
             shards, buffers, spread = self._collect_run_model()
             if is_last and self._program.weights_folder is not None:
@@ -127,7 +128,7 @@ class EvaluatingObserver(Observer):
                 return stamp
             with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
                 stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | spread)
-        del shards
+        del shards  # so that their memory can be returned
         self._make_room()
         if self._needs_initial:
             with catch_logs(self._program.logs_folder, 0):
@@ -148,5 +149,5 @@ class EvaluatingObserver(Observer):
         shards = self._part(vector) if callable(self._part) else evaluator.whole_shards(vector)
         changed = changed_buffers().get(self._program.seed, {}) if self._own or self._place.rank == 0 else {}
         shards, spread = evaluator.averaged(shards) if algorithm.decentralised else (shards, {})
-        are_own = algorithm.known_settings.evaluate != "outer"
+        are_own = algorithm.known_settings.evaluate != "outer"  # outer weights are equal on all workers
         return shards, evaluator.buffers(changed, algorithm.decentralised), spread if are_own else {}

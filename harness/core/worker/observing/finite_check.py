@@ -9,7 +9,7 @@ from harness.core.worker.observing.shards import Observed, local_values
 
 CHECKS = 1000  # how often a run checks that the model is finite, evenly spaced in samples
 CHECK_STEPS = 16  # the fewest steps between two checks: a check is not timed, but it slows the next step
-CHECKED_PER_STEP = 2**13  # a check reads sparse tables whole, so it waits a step for each this many of their elements
+CHECKED_PER_STEP = 2**13  # a check reads all of each sparse table, so checks are a step apart per this many elements
 
 
 class FiniteCheck:

@@ -18,13 +18,17 @@ from harness.state.watched_parameters import WatchedParameters
 
 Batch = TypeVar("Batch")
 
-# One counter holds the number of finished workers in its low bits, and a sum of hashes in its high bits.
-_WORKERS = 2**20
-_HASHES = 2**20
+# The run's counter "paths" holds the number of finished workers in its low bits, and a sum of hashes in its high bits.
+_WORKERS = 2**20  # the range of the low bits
+_HASHES = 2**20  # the range of one worker's hash
 
 
 class ModelWatch:
-    """Checks the model of one rank. It is off for algorithms that may write to parameters themselves."""
+    """Checks the model of one rank. It is off for algorithms that may write to parameters themselves.
+
+    `around` records the parameters before the first batch, and checks them after each batch. `finish` then checks their
+    values, and compares the workers' replicas and "paths": the modules that each has called, in their order.
+    """
 
     def __init__(self, place: Place, program: Program) -> None:
         self._place = place
@@ -34,13 +38,13 @@ class ModelWatch:
         is_users = self._has_users_model()
         self._is_users_model = is_users
         self.is_on = is_users and algorithm.uses_standard_step
-        rewritten = (lambda: problem.traits.rewritten) if is_users else tuple
+        rewritten = (lambda: problem.traits.rewritten) if is_users else tuple  # `tuple()` names no parameter
         self.parameters = WatchedParameters(algorithm.loses_writes_to, rewritten)
         self._modules: dict[str, nn.Module] = {}  # this rank's modules of a split model
-        self._counters: Counters = {}
+        self._counters: Counters = {}  # the numbers in those modules that may count passes, before the first batch
         self._replica: dict[str, nn.Parameter] = {}  # the parameters that all workers should have equal
-        self._path = 0
-        self._weight: int | None = None
+        self._path = 0  # a hash of the events of `note_path`
+        self._weight: int | None = None  # the factor of that hash in `_compare_paths`; None if paths are not compared
         self._has_finished = False
 
     def switch_on(self) -> None:
@@ -57,7 +61,7 @@ class ModelWatch:
 
     def expect_one_path(self, is_first: bool, group_size: int) -> None:
         """Declare that all workers of a group must use the same modules in the same order. All workers call this."""
-        self._weight = 1 - group_size if is_first else 1
+        self._weight = 1 - group_size if is_first else 1  # the weights of a group sum to 0, so equal hashes cancel
 
     def expect_equal_replicas(self, model: nn.Module) -> None:
         """Declare that all workers should end with the same trainable parameters. The run warns if they do not."""
@@ -122,11 +126,11 @@ class ModelWatch:
                 self.parameters.check()
 
     def _begin(self) -> None:
-        num_models = sum(not path for path, _ in self.parameters.modules())
+        num_models = sum(not path for path, _ in self.parameters.modules())  # only a root module has an empty path
         if num_models > 1 and not self._program.algorithm.uses_standard_step:  # it may update a teacher by itself
             return self.switch_off()
         self.parameters.begin()
-        is_split = len(self._program.algorithm.loses_writes_to) > 1
+        is_split = len(self._program.algorithm.loses_writes_to) > 1  # both kinds: trainable and frozen parameters
         if is_split and not self._modules:
             with guard_optional_check():
                 self._counters = counters(self.parameters.modules())

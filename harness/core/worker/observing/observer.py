@@ -3,8 +3,8 @@
 A snapshot has the trainable parameters and the buffers that have changed, so frozen weights take no memory. The harness
 watches the models that a rank builds, so an algorithm that knows only a flat vector still gets the right buffers.
 
-A "milestone" is an evaluation point of the history, and a "probe" one that only serves to locate the target. The run's
-counts are atomic counters, which `place.add(name, 0)` reads.
+A "milestone" is an evaluation point of the history. A "probe" is an evaluation point that only serves to locate the
+target. The run's counts are atomic counters, which `place.add(name, 0)` reads.
 """
 
 import math
@@ -67,7 +67,7 @@ class Observer:
         self._probes = Points(program.probes, reports_all=self._own)
         self._finite_check = FiniteCheck(program)
         self._chunks = None if self._synchronous else program.in_flight  # the running calls of native kernels
-        self.point = EvaluationPoint()
+        self.point = EvaluationPoint()  # inside `entered`, optimizers swap in the weights that are to be evaluated
         self.sent = SentBytes(place, program)
         self._note_sender = build_note_sender(place, program, self.sent)
         self.curves = curves or build_curves(place, program)
@@ -75,7 +75,7 @@ class Observer:
 
         self.samples = 0
         self.updates = 0
-        self._model: Observed | None = None
+        self._model: Observed | None = None  # this and `_part` are the arguments of the last counted `observe`
         self._part: Part | None = None
         self._reported = -1  # the sample count at this worker's last milestone snapshot
 
@@ -105,6 +105,7 @@ class Observer:
         counted = self._place.add("samples", 0)
         milestone = self._milestones.count_until(counted)
         probe = max(self._probes.count_until(counted), self._count_unneeded_probes())
+        # These are the indices of the next points. A slice is empty if no such point remains.
         coming = [*self._milestones.samples[milestone : milestone + 1], *self._probes.samples[probe : probe + 1]]
         return min(coming, default=math.inf) - counted
 
@@ -170,7 +171,7 @@ class Observer:
             return None
         with torch.no_grad(), self.point.entered():
             values, part = values_and_part(self._model, self._part, self._program)
-            is_small_view = values.untyped_storage().nbytes() > 2 * values.nbytes
+            is_small_view = values.untyped_storage().nbytes() > 2 * values.nbytes  # of a much larger storage
             must_copy = self.point.moves_weights or is_small_view  # moved weights are moved back after this block
             return values.detach().to("cpu", copy=must_copy), None if part is None else part.cpu()
 
@@ -183,7 +184,7 @@ class Observer:
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Resume from a checkpoint. Earlier milestones count as reported, since other workers will not report them."""
-        counted = self._place.add("samples", 0), self._place.add("updates", 0)
+        counted = self._place.add("samples", 0), self._place.add("updates", 0)  # the counts of the whole run
         self.samples, self.updates = counted if self._synchronous else state["seen"]
         self._milestones.pass_until(self._place.add("samples", 0))
         self._probes.pass_until(self._place.add("samples", 0))
@@ -229,6 +230,7 @@ class Observer:
         return range(max(probes.start, self._count_unneeded_probes()), probes.stop)
 
     def _count_unneeded_probes(self) -> int:
+        """Return the number of initial probes that the runner no longer needs to locate the target."""
         return self._probes.count_before(self._place.probes_from)
 
     def _estimate_in_flight(self, time_s: float) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 
 class Points:
-    """Some points of a run, of which a worker has passed the first ones.
+    """The evaluation points of one kind, milestones or probes (see `observer.py`), and how many a worker has passed.
 
     Args:
         samples: the increasing sample counts of the points.
@@ -52,7 +52,7 @@ class Points:
         passed = self.pass_until(after)
         if self._reports_all:
             return passed
-        return range(max(passed.stop - 1, self.count_until(before)), passed.stop)
+        return range(max(passed.stop - 1, self.count_until(before)), passed.stop)  # the last point within the step
 
     def list_remaining(self) -> range:
         """Return the indices of the points that are not passed."""

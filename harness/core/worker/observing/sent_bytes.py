@@ -26,7 +26,7 @@ class SentBytes:
         self._servers = range(num_workers, num_workers + program.algorithm.servers())
         counted = program.attempt.counted
         self.is_known = program.attempt.start is None or counted is not None
-        self._earlier_bytes = 0 if counted is None else counted.totals.get(SENT, 0)
+        self._earlier_bytes = 0 if counted is None else counted.totals.get(SENT, 0)  # of all ranks, before the resume
         self._stream: Stream | None = None  # set once, before the first batch
 
     def include_stream(self, stream: Stream) -> None:
@@ -34,12 +34,12 @@ class SentBytes:
         self._stream = stream
 
     def read_bytes(self, member: int | None) -> int | None:
-        """Return the bytes for a snapshot of the run's model, or of this worker's if it is the `member`."""
+        """Return the bytes for a snapshot: of all ranks if `member` is None, else of this worker, whose rank it is."""
         if not self.is_known:
             return None
         if member is None:
             return self._earlier_bytes + self._place.read_sent_bytes(range(self._place.num_workers))
-        server_bytes = self.read_server_bytes() if member == 0 else 0
+        server_bytes = self.read_server_bytes() if member == 0 else 0  # the runner's sum must have them only once
         return self.read_worker_bytes() + server_bytes
 
     def read_worker_bytes(self) -> int:
@@ -60,7 +60,7 @@ class SentBytes:
 class SentNoteSender:
     """Sends a note of a synchronous worker's bytes after each step at which rank 0 takes a snapshot.
 
-    The last note was sent at `_noted_samples` <= `_samples`, and no evaluation point lies before `_next_point`.
+    `_samples` is the run's sample count, and `_noted_samples` that of the last note. None is due before `_next_point`.
     """
 
     def __init__(self, place: Place, program: Program, sent: SentBytes) -> None:

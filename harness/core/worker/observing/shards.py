@@ -79,7 +79,7 @@ def _find_flat_indices(tensors: list[Any]) -> torch.Tensor:
         indices = torch.arange(start, start + tensor.numel()).view(tensor.shape)
         start += tensor.numel()
         if _is_dtensor(tensor):
-            shard = sys.modules[_DTENSORS].distribute_tensor
+            shard = sys.modules[_DTENSORS].distribute_tensor  # with `src_data_rank=None` it does not communicate
             indices = shard(indices, tensor.device_mesh, tensor.placements, src_data_rank=None).to_local()
         local_indices.append(indices.reshape(-1).cpu())
     return torch.cat(local_indices)
@@ -90,4 +90,4 @@ def _to_local(tensor: Any) -> torch.Tensor:
 
 
 def _is_dtensor(tensor: torch.Tensor) -> bool:
-    return isinstance(tensor, getattr(sys.modules.get(_DTENSORS), "DTensor", ()))
+    return isinstance(tensor, getattr(sys.modules.get(_DTENSORS), "DTensor", ()))  # False if it was never imported

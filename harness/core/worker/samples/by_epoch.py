@@ -11,11 +11,11 @@ from harness.sampling.policies import Share
 
 
 class ClaimsByEpoch:
-    """Claims batches up to the end of an epoch, and keeps what a claim has beyond it for the next one.
+    """Claims batches up to the end of an epoch. The part of a claim beyond that end is kept for the next epoch.
 
     Attributes:
-        epoch: the current epoch, equal on all workers between two intervals; 0 after the last.
-        rest: the samples that this worker has claimed but not got yet. The cursor and the pool have counted them.
+        epoch: the current epoch, equal on all workers between two intervals of `worker.state`; 0 after the last.
+        rest: the samples that this worker has claimed but not yielded yet. The cursor and the pool have counted them.
     """
 
     def __init__(self, place: Place, shares: Shares, pool: Pool, cursor: Cursor, presence: Presence) -> None:
@@ -28,7 +28,7 @@ class ClaimsByEpoch:
         self.rest: Claim | None = None
 
     def iterate_epochs(self, num_samples: int, is_due: IsDue) -> Iterator[int]:
-        """Yield the index of each epoch until `is_due`. The next call continues from there."""
+        """Yield the index of each epoch, until `is_due` asks for a checkpoint. The next call continues from there."""
         for epoch in range(self.epoch, self._shares.count_epochs(num_samples)):
             self.epoch = epoch
             if is_due(epoch):
@@ -47,7 +47,7 @@ class ClaimsByEpoch:
             if claim is None or claim.start >= end:
                 self._presence._wake_others()
                 return
-            fitting = end - claim.start
+            fitting = end - claim.start  # the number of samples that fit into this epoch
             if claim.size <= fitting:
                 self.rest = None
                 yield claim

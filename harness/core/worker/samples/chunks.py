@@ -1,9 +1,9 @@
-"""Decides how many samples a worker claims at once for a native kernel.
+"""Decides how many samples a worker claims at once for a native kernel. These samples are called a chunk.
 
-In a run with probes, chunks grow with the samples so far, and depend on neither the budget nor the evaluation points.
-So the workers' updates interleave in the same way, and the probes see the same models. Only the last chunks of a run
-shrink, so that the workers finish together. Real threads, whose order is up to timing anyway, claim the pieces of a
-chunk one by one.
+Probes are extra snapshots that locate the target. In a run with probes, chunks grow with the samples so far, and depend
+on neither the budget nor the evaluation points. So the workers' updates interleave in the same way with any budget and
+points, and the probes see the same models. Only the last chunks of a run shrink, so that the workers finish together.
+Real threads, whose order is up to timing anyway, claim the pieces of a chunk one by one.
 """
 
 import math
@@ -55,7 +55,7 @@ class ChunkSize(int):
         """Return the size of the chunk that follows this many claimed samples of all workers."""
         rule = self.rule
         size = min(self, max(rule.budget - samples, LAST_CHUNK_FRAC * rule.budget) / rule.num_workers)
-        if rule.growth is not None:
+        if rule.growth is not None:  # the chunks grow, from the size of the first ones
             size = min(size, max(rule.num_samples / (FIRST_CHUNKS * rule.num_workers), rule.growth * samples))
         return max(1, int(size))
 

@@ -30,7 +30,7 @@ class Claims(Dealing):
     @override
     def deal(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[Span]:
         share = self._shares.find_mine(num_samples)
-        extent = share.extent
+        extent = share.extent  # the samples that the pool deals in an epoch
         while claim := self.claim_when_present(share, batch_size, is_due):
             self._cursor.samples += claim.size
             self._presence._begin_batch()
@@ -40,7 +40,7 @@ class Claims(Dealing):
     def foresee(self, num_samples: int, batch_size: int, position: int, size: int) -> Iterator[tuple[int, int]]:
         """Yield the next batches of a worker with an order of its own. It may finish before it has taken them all."""
         share = self._shares.find_mine(num_samples)
-        if share.workers == 1:
+        if share.workers == 1:  # no other worker takes batches from this order
             for following in range(position + size, share.budget - batch_size + 1, batch_size):
                 yield following, batch_size
 
@@ -58,11 +58,11 @@ class Claims(Dealing):
     def claim_when_present(self, share: Share, batch_size: int, is_due: IsDue) -> Claim | None:
         """Claim the next batch once the worker is present; return None if the interval or the budget ends first."""
         claim = None
-        while not is_due(0.0):
+        while not is_due(0.0):  # an asynchronous worker's `is_due` ignores the epochs
             if self._presence._wait_for_claim(self._pool, share.budget, saves=True):
                 claim = self._pool.claim(share, batch_size, self._cursor.samples)
                 break
-        if claim is None or claim.start + claim.size >= share.budget:
+        if claim is None or claim.start + claim.size >= share.budget:  # absent workers need not wait any longer
             self._presence._wake_others()
         return claim
 
@@ -86,14 +86,14 @@ class ClaimsInLockstep(Dealing):
     @override
     def deal(self, num_samples: int, batch_size: int, is_due: IsDue) -> Iterator[Span]:
         share = self._shares.find_mine(num_samples)
-        batches = self._lockstep.batches
+        batches = self._lockstep.batches  # the number of different batches in a step of the replica
         while True:
             start = self._agree_on_step(share, batch_size * batches, is_due)
             if start is None:
                 return
             self._presence._begin_batch()
             size = min(batch_size, (share.budget - start + batches - 1) // batches)  # the last step is rounded up
-            in_pool = start + self._shares.index % batches * size
+            in_pool = start + self._shares.index % batches * size  # this worker's position, if the order is common
             position = self._cursor.samples if share.workers == 1 else in_pool
             self._cursor.samples += size
             yield Span(start / share.extent, position, size)

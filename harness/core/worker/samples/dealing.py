@@ -1,4 +1,4 @@
-"""What the ways to deal samples have in common. `rounds.py` and `claims.py` have the ways themselves."""
+"""The base class of the ways to "deal" samples: to divide them into batches for the workers (rounds.py, claims.py)."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -25,11 +25,11 @@ class Span(NamedTuple):
 
 @dataclass
 class Cursor:
-    """How far a worker has come in its samples. A `Dealing` changes nothing else of its own.
+    """How far a worker has come in its samples. It is the only state of its own that a `Dealing` changes.
 
     Args:
-        samples: where the next call of `deal` continues. Rounds count the samples of all workers, and leave 0 here
-            unless a checkpoint has stopped them. Claims count the samples that this worker has claimed.
+        samples: where the next call of `deal` continues. `Rounds` counts the samples of all workers, and leaves 0 here
+            unless a checkpoint has stopped it. `Claims` counts the samples that this worker has claimed.
         last_round_end: the samples of all workers after the last finished round. An extended run continues there.
     """
 
@@ -54,4 +54,4 @@ class Dealing(ABC):
 
     @abstractmethod
     def keep_in_lockstep(self, lockstep: Lockstep) -> "Dealing":
-        """Return the way to deal the same samples to workers that must step together."""
+        """Return a `Dealing` of the same samples for the workers of one replica, which must step together."""

@@ -1,6 +1,6 @@
 """Chooses one worker's samples: how many, which ones, and from which copy of the rows.
 
-A way of dealing yields ranges of positions, and the worker's order maps each position to a row of its share.
+A `Dealing` yields each batch as a range of positions, and the worker's order maps each position to a row of its share.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -43,6 +43,7 @@ def chunk_size(budget: int, num_workers: int, first_milestone: int) -> int:
     (125, 4096, 16384)
     """
     worker_samples = budget // num_workers
+    # Aim at 32 chunks for each worker, between the two constants, but leave at least 8.
     return max(1, min(max(CHUNK, min(MAX_CHUNK, worker_samples // 32)), worker_samples // 8, first_milestone))
 
 
@@ -62,7 +63,7 @@ class EpochSpan(NamedTuple):
 class IndexSampler:
     """Yields the sample indices of one worker's batches, as the program's data policy assigns them.
 
-    Synchronous algorithms get their batches in `Rounds`, and asynchronous ones by `Claims`.
+    Synchronous algorithms get their batches in `Rounds`, and asynchronous ones by `Claims` from a shared `Pool`.
 
     Args:
         presence: makes the worker wait while it is absent; by default it never is.
@@ -101,13 +102,13 @@ class IndexSampler:
         self._presence._keep_in_lockstep(lockstep)
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the positions of the worker and its pool in the sample order. Call it between two intervals."""
+        """Return the positions of the worker and its pool in the sample order, at the end of an interval of `State`."""
         rest = self._by_epoch.rest
         return {
-            "cut": self._cursor.samples or self._cursor.last_round_end,
-            "claim_left": None if rest is None else tuple(rest),
+            "cut": self._cursor.samples or self._cursor.last_round_end,  # finished rounds leave `samples` at 0
+            "claim_left": None if rest is None else tuple(rest),  # the part of a claim beyond the end of an epoch
             "epoch": self._by_epoch.epoch,
-            "dealt": self._pool.count_dealt(),
+            "dealt": self._pool.count_dealt(),  # the samples that the pool has handed out
             "seed_by": self.seed_by,
         }
 
@@ -127,7 +128,7 @@ class IndexSampler:
         return self.shares.find_mine(self._program.problem.num_samples).stream
 
     def list_pools(self) -> list[int] | None:
-        """Return the pool of each worker; None if the workers of a pool have different orders of samples."""
+        """Return the index of each worker's pool; None if the workers of a pool have different orders of samples."""
         shares = self.shares.list_all(self._program.problem.num_samples)
         pools = [share.pool for share in shares]
         have_common_orders = all(share.workers == pools.count(share.pool) for share in shares)
@@ -146,10 +147,7 @@ class IndexSampler:
         return self._dealing.deal(num_samples, batch_size, is_due)
 
     def following(self, num_samples: int, batch_size: int, position: int, size: int) -> Iterator[tuple[int, int]]:
-        """Yield the positions and sizes of the batches after the given one; nothing if they depend on timing.
-
-        An asynchronous worker may finish before it has taken all of these batches.
-        """
+        """Yield the positions and sizes of the batches after the given one; see `Dealing.foresee` and `Claims`."""
         return self._dealing.foresee(num_samples, batch_size, position, size)
 
     def epochs(self, num_samples: int, is_due: IsDue) -> Iterator[int]:
@@ -175,11 +173,7 @@ class IndexSampler:
         return self._dealing.find_size_weight(elapsed_epochs, batch_size)
 
     def check_unmoved(self) -> None:
-        """Refuse a data policy that moves rows in memory.
-
-        Raises:
-            UserError: if the policy moves rows.
-        """
+        """Raise a UserError if the data policy moves rows in memory."""
         policy = self.shares.policy
         if policy.moves_rows:
             raise UserError(
@@ -188,11 +182,7 @@ class IndexSampler:
             )
 
     def check_at_hand(self) -> None:
-        """Refuse a data policy with data servers.
-
-        Raises:
-            UserError: if the policy has data servers.
-        """
+        """Raise a UserError if the data policy has data servers, so that the rows are not at hand."""
         policy = self.shares.policy
         if policy.servers():
             raise UserError(
@@ -201,11 +191,7 @@ class IndexSampler:
             )
 
     def check_everywhere(self) -> None:
-        """Refuse a data policy that gives each worker its own shard of the samples.
-
-        Raises:
-            UserError: if the policy shards the samples.
-        """
+        """Raise a UserError if the data policy gives each worker its own shard, so that not all samples are on each."""
         policy = self.shares.policy
         if self.shares.parts is not None:
             raise UserError(
@@ -231,6 +217,7 @@ class IndexSampler:
             draw_order = partial(self._orders.draw_order, share, epochs=self.shares.count_epochs(num_samples))
             return PermutedRows(self._place, kernel, by_node, share, draw_order)
         placed = self._place.rows("rows", kernel, by_node, share, sequential=policy.order == "storage")
+        # The usual order counts from row 0. A share that begins later among the kernel's rows needs shifted indices.
         order = self._orders.draw_order(share, placed) if placed.first else self.order(num_samples)
         return StoredRows(placed.kernel, order, share.rows)
 

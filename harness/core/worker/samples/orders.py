@@ -32,7 +32,7 @@ class Orders:
         return self._drawn[num_samples]
 
     def draw_order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
-        """Return the order in which a share's rows are visited, as row indices of `placed`.
+        """Return the order in which a share's rows are visited: as indices of `placed`'s kernel, or else from 0.
 
         The order covers `epochs` epochs, or else the most samples that the worker can need.
         """
@@ -53,7 +53,7 @@ class Orders:
         """
         program = self._program
         num_workers = self._shares.num_workers
-        # The budget is rounded up to a multiple of the number of workers.
+        # The budget is rounded up to a multiple of the number of workers. `share.workers` of them use this order.
         equal_part = (program.budget_samples + num_workers - 1) // num_workers * share.workers + num_workers
         most = equal_part if program.algorithm.synchronous else share.budget + num_workers
         likely = most if share.workers > 1 else equal_part
@@ -63,7 +63,7 @@ class Orders:
 
     def _choose_block(self, share: Share, length: int) -> int:
         """Return how many of an order's `length` positions are drawn at a time."""
-        return BLOCK * share.workers // self._shares.num_workers
+        return BLOCK * share.workers // self._shares.num_workers  # all orders of the run divide `BLOCK` among them
 
     def _draw_rows(self, share: Share, placed: Rows | None, epoch: int, length: int) -> torch.Tensor:
         visits = self._shares.policy.sequence(share, length, self._program.seed, epoch)
@@ -75,6 +75,7 @@ class StreamOrders(Orders):
 
     @override
     def draw_order(self, share: Share, placed: Rows | None = None, epochs: int | None = None) -> Order:
+        # If the workers divide the stream, each rank has a range of `SHARE_INDICES` sample indices to itself.
         first = 0 if self._program.division is None else (self._place.rank + 1) * SHARE_INDICES
         return StreamOrder(self._place.device, first=first)
 

@@ -52,15 +52,15 @@ class Pool:
         if self._starts.exhausted:
             return None
         start = self._starts.take()  # None unless the run is replayed
-        if isinstance(batch_size, ChunkSize):
-            dealt = self._place.add(self._counter, 0) if start is None else start
-            batch_size = batch_size.after(dealt * self._num_samples // share.extent)
+        if isinstance(batch_size, ChunkSize):  # a native kernel's chunks depend on the progress of the run
+            dealt = self._place.add(self._counter, 0) if start is None else start  # adding 0 reads the counter
+            batch_size = batch_size.after(dealt * self._num_samples // share.extent)  # scaled from this pool to all
         if start is None:
             start = self._place.add(self._counter, batch_size)
         if start >= share.budget:
             return None
         self._starts.note(start)
-        position = claimed_samples if share.workers == 1 else start
+        position = claimed_samples if share.workers == 1 else start  # an order of its own advances only by its claims
         return Claim(start, position, min(batch_size, share.budget - start))
 
     def count_dealt(self) -> int:

@@ -3,7 +3,7 @@
 This models announced absence, without crashes or their detection. No process ends, and all workers know the timetable.
 A batch that has begun is finished. Before its next batch an absent worker waits, which counts as idle time.
 
-    asynchronous  The others take its batches. It stops waiting for a checkpoint, and once no batch is left for it.
+    asynchronous  The others take its batches. Its wait ends when a checkpoint is due, or no batch is left for it.
     synchronous   The others wait for it in their next exchange. Its step has begun, so a checkpoint by the clock comes
                   after that step. Only if the run ends, as by `budget.seconds`, does it take the step while absent.
 """
@@ -65,7 +65,7 @@ class Presence:
         """Set `has_returned` for the batch that an asynchronous worker has claimed."""
 
     def _wake_others(self) -> None:
-        """Let absent workers look whether they are needed."""
+        """Wake the absent workers, so that they check whether they are needed."""
 
     def _is_left_out(self) -> bool:
         """Return whether the last model of a run that has ended early is averaged without this worker's."""
@@ -87,12 +87,13 @@ class PresenceByTimetable(Presence):
         self._observer = observer
         self._num_workers = program.workers(place.num_workers)
         self._synchronous = program.algorithm.synchronous
+        # Whether evaluations average the workers' own models, and so must leave out this one's while it is away.
         self._skips_points = program.algorithm.decentralised and not self._synchronous
         self._lockstep: Lockstep | None = None
         self._away_since_s: float | None = None  # the worker's clock when it began to wait; None unless it is away
         self._has_missed = state.is_resumed  # whether the next batch follows an absence
         self._present_until_s: dict[int, float] = {}  # the timetable's last answer for each rank
-        self._announced_points = (0, 0)  # the evaluation points of which absent workers have been told
+        self._announced_points = (0, 0)  # the result of `count_points` when this worker last woke the absent ones
 
     @override
     def is_present(self, rank: int) -> bool:
@@ -122,9 +123,9 @@ class PresenceByTimetable(Presence):
         for rank in self._list_members():
             if not (self.is_present(rank) or self._wait(rank, pool.list_ranks(), has_work, saves)):
                 return False
-        if self._away_since_s is None:
+        if self._away_since_s is None:  # this worker has not been away
             return True
-        if has_work():
+        if has_work():  # it returns to training
             self._skip_points(self._away_since_s, is_done=False)
             self._away_since_s = None
             self._place.add("absent", -1)
@@ -154,13 +155,13 @@ class PresenceByTimetable(Presence):
         """
         while not self.is_present(rank) and has_work():
             self._leave()
-            left_s = self._state._find_rest_s(saves)
+            left_s = self._state._find_rest_s(saves)  # the time until the interval ends
             if left_s <= 0:
                 return False
             now_s = self._read_run_s()
             until_s = self._timetable.find_return_s(rank, now_s)
             if until_s == math.inf and not self._state._has_time_limit:
-                until_s = self._timetable.find_last_s(pool)
+                until_s = self._timetable.find_last_s(pool)  # `rank` never returns, so wait for the rest of the pool
                 if until_s <= now_s:
                     raise UserError(
                         f"faults.availability has no worker to take the batches of worker {rank} after {now_s:.6g} s "

@@ -54,10 +54,10 @@ class Part(NamedTuple):
 class _Batch:
     """A batch that the algorithm has been given. `position` is None if the algorithm has chosen the samples itself."""
 
-    samples: torch.Tensor
-    on_host: torch.Tensor | None
+    samples: torch.Tensor  # the indices, on the worker's device
+    on_host: torch.Tensor | None  # the same indices on the host; None if `samples` are there
     position: int | None
-    read: list[Part] = field(default_factory=list)
+    read: list[Part] = field(default_factory=list)  # the slices that have been read, with offsets in the batch
 
 
 class _Prefetcher:
@@ -117,12 +117,14 @@ class Reader:
         self._settings = program.loader
         self._seed = program.seed
         problem = self._problem = program.problem
-        is_whole = program.division is None  # the loaders of a divided stream give their samples to its share
+        is_whole = program.division is None  # False for a divided stream, whose loaders feed the `StreamShare` instead
         has_loaders = is_whole and bool(self._settings.num_workers) and not program.why_no_loaders(place.num_workers)
         self._prefetcher: _Prefetcher | None = None
         if is_whole and place.loaders is not None:
             self._prefetcher = _Prefetcher(place.loaders, self._find_host_indices, self._stream)
-        self._is_hidden = has_loaders and self._prefetcher is None  # simulated loaders are assumed to keep up
+        # Whether reading is off a simulated clock, since simulated loaders are assumed to keep up.
+        self._is_hidden = has_loaders and self._prefetcher is None
+        # Whether rows are read on the host and then moved. `loss_reads` names tensors that are on the device already.
         self._on_host = problem.has_rows and (has_loaders or not problem.loss_reads)
         self._may_augment = problem.has_rows and problem.may_augment
         self.is_on = self._on_host or self._may_augment
@@ -155,7 +157,7 @@ class Reader:
         part = Part(first, size, sum(earlier[:2] == (first, size) for earlier in batch.read))
         if batch.position is not None:
             batch.read.append(part)
-            part = part._replace(first=batch.position + first)
+            part = part._replace(first=batch.position + first)  # from here on, the offset is in the worker's order
         stream = None if batch.position is None else self._stream(part)
         if not self._on_host:
             return problem.read(samples, stream)
@@ -200,7 +202,7 @@ class Reader:
         return self._indices.order(self._problem.num_samples).on_host.rows(position, position + size)
 
     def _stream(self, part: Part) -> RandomStream | None:
-        """Return the random stream that augments one read. If workers share an order, data servers use the same."""
+        """Return the random stream that augments one read. If workers share an order, data servers use the same one."""
         if not self._may_augment or self._indices.seed_by == "rank":
             return None
         order = self._indices.key_of_order

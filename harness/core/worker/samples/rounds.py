@@ -51,6 +51,7 @@ class Rounds(Dealing):
     def foresee(self, num_samples: int, batch_size: int, position: int, size: int) -> Iterator[tuple[int, int]]:
         share = self._shares.find_mine(num_samples)
         round_samples = batch_size * self._num_workers
+        # Invert `_find_batch`, to get the samples of all workers before the round of the given batch.
         given_start = (position - share.index * size) // share.workers * self._num_workers
         for start in range(given_start + round_samples, self._budget, round_samples):
             yield self._find_batch(share, start, batch_size)

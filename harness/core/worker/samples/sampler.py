@@ -66,7 +66,7 @@ class Sampler:
         self.elapsed_epochs = 0.0
         self.epoch = 0
         self.position = 0
-        self._awaits_replica = program.preflight.replica_size > 1  # until `claim_together` is called
+        self._awaits_replica = program.preflight.replica_size > 1  # whether `claim_together` has yet to be called
 
         # Checkpoints save a worker's position in the order of the samples, and in its share of a stream.
         is_worker = place.rank < num_workers
@@ -125,7 +125,7 @@ class Sampler:
         batches = move_to_device(samples, device).split(batch_size)
         for number, batch in enumerate(self._watch.around(iter(batches))):
             if is_on_host:
-                host_samples = None if device.type == "cpu" else samples[number * batch_size :]
+                host_samples = None if device.type == "cpu" else samples[number * batch_size :]  # from this batch on
                 self._reader.note_chosen(batch, host_samples)
             self._place.dealt(len(batch))
             yield batch
@@ -141,7 +141,7 @@ class Sampler:
         self._awaits_replica = False
 
     def _weigh(self, problem: Problem) -> Problem:
-        """Return the problem that this worker trains on, whose gradients have the weight of the data policy."""
+        """Return the problem that this worker trains on. With `data.weights=size`, its gradients are weighted."""
         shares = self._indices.shares
         if not shares.policy.weighs_by_size or shares.parts is None or shares.num_workers == 1:
             return problem
@@ -159,6 +159,7 @@ class Sampler:
             for position, size in self._iterate_positions(problem.num_samples, batch_size):
                 yield self._make_batch(order, problem.num_samples, batch_size, position, size)
             return
+        # The rows come from a data server.
         for _ in self._state._intervals_of_batches():
             positions = self._indices.positions(problem.num_samples, batch_size, self._is_due)
             for elapsed, batch in self._stream.batches(problem, order, positions):
@@ -179,7 +180,7 @@ class Sampler:
         serve(policy, self._place.all_ranks(), problem, self._indices.order(problem.num_samples), num_workers, seed)
 
     def _finish_stream(self) -> int:
-        """Record what the worker has read of a stream. Return the length of the stream or its share; 0 if unknown."""
+        """Record what the worker has read of an iterable dataset. Return its length or its share's; 0 if unknown."""
         stream = self._program.problem.training_stream
         if stream is None:
             return 0

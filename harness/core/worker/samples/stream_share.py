@@ -9,11 +9,11 @@ from harness.problems.streams.part import Part
 from harness.problems.streams.share import PartReader, StreamShare
 from harness.problems.streams.sketch import Sketch
 
-_COMPARED_RANKS = 64  # a mistake in a stream shows among these, and all ranks of a large run would take long
+_COMPARED_RANKS = 64  # the first ranks suffice to show a mistake in a stream, and comparing all would take long
 
 
 def open_share(place: Place, program: Program) -> StreamShare:
-    """Return a worker's share, which the problem's stream reads from now on for the worker's sample indices.
+    """Open and return a worker's share. From now on the problem's stream reads that worker's samples from it.
 
     A simulated worker reads the parts of all its loaders itself, and so gets the samples of a real one.
     """

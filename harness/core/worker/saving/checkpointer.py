@@ -43,14 +43,14 @@ class StopRequest:
         """Return whether the run is to stop. The answer is up to `POLL_S` old."""
         if time.perf_counter() >= self._next_poll_host_s:
             self._next_poll_host_s = time.perf_counter() + POLL_S
-            self._is_made = self._place.add("stops", self._folder.stop_file.exists()) > 0
+            self._is_made = self._place.add("stops", self._folder.stop_file.exists()) > 0  # has any rank seen it?
         return self._is_made
 
 
 class Checkpointer:
     """The checkpoints of one rank in a run that has them. All ranks call `begin` and `save` together.
 
-    So all ranks have the same number of the last checkpoint. Only rank 0 commits, and adds up the time of saving.
+    Therefore all ranks agree on the last checkpoint's number. Only rank 0 commits, and adds up the time of saving.
 
     Attributes:
         due: when the next checkpoint is due. `begin` and `save` replace it.
@@ -63,7 +63,7 @@ class Checkpointer:
         self._settings = program.attempt.settings
         self._folder = folder
         self._tracked = tracked
-        self._num_ranks = place.num_workers - program.data.servers()
+        self._num_ranks = place.num_workers - program.data.servers()  # data servers take no part in checkpoints
         self.stop_request = StopRequest(place, folder)
 
         self.due = Due(0.0, 0.0, 0)
@@ -81,7 +81,7 @@ class Checkpointer:
         epochs = 0.0
         if start is not None:
             if place.rank == 0:
-                place.count(start.samples, start.updates, alone=False)
+                place.count(start.samples, start.updates, alone=False)  # restores the run's counters
             self._wait_for_all()
             epochs = self._tracked.restore_runtime()
             self._wait_for_all()
@@ -130,7 +130,8 @@ class Checkpointer:
         """On rank 0, make the written checkpoint the latest, and raise `Stopped` if the run is asked to stop."""
         description = self._tracked.finish(self._number)
         now_s = self._place.clock.now()
-        before = self._attempt.before(getattr(self._place.clock, "start_s", None))
+        # Add this execution's times to those before it. What was neither loading nor saving counts as productive.
+        before = self._attempt.before(getattr(self._place.clock, "start_s", None))  # only a wall clock has `start_s`
         self._save_s += now_s - begin_s
         spent = before.plus(restart_s=self._load_s, save_s=self._save_s).until(before.total_s + now_s, "productive_s")
         description |= {"is_last": is_last, "follows_last_step": follows_last_step}
@@ -147,7 +148,7 @@ class Checkpointer:
         every_epochs = self._settings.every_epochs
         due_epochs = math.inf
         if every_epochs is not None:
-            epochs = epochs or samples / self._program.problem.num_samples
+            epochs = epochs or samples / self._program.problem.num_samples  # only workers in lockstep pass their epochs
             due_epochs = (math.floor(epochs / every_epochs + 1e-9) + 1 - 1e-9) * every_epochs
         due_s = self._place.clock.now() + (self._settings.every_s or math.inf) * (1 - 1e-9)
         self.due = Due(due_epochs, due_s, samples)

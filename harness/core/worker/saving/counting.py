@@ -13,7 +13,7 @@ from harness.core.program.program import Program
 
 
 class Counting:
-    """The counts of one rank in one execution.
+    """The counts of one rank, such as its bytes and its measures, in one execution: since the start or a resume.
 
     Args:
         served_bytes: returns the bytes that data servers have sent to this rank; they save no counts themselves.
@@ -47,7 +47,7 @@ class Counting:
     def write(self, folder: Path) -> None:
         """Add this rank's counts to a checkpoint, unless the run resumed from a checkpoint without counts."""
         place = self._place
-        earlier = self._attempt.counted or Counts()
+        earlier = self._attempt.counted or Counts()  # the counts of all ranks in earlier executions
         if self._attempt.start is not None and self._attempt.counted is None:
             return
         sent = self._read_sent_bytes()
@@ -57,7 +57,7 @@ class Counting:
         measures = earlier.new_of(place.measures)
         counts = Counts.of_rank(place.rank, place.totals() | sent, claims, measures)
         counts += Counts(curves=self._list_curves())
-        (counts if place.rank else earlier + counts).write(folder, place.rank)
+        (counts if place.rank else earlier + counts).write(folder, place.rank)  # only rank 0 carries them on
 
     def _read_sent_bytes(self) -> Counter[str]:
         totals = self._place.totals()

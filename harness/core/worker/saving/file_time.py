@@ -20,7 +20,7 @@ class FileTime:
 
     @contextmanager
     def uncharged(self) -> Iterator[None]:
-        """Run a block that only real runs time."""
+        """Run a block that is timed in a real run, but off the clock in a simulated one."""
         clock = self._place.clock
         with clock.paused() if clock.kind == "virtual" else nullcontext(), _disable_current_modes():
             yield

@@ -29,6 +29,6 @@ class Limits:
         if self._feedback.is_out_of_patience:
             return True
         ending = self._ending
-        is_at_target = ending.at_target and self._place.probes_from == math.inf
+        is_at_target = ending.at_target and self._place.probes_from == math.inf  # no further probe is needed
         is_late = ending.seconds < math.inf and self._start_s + self._place.clock.now() >= ending.seconds
         return is_at_target or is_late or (ending.epochs < math.inf and count_epochs() >= ending.epochs)

@@ -42,8 +42,8 @@ def describe_layout(place: Place, program: Program) -> str:
 class Resumption:
     """One rank's view of the checkpoint that it resumes.
 
-    The rank's file is read on first use. Each state is removed from it when it is restored, so what remains is what no
-    object has asked for.
+    The rank's file is read on first use. Its section "tracked" has the algorithm's objects, and "runtime" the harness's
+    own. Each state is removed when it is restored, so what remains is what no object has asked for.
 
     Attributes:
         is_moved: whether the checkpoint was saved in another layout.
@@ -75,12 +75,12 @@ class Resumption:
             self._restore("tracked", name, value, rates)
 
     def restore_model(self, named_state: NamedState, earlier: Mapping[str, Any], runtime: Mapping[str, Any]) -> None:
-        """Restore the model and its optimizer; see `State.track_model`."""
+        """Restore the model and its optimizer; see `State.track_model`. Format 1 has the objects `earlier` instead."""
         if self._start.format == 1:
             for name, value in earlier.items():
                 self._restore("tracked", name, value)
             return
-        rest = self._saved["model"]
+        rest = self._saved["model"]  # the rank's remaining state; see `NamedState.rest`
         reader = self._reader
         contents = runtime[MODELS].contents
         with self._explain_mismatch("the model"):
@@ -115,7 +115,7 @@ class Resumption:
         if not self.is_moved and self._saved["tracked"]:
             name = next(iter(self._saved["tracked"]))
             raise UserError(f"the checkpoint in {self._folder.run} has {name}, which the algorithm does not track")
-        vars(self).pop("_reader", None)  # no further tensor of the model is read
+        vars(self).pop("_reader", None)  # drops the cached property, since no further tensor of the model is read
         return self._saved["epochs"]
 
     @cached_property
@@ -141,7 +141,7 @@ class Resumption:
         """Build this rank's state from rank 0's, for a checkpoint with another layout."""
         saved = self._saved["runtime"]
         buffers = [saved[MODELS]]
-        for rank in self._reader.index["ranks_with_buffers"][1:]:
+        for rank in self._reader.index["ranks_with_buffers"][1:]:  # rank 0's are there already
             buffers.append(self._read(rank)["runtime"][MODELS])
         saved[MODELS] = runtime[MODELS].merged(buffers)
         saved.pop(OWN_GENERATOR, None)
@@ -153,7 +153,7 @@ class Resumption:
                 seed_generators(_derive_seed(GeneratorStates.now().cpu, self._start.samples))
 
     def _convert_earlier_loss(self) -> list[str]:
-        """Put the loss of a checkpoint older than release 0.14 among its parts. Return the names that it lacks."""
+        """Move the loss's state of a checkpoint before release 0.14 to `PARTS`. Return the attributes that it lacks."""
         parts = self._saved["runtime"].setdefault(PARTS, {})
         if LOSS_PATH in parts:
             return []
@@ -166,7 +166,7 @@ class Resumption:
         return lacking
 
     def _warn_about_lost_state(self, runtime: Mapping[str, Any], lacking: list[str]) -> None:
-        changed = self._start.part_states
+        changed = self._start.part_states  # for each attribute that training has changed, whether it was saved
         if changed is not None:
             changed = changed | dict.fromkeys(lacking, False)
         warning = runtime[PARTS].explain_loss(self._saved["runtime"][PARTS], changed, self.is_moved)
@@ -174,6 +174,7 @@ class Resumption:
             self._place.measures[LOST_STATE] = Conclusion(warning)
 
     def _restore(self, section: str, name: str, value: Any, rates: Mapping[str, float] | None = None) -> None:
+        """Load the state of this name from a section of the file into `value`; see `restore_object` for `rates`."""
         saved = self._saved[section]
         saved_as = name
         if name not in saved and EARLIER_NAMES.get(name) in saved:

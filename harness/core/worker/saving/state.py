@@ -44,7 +44,7 @@ class _StepVote:
         return self._last // 2 + 1
 
     def decide_next(self, wish: bool) -> bool:
-        """Return whether the interval ends before this worker's next step. Its wish counts if it comes first."""
+        """Return whether the interval ends before this worker's next step. `wish` decides if no other came first."""
         step = self.next_step
         ends = self._place.swap("step", self._last, 2 * step + wish) == 2 * step + 1
         self._last = 2 * step + ends
@@ -62,8 +62,9 @@ def _list_awaited_probes(program: Program) -> Points | None:
 class State:
     """Saves and restores one rank's state. It does nothing if the run has no checkpoints and cannot end early.
 
-    This class cuts the run into intervals. A rank that ends one early raises the run's counter "cuts". All ranks read
-    that counter behind the barrier at the interval's end, so they agree on whether another interval follows.
+    This class cuts the run into intervals. A rank that ends one early raises the run's counter "cuts", and also "ends"
+    if the whole run is to end. All ranks read these counters behind the barrier at the interval's end, so they agree on
+    whether another interval follows. `place.add(name, 0)` reads a counter.
 
     Attributes:
         is_resumed: whether this rank starts from a checkpoint.
@@ -78,17 +79,17 @@ class State:
         self._num_ranks = place.num_workers - program.data.servers()
         self.is_resumed = attempt.start is not None
         self.start_s = attempt.spent.total_s
-        self._start = Start(place, program)
+        self._start = Start(place, program)  # keeps the set-up off the clock
         self._tracked = Tracked(place, program, observer)
-        self._runtime = self._tracked.runtime
+        self._runtime = self._tracked.runtime  # the objects that the harness itself saves, by name
         self._limits = Limits(place, program, observer.feedback)
         self._vote = _StepVote(place)
         self._observer = observer
-        self._awaited_probes = _list_awaited_probes(program)
+        self._awaited_probes = _list_awaited_probes(program)  # probes are the snapshots that locate the target
         self._checkpointer: Checkpointer | None = None
         if attempt.folder is not None:
             self._checkpointer = Checkpointer(place, program, attempt.folder, self._tracked)
-        self._keeps_last = attempt.folder is not None and bool(attempt.settings.keep)
+        self._keeps_last = attempt.folder is not None and bool(attempt.settings.keep)  # whether the end is saved too
         self._has_intervals = attempt.folder is not None or program.ending is not None
 
         self._has_begun = False  # whether the first interval has begun
@@ -126,10 +127,8 @@ class State:
         """Save the run's model and its optimizer by parameter names, so that any layout can load them.
 
         Args:
-            named: returns this rank's shard of the model and the optimizer. It is called only in a run with
-                checkpoints.
-            objects: the same state in the form that `track` takes, for checkpoints of format 1 and decentralised
-                workers.
+            named: returns this rank's shard of the model and the optimizer. Only a run with checkpoints calls it.
+            objects: the same state as `track` takes it, for checkpoints of format 1 and for decentralised workers.
         """
         if self._program.algorithm.decentralised:
             self.track(**objects)
@@ -161,7 +160,7 @@ class State:
         communication. The first call ends the rank's set-up.
         """
         self._start.end_setup()
-        if not self._has_intervals or self._is_in_interval:
+        if not self._has_intervals or self._is_in_interval:  # an inner loop has only the outer loop's interval
             yield
             return
         if self.has_ended:
@@ -187,11 +186,11 @@ class State:
 
         The first call in an interval returns False. After one True, all ranks get True until the interval ends.
         """
-        self._epochs = 0.0  # the samples give the epochs here, also after a final checkpoint has restored a count
+        self._epochs = 0.0  # so checkpoints derive the epochs from the samples, even if a resume has restored a count
         if not self._has_intervals or not self._has_stepped:
             self._has_stepped = True
             return False
-        if self._place.add("cuts", 0) > self._cuts:
+        if self._place.add("cuts", 0) > self._cuts:  # a rank has ended this interval already
             return True
         is_due = self._wants_to_end(self._counted_epochs)
         if is_due:
@@ -210,7 +209,7 @@ class State:
         is_cut = cuts > self._cuts
         self._cuts = cuts
         self.has_ended = is_cut and self._program.ending is not None and self._place.add("ends", 0) > 0
-        is_last = not is_cut or self.has_ended
+        is_last = not is_cut or self.has_ended  # an interval that no rank has cut has spent the budget
         if self._checkpointer is not None and (not is_last or self._keeps_last):
             self._checkpointer.save(
                 self._epochs, is_last=is_last, has_ended=self.has_ended, is_at_last_step=self._is_at_last_step
@@ -262,7 +261,7 @@ class State:
         if self._checkpointer is not None:
             raise UserError("with servers, `train` and `serve` must loop over worker.state.intervals() for checkpoints")
         self._start.end_setup()
-        return iter([None])
+        return iter([None])  # one interval, with no barrier at its end
 
     def _finish(self) -> None:
         """Take part in all checkpoints if this rank has finished without ever calling `intervals`."""

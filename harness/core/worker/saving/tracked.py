@@ -53,7 +53,7 @@ class Tracked:
         self.objects: dict[str, Any] = {}
         self.streams: dict[str, Any] = {}
         self.runtime: dict[str, Any] = {}
-        self._named: NamedState | None = None
+        self._named: NamedState | None = None  # the model and its optimizer, once `add_model` has been called
         self._rates: dict[str, dict[str, float]] = {}  # the learning rates of each object before its first step
 
     def add(self, name: str, value: Any) -> None:
@@ -72,7 +72,7 @@ class Tracked:
             self._resumption.restore_model(self._named, earlier, self.runtime)
 
     def add_parts(self, parts: Mapping[str, Any]) -> None:
-        """Track the rank's copies of users' parts and of the loss, by setting."""
+        """Track the rank's copies of the loss and of the algorithm's user-written parts, keyed by their settings."""
         if parts:
             with _disable_current_modes():
                 self.runtime[PARTS] = PartStates(parts, self._place.device)
@@ -82,11 +82,7 @@ class Tracked:
         return self._resumption is not None and self._resumption.has_saved(name)
 
     def restore_runtime(self) -> float:
-        """Restore the harness's own state, and return the epochs before the next step.
-
-        Raises:
-            UserError: if the checkpoint has state that the algorithm does not track.
-        """
+        """Restore the harness's own state, and return the epochs before the next step; see `Resumption`."""
         assert self._resumption is not None
         epochs = self._resumption.restore_runtime(self.runtime, has_named_model=self._named is not None)
         self.counting.resume()
@@ -94,6 +90,9 @@ class Tracked:
 
     def save(self, number: int, epochs: float, barrier: Callable[[], None]) -> None:
         """Write this rank's part of a checkpoint. All ranks call it, and it returns when all have written.
+
+        Each rank writes its own file, and offers the pieces of the model that it holds. Rank 0 then assigns each piece
+        to a rank, and the ranks write their pieces. Barriers separate these three steps.
 
         Raises:
             Diverged: on rank 0, if the weights are not finite.
@@ -125,8 +124,8 @@ class Tracked:
         assert self._folder is not None
         with self.uncharged():
             self._saver.finish(self._folder.of(number))
-        notes = self._saver.notes
-        part_states: dict[str, bool] = {}
+        notes = self._saver.notes  # what each rank has reported with its offer
+        part_states: dict[str, bool] = {}  # for each changed attribute of users' parts, whether all ranks have saved it
         for note in notes:
             for name, is_saved in note["part_states"].items():
                 part_states[name] = is_saved and part_states.get(name, True)
@@ -139,7 +138,7 @@ class Tracked:
         }
 
     def uncharged(self) -> AbstractContextManager[None]:
-        """Return a context that only real runs time. Simulated runs charge for the bytes written and read instead."""
+        """Return a context that is timed in real runs only. Simulated runs charge for the bytes written and read."""
         return self._file_time.uncharged()
 
     @cached_property
@@ -155,7 +154,7 @@ class Tracked:
         return {
             "tracked": {name: plain(state_of(value), name) for name, value in self.objects.items()},
             "runtime": {name: plain(state_of(value), name) for name, value in self.runtime.items()},
-            "model": self._named and plain(self._named.rest(), "optimizer"),
+            "model": self._named and plain(self._named.rest(), "optimizer"),  # None without `add_model`
             "rates": self._rates,
             "epochs": epochs,
         }

@@ -1,8 +1,8 @@
 """Takes the time in which one real worker compiles off the clocks of the workers that wait for it.
 
 The stages of a pipeline compile one after the other, since each needs the outputs of its neighbour. A waiting worker
-cannot tell that from communication. So a worker publishes when it has compiled, and the others stop their clocks
-afterwards.
+cannot tell that from communication. So a worker publishes when it has compiled, and the others take that time off
+their clocks afterwards.
 """
 
 from collections.abc import Iterator, Sequence
@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from harness.core.contract.place import Place
 
-_LOOK_S = 0.1  # the least seconds between two looks during training, since each may ask a store on another host
+_LOOK_S = 0.1  # the least seconds between two calls of `catch_up` in training, since each may query another host
 
 
 class CompilePauses:
@@ -23,10 +23,10 @@ class CompilePauses:
     def __init__(self, place: Place) -> None:
         self._place = place
         self.peers: Sequence[int] = ()
-        self._own: list[tuple[float, float]] = []
+        self._own: list[tuple[float, float]] = []  # the begin and the end of each of this worker's compilations
         self._taken_off: dict[int, int] = {}  # by rank, the number of its compilations that are off this clock
-        self._count = 0  # the compilations of all ranks at the last look
-        self._looked_s = 0.0
+        self._count = 0  # the compilations of all ranks at the last `catch_up`
+        self._looked_s = 0.0  # the time of the last `catch_up`
 
     @contextmanager
     def compiling(self) -> Iterator[None]:
