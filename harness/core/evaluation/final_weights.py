@@ -20,7 +20,8 @@ def write_models(
     """
     for member, model in reversed(list(enumerate(models))):  # member 0 comes last, since all are saved under its name
         problem.prepare_for_use_(model)
-        (save_merged if problem.merges_adapters else save_weights)(model, folder, changed, home)
+        save = save_merged if problem.merges_adapters else save_weights
+        save(model, folder, changed, home)
         if member:
             rename_for_member(folder, member)
     problem.export_model(models[0], folder)

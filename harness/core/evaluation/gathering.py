@@ -74,7 +74,8 @@ class Gathering:
             if self._should_stop():
                 self._run_round(_STOP)
         if self._count_held(name) == self.likes[name].numel():  # this worker has all of it, and needs no round
-            return self._fill_buffer([name])[1][name]
+            _, views = self._fill_buffer([name])
+            return views[name]
         if name not in self._unused:
             self._run_round(self._numbers[name])
         return self._unused.pop(name)
@@ -106,9 +107,8 @@ class Gathering:
             for piece in pieces:
                 distance = (piece.values.to(self._device) - piece.of(mean)).abs().square_()
                 squares += float(distance.sum(dtype=torch.float64)) / copies
-            means[name] = [
-                Piece(piece.offsets, piece.of(mean).to("cpu", template.dtype, copy=True)) for piece in pieces
-            ]
+            dtype = template.dtype
+            means[name] = [Piece(piece.offsets, piece.of(mean).to("cpu", dtype, copy=True)) for piece in pieces]
         return means, self.summed([squares])[0]
 
     def _run_round(self, request: int) -> bool:

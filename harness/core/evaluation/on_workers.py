@@ -88,7 +88,8 @@ class WorkerEvaluator:
         Raises:
             Abandoned: if the run is asked to stop during an evaluation other than its last.
         """
-        gathering = Gathering(self._place, self._likes, shards, self._device, bool if is_last else self._should_stop)
+        should_stop = bool if is_last else self._should_stop  # `bool()` is False
+        gathering = Gathering(self._place, self._likes, shards, self._device, should_stop)
         rank = self._place.rank
         metrics = {}
         if rank == 0 or self._problem.shares_evaluation:
@@ -141,7 +142,8 @@ class WorkerEvaluator:
             model = on_meta(self._problem, self._seed, device).model
             replace_parameters_(model, lambda name, _: gathering.likes.get(name))
             # Saving caches the last read, since a file may store a parameter as several tensors, e.g. one per expert.
-            make_lazy_(model, device, source := lru_cache(1)(read) if is_saved else read, postpones=is_saved)
+            source = lru_cache(1)(read) if is_saved else read
+            make_lazy_(model, device, source, postpones=is_saved)
             model.eval()  # only now, since `eval` of transformers refuses meta tensors
             if is_saved:  # discard changes that `eval` made to weights, such as loralib's merge of adapters
                 make_lazy_(model, device, source, postpones=True)

@@ -90,8 +90,9 @@ class EvaluatingObserver(Observer):
                 self._make_room()
                 stamp = self._evaluate_and_save(stamp, bool(due_points), is_last)
                 self._make_room()
-            for number, is_probe in due_points if place.rank == 0 else ():
-                place.report(replace(stamp, milestone=number, is_probe=is_probe))
+            if place.rank == 0:
+                for number, is_probe in due_points:
+                    place.report(replace(stamp, milestone=number, is_probe=is_probe))
             if milestone is not None:
                 self._reported = self.samples
                 self._share_metrics(stamp.metrics or {})

@@ -110,9 +110,8 @@ class ModelWatch:
         hashes, num_ended = divmod(self._place.add("paths", increment) + increment, _WORKERS)
         if hashes and num_ended == self._program.workers(self._place.num_workers):
             cause = "workers have used different modules or parameters in a step, which no dry run showed"
-            raise UserError(
-                f"{cause}, and FSDP has mixed up their shards: use one path on all ranks, or use algorithm=ddp"
-            )
+            fix = "use one path on all ranks, or use algorithm=ddp"
+            raise UserError(f"{cause}, and FSDP has mixed up their shards: {fix}")
 
     def _check_after_each(self, batches: Iterator[Batch]) -> Iterator[Batch]:
         has_begun = False

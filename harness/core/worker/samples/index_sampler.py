@@ -185,19 +185,15 @@ class IndexSampler:
         """Raise a UserError if the data policy has data servers, so that the rows are not at hand."""
         policy = self.shares.policy
         if policy.servers():
-            raise UserError(
-                f"data={policy} sends rows batch by batch, which needs worker.batches, and this algorithm "
-                "asks for samples in another way: use data=partitioned"
-            )
+            cause = f"data={policy} sends rows batch by batch, which needs worker.batches"
+            raise UserError(f"{cause}, and this algorithm asks for samples in another way: use data=partitioned")
 
     def check_everywhere(self) -> None:
         """Raise a UserError if the data policy gives each worker its own shard, so that not all samples are on each."""
         policy = self.shares.policy
         if self.shares.parts is not None:
-            raise UserError(
-                f"data={policy} gives each worker its own samples, and this algorithm distributes them itself "
-                "(worker.sampler.batches_of): use data=partitioned"
-            )
+            cause = f"data={policy} gives each worker its own samples, and this algorithm distributes them itself"
+            raise UserError(f"{cause} (worker.sampler.batches_of): use data=partitioned")
 
     def rows(self, kernel: Kernel, num_samples: int) -> StoredRows | PermutedRows:
         """Return this worker's rows, stored where the data policy puts them. All workers must call it.

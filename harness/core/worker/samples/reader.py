@@ -154,7 +154,8 @@ class Reader:
             return None
         batch, first = location
         size = samples.numel()
-        part = Part(first, size, sum(earlier[:2] == (first, size) for earlier in batch.read))
+        repetition = sum(earlier.first == first and earlier.size == size for earlier in batch.read)
+        part = Part(first, size, repetition)
         if batch.position is not None:
             batch.read.append(part)
             part = part._replace(first=batch.position + first)  # from here on, the offset is in the worker's order

@@ -20,7 +20,7 @@ def open_share(place: Place, program: Program) -> StreamShare:
     stream = program.problem.training_stream
     division = program.division
     assert stream is not None and division is not None
-    index = program.share(place)[0]
+    index, _ = program.share(place)
     parts: Sequence[PartReader]
     if place.loaders is not None:
         parts = place.loaders.read_parts(program.loader.prefetch_factor)

@@ -114,7 +114,9 @@ class State:
         Raises:
             UserError: if an object has another type, the first batch was taken already, or the checkpoint does not fit.
         """
-        for name, value in objects.items() if self._checkpointer else ():
+        if self._checkpointer is None:
+            return
+        for name, value in objects.items():
             call = f"worker.state.track({name}=...)"
             if self._has_begun or name in self._tracked.objects:
                 raise UserError(f"{call} must be called once, and before the first batch")
@@ -265,8 +267,9 @@ class State:
 
     def _finish(self) -> None:
         """Take part in all checkpoints if this rank has finished without ever calling `intervals`."""
-        for _ in () if self._has_begun else self.intervals():
-            pass
+        if not self._has_begun:
+            for _ in self.intervals():
+                pass
 
     def _is_due_for_all(self, epochs: float, step_samples: int | None = None) -> bool:
         """Return whether the interval ends before this step. All workers in lockstep get the same answer."""

@@ -145,9 +145,8 @@ class Tracked:
     def _saver(self) -> ModelSaver:
         models = self.runtime[MODELS]
         are_replicas = self._program.algorithm.decentralised
-        return ModelSaver(
-            self._place.rank, self._num_ranks, models, self._observer.point, self._program.seed, are_replicas
-        )
+        point = self._observer.point
+        return ModelSaver(self._place.rank, self._num_ranks, models, point, self._program.seed, are_replicas)
 
     def _collect_state(self, epochs: float) -> dict[str, Any]:
         """Return the contents of this rank's own file."""

@@ -51,10 +51,11 @@ class CompilePauses:
             return
         clock = self._place.clock
         count = self._place.add("compilations", 0)
-        for rank in self.peers if count > self._count else ():
-            spans_s = self._place.get_value(f"compilations of {rank}") or []
-            for begin_s, end_s in spans_s[self._taken_off.get(rank, 0) :]:
-                clock.pause_afterwards(begin_s, end_s)
-            self._taken_off[rank] = len(spans_s)
+        if count > self._count:
+            for rank in self.peers:
+                spans_s = self._place.get_value(f"compilations of {rank}") or []
+                for begin_s, end_s in spans_s[self._taken_off.get(rank, 0) :]:
+                    clock.pause_afterwards(begin_s, end_s)
+                self._taken_off[rank] = len(spans_s)
         self._count = count
         self._looked_s = clock.read_elapsed_s()
