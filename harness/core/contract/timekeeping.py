@@ -48,7 +48,7 @@ class PlaceTime(ABC):
         return None
 
     def keep_clock(self) -> float | None:
-        """Leave all time so far on the clock. If `start_clock` has reset the clock already, return its result instead."""
+        """Leave all time so far on the clock. If `start_clock` has reset it already, return that call's result."""
         return None
 
     @contextmanager

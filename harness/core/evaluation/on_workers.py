@@ -97,7 +97,7 @@ class WorkerEvaluator:
             with (
                 self._build_lazy_model(gathering, buffers, is_saved=False) as model,
                 read_for_forward(model),
-                EvaluationShare(self._batch_size, *sharing).active(),
+                EvaluationShare(self._batch_size, *sharing).active(),  # without `sharing`, rank 0 takes all batches
             ):
                 metrics = self._problem.evaluate(model)
         gathering.finish()

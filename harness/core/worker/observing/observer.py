@@ -103,9 +103,8 @@ class Observer:
     def count_samples_to_snapshot(self) -> float:
         """Return how many more samples the run must count until a snapshot is due; infinity if none will be."""
         counted = self._place.add("samples", 0)
-        milestone = self._milestones.count_until(counted)
+        milestone = self._milestones.count_until(counted)  # the next one's index; its slice is empty if none remains
         probe = max(self._probes.count_until(counted), self._count_unneeded_probes())
-        # These are the indices of the next points. A slice is empty if no such point remains.
         coming = [*self._milestones.samples[milestone : milestone + 1], *self._probes.samples[probe : probe + 1]]
         return min(coming, default=math.inf) - counted
 
