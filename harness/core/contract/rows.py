@@ -167,14 +167,14 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
         stop = position + size
         while position < stop:
             epoch, start = divmod(position, rows)
-            for passed in range(reached, epoch):
-                yield RowRange(passed, 0, 0)
+            for empty_epoch in range(reached, epoch):
+                yield RowRange(empty_epoch, 0, 0)
             end = min(stop, (epoch + 1) * rows)
             yield RowRange(epoch, start, end - epoch * rows)
             reached = epoch + 1
             position = end
-    for passed in range(reached, epochs):
-        yield RowRange(passed, 0, 0)
+    for empty_epoch in range(reached, epochs):
+        yield RowRange(empty_epoch, 0, 0)
 
 
 def _find_rows_to_copy(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:

@@ -147,8 +147,8 @@ class _Writer:
             case Path():
                 return ["path", str(value)]
             case BaseException():
-                plain = {name: attribute for name, attribute in vars(value).items() if type(attribute) in _SCALARS}
-                return ["error", [_name(base) for base in type(value).__mro__], str(value), plain]
+                attributes = {name: attribute for name, attribute in vars(value).items() if type(attribute) in _SCALARS}
+                return ["error", [_name(base) for base in type(value).__mro__], str(value), attributes]
         raise NoData(f"a {_name(type(value))} cannot be sent to another process: use numbers, texts, lists or tensors")
 
     def _tensor(self, tensor: torch.Tensor) -> list[Any]:

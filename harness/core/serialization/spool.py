@@ -142,7 +142,7 @@ class Packer:
 
     def pack(self, observation: Observation) -> tuple[bytes, list[torch.Tensor]]:
         """Return the bytes of a snapshot without its large tensors, and those tensors separately."""
-        repeats = observation.part is self._part
+        has_same_part = observation.part is self._part
         self._part = observation.part
         large: list[torch.Tensor] = []
 
@@ -152,7 +152,7 @@ class Packer:
             large.append(tensor)
             return len(large) - 1
 
-        return encode((replace(observation, part=None) if repeats else observation, repeats), aside), large
+        return encode((replace(observation, part=None) if has_same_part else observation, has_same_part), aside), large
 
 
 class Unpacker:
@@ -163,8 +163,8 @@ class Unpacker:
 
     def unpack(self, packed: bytes, files: Sequence[TensorFile]) -> Observation:
         """Return a snapshot, given the files of its large tensors."""
-        observation, repeats = _SNAPSHOTS.decode(packed, lambda number: files[number].open())
-        self._part = self._part if repeats else observation.part
+        observation, has_same_part = _SNAPSHOTS.decode(packed, lambda number: files[number].open())
+        self._part = self._part if has_same_part else observation.part
         return replace(observation, part=self._part)
 
 

@@ -46,8 +46,8 @@ def catch_logs(folder: Path | None = None, samples: int | None = None) -> Iterat
     if isinstance(get_receiver(), _EvaluationReceiver):
         yield
         return
-    own_folder = None if folder is None or samples is None else folder / FOLDER
-    with ExitStack() as stack, send_calls_to(_EvaluationReceiver(own_folder, samples or 0, stack)):
+    logged_folder = None if folder is None or samples is None else folder / FOLDER
+    with ExitStack() as stack, send_calls_to(_EvaluationReceiver(logged_folder, samples or 0, stack)):
         yield
 
 

@@ -122,13 +122,13 @@ class EvaluatingObserver(Observer):
     def _evaluate_and_save(self, stamp: Observation, needs_metrics: bool, is_last: bool) -> Observation:
         """Save the model if it is final. Return `stamp`, which has the time and the counts, with any needed metrics."""
         with self.point.entered():
-            shards, buffers, spread = self._collect_run_model()
+            shards, buffers, consensus_metrics = self._collect_run_model()
             if is_last and self._program.weights_folder is not None:
                 self._evaluator.save(shards, buffers, Path(self._program.weights_folder))
             if not needs_metrics:
                 return stamp
             with catch_logs(self._program.logs_folder, None if stamp.is_probe else stamp.samples):
-                stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | spread)
+                stamp = replace(stamp, metrics=self._evaluator.metrics(shards, buffers, is_last) | consensus_metrics)
         del shards  # so that their memory can be returned
         self._make_room()
         if self._needs_initial:
@@ -150,5 +150,5 @@ class EvaluatingObserver(Observer):
         shards = self._part(vector) if callable(self._part) else evaluator.whole_shards(vector)
         changed = changed_buffers().get(self._program.seed, {}) if self._own or self._place.rank == 0 else {}
         shards, spread = evaluator.averaged(shards) if algorithm.decentralised else (shards, {})
-        are_own = algorithm.known_settings.evaluate != "outer"  # outer weights are equal on all workers
-        return shards, evaluator.buffers(changed, algorithm.decentralised), spread if are_own else {}
+        can_differ = algorithm.known_settings.evaluate != "outer"  # outer weights are equal on all workers
+        return shards, evaluator.buffers(changed, algorithm.decentralised), spread if can_differ else {}
