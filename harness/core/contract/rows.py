@@ -50,10 +50,10 @@ def copied(
         title = name if node is None else f"{name} of node {node}"
 
         # The defaults bind the values of this iteration.
-        def common(array: str, tensor: torch.Tensor, title: str = title, node: int | None = node) -> torch.Tensor:
+        def copy_to_node(array: str, tensor: torch.Tensor, title: str = title, node: int | None = node) -> torch.Tensor:
             return shared(f"{title}: {array}", tensor, node)
 
-        kernels[node] = kernel.over(data.part(stored.first, stored.stop).apply(common))
+        kernels[node] = kernel.over(data.part(stored.first, stored.stop).apply(copy_to_node))
     return Rows(kernels[share.node], 0)
 
 

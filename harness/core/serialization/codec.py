@@ -254,7 +254,7 @@ class _Reader:
             object.__setattr__(instance, field, value)
         return instance
 
-    def _rebuild_error(self, names: list[str], text: str, plain: dict[str, Any]) -> BaseException:
+    def _rebuild_error(self, names: list[str], text: str, scalars: dict[str, Any]) -> BaseException:
         """Rebuild an error as its own class, or as the nearest base class that is allowed."""
         kinds = [allowed for allowed in self._classes.values() if issubclass(allowed, BaseException)]
         for kind in kinds:  # the list grows, so that the loop reaches all subclasses
@@ -263,7 +263,7 @@ class _Reader:
         for kind in (by_name[name] for name in names if name in by_name):
             with suppress(TypeError):  # the class may derive from a built-in error with another memory layout
                 error = Exception.__new__(kind, text)
-                vars(error).update({name: attribute for name, attribute in plain.items() if not hasattr(kind, name)})
+                vars(error).update({name: attribute for name, attribute in scalars.items() if not hasattr(kind, name)})
                 return error
         raise NoData(f"the error {names[0]!r:.100} is not allowed in a message")
 

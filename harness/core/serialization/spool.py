@@ -99,13 +99,13 @@ def release_pages(tensor: torch.Tensor) -> None:
 def spooled(observation: Observation, folder: Path | None) -> Observation:
     """Return a copy of a snapshot whose large tensors are "spooled": written to disk, and mapped from there."""
 
-    def moved(tensor: torch.Tensor) -> torch.Tensor:
-        return TensorFile.of(tensor, folder).open() if _is_plain(tensor, MAPPED_BYTES) else tensor
+    def move_to_disk(tensor: torch.Tensor) -> torch.Tensor:
+        return TensorFile.of(tensor, folder).open() if _is_dense_and_large(tensor, MAPPED_BYTES) else tensor
 
     buffers = {}
     for seed, by_name in observation.buffers.items():
-        buffers[seed] = {name: moved(buffer) for name, buffer in by_name.items()}
-    return replace(observation, parameters=moved(observation.parameters), buffers=buffers)
+        buffers[seed] = {name: move_to_disk(buffer) for name, buffer in by_name.items()}
+    return replace(observation, parameters=move_to_disk(observation.parameters), buffers=buffers)
 
 
 def hold_or_spool(observation: Observation, folder: Path | None) -> Observation:
@@ -113,7 +113,7 @@ def hold_or_spool(observation: Observation, folder: Path | None) -> Observation:
     tensors = [observation.parameters]
     for buffers in observation.buffers.values():
         tensors += buffers.values()
-    large = [tensor.untyped_storage() for tensor in tensors if _is_plain(tensor, MAPPED_BYTES)]
+    large = [tensor.untyped_storage() for tensor in tensors if _is_dense_and_large(tensor, MAPPED_BYTES)]
     if not large:
         return observation
     room_bytes = min(HELD_BYTES, HELD_FRAC * free_bytes())
@@ -168,5 +168,5 @@ class Unpacker:
         return replace(observation, part=self._part)
 
 
-def _is_plain(tensor: torch.Tensor, min_bytes: int) -> bool:
+def _is_dense_and_large(tensor: torch.Tensor, min_bytes: int) -> bool:
     return tensor.layout == torch.strided and not tensor.is_quantized and tensor.nbytes >= min_bytes

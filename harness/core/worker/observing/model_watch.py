@@ -149,9 +149,9 @@ class ModelWatch:
         if any(axis.name == "tensor" and axis.size > 1 for axis in program.preflight.axes):
             self._warn_about_tensor_plan(changed_counters)
 
-    def _warn_about_tensor_plan(self, counted: Counters) -> None:
+    def _warn_about_tensor_plan(self, changed_counters: Counters) -> None:
         """Warn if the model counts its steps, since it may then take a path in train mode that no check has seen."""
-        for path, name in sorted(counted):
+        for path, name in sorted(changed_counters):
             if name != "training":
                 counter = f"model.{path}.{name}" if path else f"model.{name}"
                 cause = f"training changes {counter}, but only the first steps were checked against the tensor_plan"

@@ -147,7 +147,7 @@ class PresenceByTimetable(Presence):
         is_away = self._away_since_s is not None
         return self._skips_points and is_away and self._place.add("absent", 0) < self._num_workers
 
-    def _wait(self, rank: int, pool: Sequence[int], has_work: Callable[[], bool], saves: bool) -> bool:
+    def _wait(self, rank: int, pool_ranks: Sequence[int], has_work: Callable[[], bool], saves: bool) -> bool:
         """Wait until a worker is present or has no work left. Return False if the interval ends first.
 
         Raises:
@@ -161,7 +161,9 @@ class PresenceByTimetable(Presence):
             now_s = self._read_run_s()
             until_s = self._timetable.find_return_s(rank, now_s)
             if until_s == math.inf and not self._state._has_time_limit:
-                until_s = self._timetable.find_last_s(pool)  # `rank` never returns, so wait for the rest of the pool
+                until_s = self._timetable.find_last_s(
+                    pool_ranks
+                )  # `rank` never returns, so wait for the rest of the pool
                 if until_s <= now_s:
                     raise UserError(
                         f"faults.availability has no worker to take the batches of worker {rank} after {now_s:.6g} s "
