@@ -26,9 +26,9 @@ class SentNotes:
             self._has_sent = True
 
     def correct_bytes(self, stamp: Observation, num_workers: int) -> Observation:
-        """Return `stamp`, an evaluation point's snapshot, with the sum of the notes, or None if no bytes were sent.
+        """Return `stamp`, an evaluation point's snapshot, with the sum of the notes as its `sent_bytes`.
 
-        The snapshot keeps its own `sent_bytes` unless every worker has sent a note for that step.
+        They are None if the run has sent nothing. The snapshot keeps its own value if a worker's note is missing.
         """
         if not self._has_sent:
             return replace(stamp, sent_bytes=None)

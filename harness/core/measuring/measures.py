@@ -117,7 +117,7 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
 def _merge_keys_of_ranks(summary: dict[str, Any]) -> dict[str, Any]:
     """Replace the keys that name a rank, such as those of `CHECKSUMS`, by keys for the whole run."""
     for values in _pop_prefixed(summary, USERS_SUMMARY):
-        summary = values | summary  # keys that the summary has already win
+        summary = values | summary  # a key that is in the summary already keeps its value
     replicas = _pop_prefixed(summary, CHECKSUMS)
     unequal = []
     for checksums in replicas:

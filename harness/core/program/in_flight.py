@@ -8,6 +8,7 @@ class InFlight:
 
     A worker calls `claim` for a chunk, and processes it in one or more pieces. For each piece it calls `begin` before
     the kernel, and `count` in `worker.observe`. Between these two calls the piece's samples are "in flight".
+
     Attributes:
         exact: the samples in flight while all workers are stopped, which need no estimate; otherwise None.
     """

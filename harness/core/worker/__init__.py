@@ -266,7 +266,7 @@ class Worker:
         runtime = self.state._runtime
         runtime[OWN_GENERATOR] = self.generator
         runtime[COUNTS] = self._observer
-        runtime[SALT] = self.kernels  # their position in their sequence of random numbers
+        runtime[SALT] = self.kernels  # the kernels' position in their sequence of random numbers
         if program.attempt.folder is None:
             return
         # Workers that are threads share the global generators, so only processes save them.

@@ -68,7 +68,7 @@ class Kernels(Stateful):
         with self._place.clock.paused():
             rows = indices.rows(kernel, num_samples)
         for batch in indices.within_epochs(self._sampler._iterate_positions(num_samples, batch_size), num_samples):
-            if rows.turn(batch.epoch):  # a new epoch for which the workers have copied the rows
+            if rows.turn(batch.epoch):  # this worker has copied its part of a new epoch, and needs the others' parts
                 self._barrier()
             if batch.start < batch.stop:  # other workers may have claimed a whole epoch
                 yield rows.kernel, rows.samples(batch.epoch, batch.start, batch.stop)

@@ -36,7 +36,7 @@ class SharedMemory:
             node: the node whose memory holds the tensor, 0 .. num_nodes - 1; None lets the hardware's settings decide.
 
         Raises:
-            UserError: if workers share no memory or differ in their calls, the name is taken, or the node is missing.
+            UserError: if workers share no memory, their calls differ, the name is taken, or there is no such node.
         """
         call = f"worker.memory.shared({name!r})"
         require(name not in self._shared, call, "must be given each name once", name)

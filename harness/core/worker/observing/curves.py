@@ -196,7 +196,7 @@ class _SumsByRun:
         self._first_samples = first_samples
         self._lock = threading.Lock()
         self._held: dict[int, Sums] | None = {} if will_count else None  # by stamp; None while values are sent at once
-        self._stamp = 0  # the stamp of the last value; it changes only with the row, so that a row's values are added
+        self._stamp = 0  # the stamp of the last value; it changes only with the row, so that a row gets a single sum
 
     def add(self, sums: Sums) -> None:
         """Add values to the step that the run counts next."""

@@ -149,6 +149,6 @@ class EvaluatingObserver(Observer):
         self._require_finite(vector := local_values(self._model).detach())
         shards = self._part(vector) if callable(self._part) else evaluator.whole_shards(vector)
         changed = changed_buffers().get(self._program.seed, {}) if self._own or self._place.rank == 0 else {}
-        shards, spread = evaluator.averaged(shards) if algorithm.decentralised else (shards, {})
+        shards, consensus_metrics = evaluator.averaged(shards) if algorithm.decentralised else (shards, {})
         can_differ = algorithm.known_settings.evaluate != "outer"  # outer weights are equal on all workers
-        return shards, evaluator.buffers(changed, algorithm.decentralised), spread if can_differ else {}
+        return shards, evaluator.buffers(changed, algorithm.decentralised), consensus_metrics if can_differ else {}

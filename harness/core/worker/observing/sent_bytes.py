@@ -60,7 +60,7 @@ class SentBytes:
 class SentNoteSender:
     """Sends a note of a synchronous worker's bytes after each step at which rank 0 takes a snapshot.
 
-    `_samples` is the run's sample count, and `_noted_samples` that of the last note. None is due before `_next_point`.
+    The run is at `_samples`. The last note was sent at `_noted_samples`, and no note is due before `_next_point`.
     """
 
     def __init__(self, place: Place, program: Program, sent: SentBytes) -> None:

@@ -189,7 +189,7 @@ class IndexSampler:
             raise UserError(f"{cause}, and this algorithm asks for samples in another way: use data=partitioned")
 
     def check_everywhere(self) -> None:
-        """Raise a UserError if the data policy gives each worker its own shard, so that not all samples are on each."""
+        """Raise a UserError if the data policy gives each worker its own shard of the samples."""
         policy = self.shares.policy
         if self.shares.parts is not None:
             cause = f"data={policy} gives each worker its own samples, and this algorithm distributes them itself"

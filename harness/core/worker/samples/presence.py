@@ -161,9 +161,7 @@ class PresenceByTimetable(Presence):
             now_s = self._read_run_s()
             until_s = self._timetable.find_return_s(rank, now_s)
             if until_s == math.inf and not self._state._has_time_limit:
-                until_s = self._timetable.find_last_s(
-                    pool_ranks
-                )  # `rank` never returns, so wait for the rest of the pool
+                until_s = self._timetable.find_last_s(pool_ranks)  # `rank` never returns, so wait for the others
                 if until_s <= now_s:
                     raise UserError(
                         f"faults.availability has no worker to take the batches of worker {rank} after {now_s:.6g} s "

@@ -159,8 +159,7 @@ class Sampler:
             for position, size in self._iterate_positions(problem.num_samples, batch_size):
                 yield self._make_batch(order, problem.num_samples, batch_size, position, size)
             return
-        # The rows come from a data server.
-        for _ in self._state._intervals_of_batches():
+        for _ in self._state._intervals_of_batches():  # here the rows come from a data server
             positions = self._indices.positions(problem.num_samples, batch_size, self._is_due)
             for elapsed, batch in self._stream.batches(problem, order, positions):
                 self._begin_batch(elapsed, len(batch))
