@@ -25,7 +25,6 @@ class Order:
         length: the most positions that can be needed.
         usual: the number of positions that are likely to be needed.
         block: the number of positions to draw at a time, rounded up to whole epochs.
-        device: the worker's device.
         paused: returns a context that stops the worker's clock.
     """
 
@@ -68,7 +67,7 @@ class Order:
         number, begin = divmod(start, self._epochs * self._epoch_rows)
         block = self._blocks.get(number)
         end = begin + stop - start
-        if self._epoch_rows > LONG_EPOCH and 2 * begin > self._epoch_rows:
+        if self._epoch_rows > LONG_EPOCH and 2 * begin > self._epoch_rows:  # free the previous long epoch
             self._blocks.pop(number - 1, None)
         if block is None or end > self._epochs * self._epoch_rows:
             with self._paused():
@@ -88,6 +87,7 @@ class Order:
         return torch.from_numpy(np.concatenate([block.numpy(force=True) for block in blocks])).to(self._device)
 
     def _get_or_draw_block(self, number: int) -> torch.Tensor:
+        """Return a block. Before a new one is drawn, the earliest are dropped, so that at most `MAX_BLOCKS` stay."""
         if number not in self._blocks:
             epoch = number * self._epochs
             span = self._epochs * self._epoch_rows
@@ -102,7 +102,7 @@ class StreamOrder(Order):
     """The order of a stream: a sample's index is its position, int64, and keeps growing across epochs.
 
     Args:
-        first: the index of position 0, by which a divided stream knows the share.
+        first: the index of position 0. A stream that is divided among workers tells their shares apart by it.
     """
 
     def __init__(self, device: torch.device, *, first: int = 0) -> None:

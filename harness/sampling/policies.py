@@ -66,7 +66,7 @@ class Share:
 
     @property
     def extent(self) -> int:
-        """The number of samples that the share's pool draws in an epoch."""
+        """The number of rows from `first` to `stop`. The counter `pool` hands out so many samples in an epoch."""
         return self.stop - self.first
 
 
@@ -178,10 +178,11 @@ class ShardedPerNode(DataPolicy):
         node_workers = nodes.count(node)
 
         def find_node_range(amount: int) -> tuple[int, int]:
+            """Return the start and the stop of this node's part of `amount`, in proportion to its workers."""
             return amount * workers_before // workers, amount * (workers_before + node_workers) // workers
 
         first, stop = find_node_range(num_samples)
-        rest_start, rest_stop = find_node_range(budget % num_samples)
+        rest_start, rest_stop = find_node_range(budget % num_samples)  # its part of the last, incomplete epoch
         return Share(
             first,
             stop,
@@ -242,5 +243,5 @@ class _Sequence:
 
 
 _sequence = lru_cache(maxsize=8)(_Sequence)  # threads and simulated ranks of one run share one copy
-_long_sequence = lru_cache(maxsize=1)(_Sequence)
+_long_sequence = lru_cache(maxsize=1)(_Sequence)  # for epochs beyond `LONG_EPOCH`, only one order is cached
 _cache_lock = threading.Lock()

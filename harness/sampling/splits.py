@@ -34,7 +34,7 @@ class Split(Component, ABC):
     """A partition: a rule that assigns samples to federated clients or to workers. A subclass needs only `split`."""
 
     option: ClassVar[str] = "<yours>"  # the option's name, as the user types it
-    _serves_all_ranks: ClassVar[bool] = True
+    _serves_all_ranks: ClassVar[bool] = True  # ranks get no copies of their own of this part (`state/parts.py`)
 
     def check_labels(self, problem: Problem, group: str, instead: str) -> None:
         """Refuse a problem without labels if the rule needs them.
@@ -173,14 +173,14 @@ class ByUser(Split):
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
         assert problem.user_of_sample is not None
         _, users, sizes = np.unique(problem.user_of_sample, return_inverse=True, return_counts=True)
-        loads = [(0, part) for part in range(num_parts)]
+        loads = [(0, part) for part in range(num_parts)]  # a heap of (samples so far, part), smallest first
         part_of_user = np.empty(len(sizes), np.int64)
         numbers = _make_generator(seed).permutation(num_parts)  # so that a client's number says nothing about its size
         for user in np.argsort(-sizes, kind="stable"):
             load, part = loads[0]
             part_of_user[user] = numbers[part]
             heapq.heapreplace(loads, (load + sizes[user], part))
-        parts = part_of_user[users]
+        parts = part_of_user[users]  # the part of each sample
         return np.split(np.argsort(parts, kind="stable"), np.bincount(parts, minlength=num_parts).cumsum()[:-1])
 
 

@@ -167,12 +167,11 @@ def serve(
     Args:
         group: a process group of all ranks.
         order: the order of the samples.
-        num_workers: the number of workers in the run.
         seed: seeds augmentation together with a batch's position, so that all workers get the same rows for a batch.
     """
     workers = [rank for rank in range(num_workers) if data.server_of(rank, group.size()) == group.rank()]
     posted = deque(_Request(group) for _ in range(len(workers) * data.credits))
-    sent: dict[int, deque[dist.Work]] = {}
+    sent: dict[int, deque[dist.Work]] = {}  # the answers that may still be in flight, by worker
     while posted:
         source, position, size = posted.popleft().received()
         if size == 0:

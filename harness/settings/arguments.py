@@ -36,8 +36,8 @@ def of_hydra(override: str) -> bool:
 def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     """Return the arguments without settings that exist only for some values of a swept choice.
 
-    Hydra composes a sweep itself with the default of each swept choice, which may lack such a setting. Jobs get all
-    arguments: `harness.commands.run.callbacks` adds them back for each job.
+    Before it starts jobs, Hydra composes one configuration for the sweep itself. That has the default of each swept
+    choice, which may lack such a setting. `harness.commands.run.callbacks` adds the arguments back for each job.
 
     >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "budget.steps=1"])
     ['-m', 'algorithm=ddp,fsdp', 'budget.steps=1']
@@ -60,7 +60,7 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
 
 
 def leave_presets_to_jobs() -> None:
-    """Let the sweep itself ignore a preset's `override` of a group that it lacks. Each job still checks it.
+    """Let the sweep's own configuration ignore a file's `override` of a group that it lacks. Each job still checks it.
 
     With `algorithm=ddp,diloco`, Hydra composes the sweep with the default algorithm, which has no algorithm/optimizer.
     """
@@ -70,6 +70,7 @@ def leave_presets_to_jobs() -> None:
 def _create_lenient_defaults(
     repo: Any, config_name: str | None, overrides: defaults_list.Overrides, prepend_hydra: bool, skip_missing: bool
 ) -> Any:
+    """Create Hydra's defaults list. For a sweep, mark the overrides in files as used, so that Hydra refuses none."""
     defaults = _create_defaults_list(repo, config_name, overrides, prepend_hydra, skip_missing)
     if skip_missing:  # Hydra sets this for a sweep, and not for its jobs
         for metadata in overrides.override_metadata.values():

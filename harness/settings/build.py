@@ -38,8 +38,8 @@ def build(node: DictConfig, field: str) -> Any:
 
     Args:
         node: a mapping with `_target_` and one key per field of that dataclass; nested mappings with a `_target_` of
-            their own are components too. An algorithm's optimizer may also name a
-            subclass of `torch.optim.Optimizer`, and its schedule a scheduler of torch.
+            their own are components too. An algorithm's optimizer may also name a subclass of `torch.optim.Optimizer`,
+            and its schedule a scheduler of torch.
         field: the component's name in messages, such as "algorithm".
 
     Raises:
@@ -47,14 +47,14 @@ def build(node: DictConfig, field: str) -> Any:
     """
     if field.startswith(("algorithm.", RECIPE_OPTIMIZER)):
         name = field.rpartition(".")[2]
-        if torch_part(name, {"_target_": node.get("_target_")})[1]:
+        if torch_part(name, {"_target_": node.get("_target_")})[1]:  # the target is a torch optimizer or scheduler
             arguments = {key: _read_setting(node, key, _join_keys(field, key), None) for key in map(str, node)}
             return instantiate(*torch_part(name, arguments), field)
     cls = target_class(node, field)
     hints = {key: hints_of(cls)[name] for key, name in setting_names(cls).items()}
     keys = [key for key in map(str, node) if key != "_target_"]
     values = {key: _read_setting(node, key, _join_keys(field, key), hints.get(key)) for key in keys}
-    if field.startswith(("algorithm", RECIPE_OPTIMIZER)):
+    if field.startswith(("algorithm", RECIPE_OPTIMIZER)):  # a user's copy of a class may lack settings added since
         for key in values.keys() - hints.keys():
             if may_lack_setting(cls, key, node.get(key)):
                 del values[key]
@@ -62,7 +62,7 @@ def build(node: DictConfig, field: str) -> Any:
 
 
 def torch_part(name: str, arguments: Mapping[str, Any]) -> tuple[type, dict[str, Any]]:
-    """Return the class that wraps a `_target_` of torch.optim, and its settings, which are {} for other targets.
+    """Return our wrapper class for a torch optimizer or scheduler, and its settings; these are {} for other targets.
 
     Args:
         name: the algorithm's field, such as "optimizer".
@@ -98,7 +98,7 @@ def instantiate(cls: type, values: Mapping[str, Any], field: str) -> Any:
         if key not in names:
             path = _join_keys(field, key)
             raise UnknownSetting(_explain_missing_field(cls, key, field) or unknown_key(path, key, list(names)), path)
-        if value != "???":
+        if value != "???":  # OmegaConf's mark of a missing value
             name = names[key]
             arguments[name] = converted(value, hints[name], _join_keys(field, key))
             check(arguments[name], hints[name], _join_keys(field, key))

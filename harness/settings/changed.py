@@ -15,12 +15,12 @@ from harness.settings.options import option_files, plain, with_parts
 
 
 def changed_settings(algorithm: Algorithm, problem: Problem, option: str, sources: Any) -> dict[str, Any]:
-    """Return the algorithm's settings that differ from the YAML file of its option."""
+    """Return the algorithm's settings that differ from the YAML file of `option`, which is in one of `sources`."""
     files = option_files(sources, "algorithm")
     node = next(with_parts(file, "algorithm") for file in files if file.stem == option)
     defaults = OmegaConf.create({"algorithm": node, "problem": asdict(problem)}).algorithm
     changed: dict[str, Any] = {}
-    explicit = given_settings(algorithm)
+    explicit = given_settings(algorithm)  # leaves out advisory settings, and optional ones that have their defaults
     for key, value in (asdict(algorithm) | explicit).items():
         part = getattr(algorithm, key)
         if key not in explicit and key not in defaults:  # an optional setting that the YAML file leaves out
@@ -37,7 +37,7 @@ def changed_settings(algorithm: Algorithm, problem: Problem, option: str, source
 
 
 def _name_wrapped_rules_(rule: Combining, key: str, changed: dict[str, Any]) -> None:
-    """Show each rule within a rule by its class, followed by its settings."""
+    """Add to `changed` the class and the settings of each combining rule that `rule` wraps, at any depth."""
     for name, wrapped in vars(rule).items():
         if isinstance(wrapped, Combining):
             changed.pop(f"{key}.{name}", None)
@@ -51,8 +51,8 @@ def _name_wrapped_rules_(rule: Combining, key: str, changed: dict[str, Any]) -> 
 def _find_part_changes(sources: Any, key: str, part: dict[str, Any], default: dict[str, Any]) -> dict[str, Any]:
     """Return the most similar option for an algorithm's component, and the settings that differ from its file.
 
-    The option comes from the group algorithm/`key`. If there is no such group, as for the `server` of
-    `optimizer@server`, all groups are searched.
+    `part` has the component's settings, and `default` those in the algorithm's file. The option comes from the group
+    algorithm/`key`. If there is no such group, as for the `server` of `optimizer@server`, all groups are searched.
     """
     files = list(option_files(sources, f"algorithm/{key}")) or list(option_files(sources, "algorithm/*"))
     options = {file.stem: plain(file) for file in sorted(files)}
@@ -61,6 +61,7 @@ def _find_part_changes(sources: Any, key: str, part: dict[str, Any], default: di
             options[name] = {"_target_": part["_target_"], **settings}  # the file names a class of torch.optim
 
     def nearest(component: dict[str, Any]) -> str:
+        """Return the option of the component's class that differs least from it; the class's path if there is none."""
         target = component["_target_"]
         same_class = [name for name, option in options.items() if option.get("_target_") == target]
         return min(same_class, key=lambda name: len(_select_changes(component, options[name])), default=target)
@@ -76,7 +77,7 @@ def _find_part_changes(sources: Any, key: str, part: dict[str, Any], default: di
 
 
 def _expand_inner_changes(sources: Any, inner: Any, changed: dict[str, Any]) -> dict[str, Any]:
-    """Return `changed`, with each component of the inner step replaced by its own changed settings."""
+    """Return `changed`, with each component of `algorithm.inner` replaced by those of its settings that differ."""
     files = [file for file in option_files(sources, "algorithm/inner") if file.stem == changed.get("inner")]
     defaults = with_parts(files[0], "algorithm/inner") if files and is_dataclass(inner) else OmegaConf.create()
     for key in map(str, defaults):

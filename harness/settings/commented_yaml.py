@@ -34,6 +34,7 @@ def settings(text: str) -> list[Setting]:
 
 
 def _list_members(node: yaml.MappingNode, prefix: str, lines: list[str]) -> Iterator[Setting]:
+    """Yield the settings of a mapping, at any depth. A nested mapping is listed itself only if it has a comment."""
     for key, value in node.value:
         name = f"{prefix}{key.value}"
         if key.value == "_target_" or name == "defaults":

@@ -67,7 +67,8 @@ def quoted(override: str) -> str:
     "problem.path='données (2).txt'"
     """
     nesting.check_brackets(override, override.partition("=")[0][:60])
-    if command := re.fullmatch(r"(\+*measured\.\w+=)(?!['\"])(.*=.*)", override, re.DOTALL):  # it holds settings itself
+    # A setting of `measured` may hold overrides itself, so its whole value is quoted.
+    if command := re.fullmatch(r"(\+*measured\.\w+=)(?!['\"])(.*=.*)", override, re.DOTALL):
         return command[1] + _quote_text(command[2])
     if re.match(r"[a-z_]+\.[\w.]+=\{", override):  # a mapping
         return f"++{override}"
@@ -86,6 +87,7 @@ def _quote_text(text: str) -> str:
 
 
 _OTHERS = r"[^,\[\]{}]*"  # characters that do not end a value
+# This matches a whole value that has an unescaped character which Hydra accepts only in quotes.
 _UNUSUAL = re.compile(rf"(?<=[=,]){_OTHERS}(?<!\\)[^\w\s/\\+.$%*@?|:=,\[\]{{}}-]{_OTHERS}", re.ASCII)
 HYDRA_FUNCTIONS = "choice|range|interval|glob|shuffle|sort|tag|int|float|str|bool|json_str|extend_list"
 

@@ -15,7 +15,8 @@ from harness.settings.options import plain, with_parts
 from harness.settings.users_files import MergedFile, find_written_settings, list_merged_files
 
 ABSENT = object()
-# A sweep that began before some rules for defaults existed lacks their key in that file, and goes on without them.
+# A mark is a key in a sweep's `SWEEP_FILE`, and stands for some rules that replace defaults. A sweep that began before
+# those rules existed lacks the mark, and so its resumed jobs go on without the rules.
 SWEEP_MARK = "defaults_give_way"
 USERS_MARK = "traces_name_users"
 OWN_DATA_MARK = "defaults_follow_own_data"
@@ -30,13 +31,16 @@ def is_routine(note: str) -> bool:
 
 
 class Defaults:
-    """The defaults in one composed configuration.
+    """The defaults in one composed configuration. "Our files" are those in conf/.
+
+    A setting is *typed* if the command line names it, and *chosen* if that, a preset or a user's file does. It is
+    *unwritten* if it is not named there and has our file's value. `has` says whether a rule may replace it.
 
     Args:
-        kept: further settings that count as chosen.
+        also_chosen: further settings that count as chosen.
 
     Attributes:
-        notes: a sentence for each setting that was replaced; "" if it has kept its value.
+        notes: by key, a sentence for each setting that was replaced; "" if it has kept its value.
     """
 
     def __init__(self, config: DictConfig, invocation: Invocation, also_chosen: Collection[str] = ()) -> None:
@@ -45,7 +49,7 @@ class Defaults:
         self.notes: dict[str, str] = {}
         self._invocation = invocation
         self._kept = also_chosen
-        self._replaced: dict[str, Any] = {}  # the defaults that have given way
+        self._replaced: dict[str, Any] = {}  # the original value of each replaced setting
 
     def has(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, and the user has not chosen it."""
@@ -123,7 +127,7 @@ class Defaults:
 
     @cached_property
     def may_change(self) -> bool:
-        """Whether the user's choices are known, and the run is no job of a sweep that an earlier version began."""
+        """Whether defaults may be replaced: the user's choices are known, and a resumed sweep has `SWEEP_MARK`."""
         if self._is_job_of_resumed_sweep:
             return not self.sweep_predates(SWEEP_MARK)
         return self._invocation.hydra.job.config_name is not None

@@ -57,7 +57,7 @@ def read_paragraphs(target: str | None) -> list[Paragraph]:
 
 
 def _read_docstring(node: ast.Module | ast.ClassDef | ast.FunctionDef) -> str:
-    """Return a docstring without the indentation of its code. `inspect.cleandoc` could remove a formula's too."""
+    """Return a docstring without its code's indentation. `inspect.cleandoc` could also unindent a formula in it."""
     text = (ast.get_docstring(node, clean=False) or "").expandtabs()
     margin = node.body[0].col_offset if text else 0
     return re.sub(rf"^ {{0,{margin}}}", "", text, flags=re.MULTILINE).strip()

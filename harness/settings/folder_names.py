@@ -1,6 +1,6 @@
 """Finds the settings by which a user names a folder, as in `hydra.run.dir='lr${algorithm.learning_rate}'`.
 
-Hydra names the folder before the run begins, and so before any default has given way.
+Hydra names the folder before the run begins, and so before the harness has replaced any default (`defaults.py`).
 """
 
 import re
@@ -17,22 +17,22 @@ _REFERENCE = re.compile(r"\$\{((?:algorithm|budget|hardware|problem)\.[\w.]+)\}"
 
 
 def list_named_settings(config: DictConfig, folder: str) -> list[str]:
-    """Return the settings that may give way, and that the setting `folder` refers to."""
+    """Return the replaceable settings that a folder's name refers to. `folder` is a key such as "hydra.run.dir"."""
     return _REFERENCE.findall(str(written(config, folder)))
 
 
 def fill_in_settings_(config: DictConfig, folder: str, find_value: Callable[[str], Any]) -> None:
-    """Replace those settings in the setting `folder` by values. Its other interpolations stay."""
+    """Put values in place of the settings that `list_named_settings` finds. Other interpolations in the name stay."""
     name = _REFERENCE.sub(lambda match: str(find_value(match[1])), written(config, folder))
     with read_write(config.hydra):
         OmegaConf.update(config, folder, name)
 
 
 def check_job_folder(invocation: Invocation, notes: Mapping[str, str]) -> None:
-    """Refuse a job whose folder was named by a default that has since given way.
+    """Refuse a job whose folder was named by a default that has since been replaced.
 
     Args:
-        notes: the settings that were replaced; see `Defaults`.
+        notes: `Defaults.notes`, which has a sentence for each setting whose value was replaced.
     """
     if invocation.config is None or not invocation.is_job:
         return

@@ -24,7 +24,7 @@ from harness.rules import hints_of
 OF_WANDB = re.compile(r"WANDB_(PROJECT|ENTITY|MODE|DIR|NAME|NOTES|TAGS|RUN_GROUP|RUN_ID)\b")
 # These settings and `_target_` are never hidden, since readers of records need their values.
 NAMING = ("baseline", "objective", "target.metric", "problem.dtype")
-_HIDDEN = re.compile(r"(.*\$\{.*) #([0-9a-f]{8})", re.DOTALL)
+_HIDDEN = re.compile(r"(.*\$\{.*) #([0-9a-f]{8})", re.DOTALL)  # a placeholder: the written text, and the value's hash
 
 Key = tuple[Any, ...]  # the keys and indices that lead to a setting
 
@@ -81,8 +81,8 @@ def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) ->
 
 
 def recorded_config(config: Any, settings: Sequence[FromEnvironment], key: Key = ()) -> Any:
-    """Return a resolved configuration as records store it. A hidden string is replaced under whichever key it has."""
-    for setting in settings:
+    """Return a resolved configuration as records store it. `config` is the part of it that `key` leads to."""
+    for setting in settings:  # a hidden string is replaced under other keys too, unless it is very short
         is_distinct = is_hidden(setting.recorded) and isinstance(config, str) and len(config) >= SHORTEST
         may_replace = key == setting.key or (is_distinct and not _is_naming(key))
         if may_replace and plain(config) == setting.value:
@@ -173,7 +173,7 @@ def mapped(node: Any, change: Any, key: Key = ()) -> Any:
 
 
 def _unhide_by_type(setting: FromEnvironment, built: Mapping[str, Any]) -> FromEnvironment:
-    """Return a setting that is recorded with its value, unless the value has free text, which stays hidden."""
+    """Return the setting with its real value as `recorded`, unless that value has free text, which stays hidden."""
     value = built
     hint = None
     try:

@@ -38,7 +38,7 @@ _RESOLVER = re.compile(r"\$\{(?!problem_for:)[^}]*:")
 SearchPath = tuple[tuple[str, str, str], ...]  # the scheme, path and provider of each source
 Lookup = tuple[SearchPath, str]  # where Hydra looks for a file, and its name
 
-_merge = ConfigLoaderImpl._compose_config_from_defaults_list
+_merge = ConfigLoaderImpl._compose_config_from_defaults_list  # these three are Hydra's originals, before the patches
 _parse_rule = OverridesParser.parse_rule
 _create_interpolation_map = defaults_list._create_interpolation_map
 
@@ -52,8 +52,8 @@ class _Composition:
     merged: DictConfig | None = None
 
 
-_files: dict[Lookup, tuple[list[object], ConfigResult | None]] = {}
-_compositions: dict[tuple, _Composition] = {}
+_files: dict[Lookup, tuple[list[object], ConfigResult | None]] = {}  # the content in each source, and the parsed file
+_compositions: dict[tuple, _Composition] = {}  # by the search path and the overrides that choose options
 _read: ContextVar[dict[Lookup, list[object]] | None] = ContextVar("the files of this composition", default=None)
 
 
@@ -83,9 +83,9 @@ class _Repository(CachingConfigRepository):
 
     def __init__(self, delegate: IConfigRepository) -> None:
         self.delegate = copy.copy(delegate)  # shallow, since Hydra replaces the list of sources but changes none
-        self.loaded: dict[str, ConfigResult | None] = {}
-        self.contents: dict[Lookup, list[object]] = {}
-        self.composition: _Composition | None = None
+        self.loaded: dict[str, ConfigResult | None] = {}  # this composition's own copies of the parsed files
+        self.contents: dict[Lookup, list[object]] = {}  # for each file, its content in each source of the search path
+        self.composition: _Composition | None = None  # `_create_defaults_once` sets it for `_merge_once`
         self.num_loads = 0
 
     @property
@@ -111,7 +111,7 @@ class _Repository(CachingConfigRepository):
         return self.loaded[config_path]
 
     def _read_file(self, config_path: str) -> ConfigResult | None:
-        """Load a file. In a configuration of ours, it gets the package that Hydra may have missed in its text."""
+        """Load a file. If conf/ is a source, find the file's `# @package` line even where Hydra has missed it."""
         file = self.delegate.load_config(config_path)
         if file is None or file.header["package"] is not None or not any(map(is_ours, self.get_sources())):
             return file
@@ -130,7 +130,7 @@ class _Repository(CachingConfigRepository):
 
 def _create_defaults_once(repo: _Repository, overrides_list: list[Override], **options: Any) -> DefaultsList:
     """Return the cached defaults list for the options that the overrides choose, with the remaining overrides."""
-    values = Overrides(repo, overrides_list).config_overrides
+    values = Overrides(repo, overrides_list).config_overrides  # the overrides that set values, and choose no option
     value_ids = set(map(id, values))
     choices = tuple(override.input_line for override in overrides_list if id(override) not in value_ids)
     key = repo.search_path, choices, *options.items()
@@ -145,7 +145,7 @@ def _create_defaults_once(repo: _Repository, overrides_list: list[Override], **o
         entries: list[object] = list(choices)
         for file in filter(None, repo.loaded.values()):
             entries += file.defaults_list or ()
-        if not any(_RESOLVER.search(str(entry)) for entry in entries):
+        if not any(_RESOLVER.search(str(entry)) for entry in entries):  # a resolver may choose another option next time
             _store_in_cache(_compositions, key, composition)
     repo.composition = composition
     return replace(composition.defaults, config_overrides=values)

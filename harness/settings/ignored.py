@@ -17,7 +17,7 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
     """Return a note for each file of the user's that is not read, or whose settings reach nothing.
 
     Args:
-        refuses: whether a preset that is ignored as a whole is an error.
+        refuses: whether it is an error if a preset (a file of experiment/ or sweep/) is ignored as a whole.
 
     Raises:
         UserError: for such a preset.
@@ -51,7 +51,7 @@ def _list_known_names() -> list[str]:
 
 
 def _find_used_names(files: Sequence[MergedFile], overrides: Sequence[str]) -> set[str]:
-    """Return the known keys, and every word that follows the start of an interpolation."""
+    """Return the top-level names that count as read: the known keys, and every word after a `${` in a user's value."""
     texts = list(overrides)
     for file in files:
         if not file.is_ours:

@@ -44,7 +44,7 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
         return str(error)
     if isinstance(error, UNREADABLE):
         return explain()
-    if "\xa0" in str(error) and (explanation := odd_blank()):
+    if "\xa0" in str(error) and (explanation := odd_blank()):  # a no-break space
         return explanation
     if isinstance(error, MissingConfigException) and error.missing_cfg_file and error.options is not None:
         group, _, option = str(error.missing_cfg_file).rpartition("/")
@@ -85,7 +85,7 @@ def _explain_library_error(error: BaseException, overrides: Sequence[str]) -> st
 
 
 def _suggest_mapping(key: str, typed_value: str, overrides: Sequence[str]) -> str:
-    """Return how to write a mapping that the user gave as another type, using the given or the default values."""
+    """Return how to type a mapping that the user gave as another type, with the typed values or else the defaults."""
     group, *names = key.split(".")
     option = next((override.partition("=")[2] for override in overrides if override.startswith(f"{group}=")), "")
     files = found(f"{group}/{option}.yaml") if option and names else []

@@ -20,6 +20,7 @@ from harness.errors import UserError
 
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # the C loader is ten times as fast, if PyYAML has it
 ENDLESS_DEFAULTS = "the `defaults` of an option lead back to that option: remove the entry"
+# This matches a reference such as ${..a.b} or ${oc.select:a.b}. Its groups are the leading dots, and the path.
 _REFERENCE = re.compile(r"(?<!\\)\$\{\s*(?:oc\.(?:select|dict\.values):\s*['\"]?)?(\.*)([\w.\[\]-]+)['\"]?\s*[},]")
 _CHARACTERS = 100  # this many characters of a text count as one value
 _FLATTEN = "write the values with less nesting"
@@ -48,7 +49,7 @@ def check_yaml(text: str, name: str) -> None:
     with suppress(yaml.YAMLError):
         for event in yaml.parse(text, LOADER):
             where = f"{name} line {event.start_mark.line + 1}"
-            values = 0
+            values = 0  # the number of values that this event completes, and their depth
             levels = 0
             if isinstance(event, yaml.CollectionStartEvent):
                 opened.append([event.anchor, 1, 0])
@@ -84,7 +85,7 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
     counted = dict[_Keys, tuple[int, int]]()
 
     def size(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
-        """Return the number of values in a resolved setting, and how many of them are repeated."""
+        """Return a resolved setting's number of values, and how many are repeated. `trail` has led to this setting."""
         if keys in trail:
             raise UserError(f"{'.'.join(keys)} refers to itself through {'.'.join(trail[-1])}: give one a value")
         if keys not in counted:

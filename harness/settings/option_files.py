@@ -1,6 +1,7 @@
 """Reads the YAML files of options for `--help` and for the site: their descriptions, settings, parts and targets.
 
-It does not use Hydra, since composing the files takes longer than a reader wants to wait.
+It does not use Hydra, since composing the files takes longer than a reader wants to wait. An *option* is a file of a
+group, such as algorithm/ddp.yaml. Its *parts* are the options of other groups that its `defaults` list chooses.
 """
 
 from collections.abc import Iterator
@@ -27,13 +28,13 @@ def list_settings(group: str, name: str, place: str) -> Rows:
     check_yaml(text, str(find_file(group, name)))
     prefix = "" if find_package(text) == "_global_" else f"{place}."
     own_rows: Rows = {f"{prefix}{setting.name}": (setting.value, setting.comment) for setting in settings(text)}
-    parts: Rows = {}
+    parts: Rows = {}  # the rows from `defaults`: those of parts, and of the options that this one extends
     for part, option in read_defaults(text):
         if part.startswith("override "):  # drop the settings of the inherited choice
             replaced = f"{place}.{part.split()[-1].rpartition('@')[2]}."
             parts = {key: row for key, row in parts.items() if not key.startswith(replaced)}
         parts |= _list_part_rows(group, part, option, place) if part else list_settings(group, str(option), place)
-    emptied = tuple(f"{key}." for key, (value, _) in own_rows.items() if value == "null")
+    emptied = tuple(f"{key}." for key, (value, _) in own_rows.items() if value == "null")  # null has no inner settings
     parts = {key: row for key, row in parts.items() if not key.startswith(emptied)}
     rows = own_rows | parts  # the option's own settings come first
     for key, (value, comment) in own_rows.items():
@@ -69,7 +70,7 @@ def read_defaults(text: str) -> Iterator[tuple[str, str | None]]:
 
 
 def list_files(group: str) -> dict[str, Path]:
-    """Return the files of a group's options, by name. If several folders have a name, the first user folder wins."""
+    """Return the files of a group's options, by name. For equal names, the user's first folder wins over all others."""
     paths = sorted(found(f"{group}/*.yaml"), key=lambda path: path.is_relative_to(CONF))
     return dict(sorted({path.stem: path for path in reversed(paths)}.items()))
 

@@ -18,7 +18,7 @@ _RESERVED = ("progress/", "time/", "perf/", "run/", "target/", "speedup/")
 
 
 class MeasuredColumns:
-    """The notes of a run's ranks. Any thread may add to them.
+    """Collects the notes of a run's ranks, each with sums of measured values. Any thread may add a note.
 
     Args:
         show_note: tells the user something.
@@ -28,10 +28,10 @@ class MeasuredColumns:
         self._show_note = show_note
         self._lock = threading.Lock()
         self._samples: list[int] = []  # the keys of `_notes`, in ascending order
-        self._notes: dict[int, dict[str, tuple[list[float], list[int]]]] = {}  # each rank's sum and count, by key
-        self._evaluated = {"train/loss", "stat/consensus_distance"}
-        self._columns: set[str] = set()
-        self._shown: set[str] = set()
+        self._notes: dict[int, dict[str, tuple[list[float], list[int]]]] = {}  # [samples][key]: ranks' sums and counts
+        self._evaluated = {"train/loss", "stat/consensus_distance"}  # the keys that evaluations write
+        self._columns: set[str] = set()  # the columns that measures have got so far
+        self._shown: set[str] = set()  # the texts that the user has been shown
 
     def restart(self, sums: Iterable[Sequence[Any]]) -> None:
         """Replace all notes by those of a checkpoint, as `Counts.curves` has them."""
@@ -58,7 +58,7 @@ class MeasuredColumns:
         self._evaluated.update(keys)
 
     def average_between(self, before: Row, row: Row) -> Row:
-        """Return the means of the values that belong to `row`, which follows `before`, except those not finite."""
+        """Return each key's mean between the rows `before` and `row`. Means that are not finite are left out."""
         sums: dict[str, list[float]] = {}
         numbers: dict[str, int] = {}
         with self._lock:
@@ -74,7 +74,7 @@ class MeasuredColumns:
         return finite(means)
 
     def fill_rows_(self, rows: Sequence[Row], is_evaluated: Callable[[Row], object]) -> None:
-        """Write the final means into the rows. Unevaluated rows get none, since a resume finds them that way."""
+        """Write the final means into the rows. Unevaluated rows get none, so that a resume can recognize them."""
         for before, row in pairwise(rows):
             if self._notes and is_evaluated(row):
                 row.update(self.average_between(before, row))

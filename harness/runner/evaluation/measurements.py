@@ -1,4 +1,4 @@
-"""Says in a run's summary which step its twin has timed, and which measurements cannot be trusted."""
+"""Reports the measurements behind a simulated run. A twin, which simulates this machine, times a step on real cores."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -10,7 +10,7 @@ from harness.terminal.caveats import DISTURBED
 
 
 def summarize_measurements(setup: Setup, calibration: Mapping[str, Any]) -> Summary:
-    """Return the entries `measured/*` of a twin's own step, and `measured/warning` of any simulated run."""
+    """Return the summary entries `measured/*`: the step that a twin has timed, and any simulated run's warning."""
     entries: Summary = {}
     if step := setup.own_step:
         entries["measured/step_s"] = step.step_s

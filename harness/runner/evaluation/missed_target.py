@@ -77,7 +77,7 @@ def revise_target_advice(advice: Advice, setup: Setup, samples: int = 0, rows: S
 
 
 def blame_decayed_rate(advice: Advice, setup: Setup, rows: Sequence[Row]) -> str:
-    """Return what to say in place of advice that counts on further training at a decayed rate; else ""."""
+    """Return a text that blames the decayed learning rate, if `advice` counts on further training at it; else ""."""
     if not rows or setup.algorithm.compared_with != "sgd" or not advice.trains_on:
         return ""
     return describe_decayed_rate(setup, rows, advice.epochs or 2 * rows[-1]["progress/epoch"])
@@ -89,8 +89,6 @@ def diagnose_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm
     Args:
         rows: the run's history, from `harness.records.metrics.history`.
         target_loss: the value of `train/loss` to reach.
-        algorithm: the run's algorithm, with its settings.
-        num_workers: the run's number of workers.
     """
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     epochs = curve[-1][0]
@@ -99,7 +97,7 @@ def diagnose_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm
     if half[0][0] == epochs:
         return None
     lowest = min(target_loss, *(loss for _, loss in half))
-    if len(half) < FEWEST or not rows[-2]["progress/update"] or lowest <= 0:
+    if len(half) < FEWEST or not rows[-2]["progress/update"] or lowest <= 0:  # the fit needs logarithms of the losses
         return None
     needed = extrapolate_epochs(half, target_loss)
     if needed is None:
@@ -132,7 +130,7 @@ def advise_on_baseline(rows: Sequence[Row], target_loss: Target | float, is_tune
 
 
 def diagnose_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned: bool = False) -> Advice:
-    """Return that the baseline missed the target, and which settings would fix that."""
+    """Return advice on a baseline that missed its target. `is_tuned` says whether its learning rate was tuned."""
     target = target_loss if isinstance(target_loss, Target) else Target(target_loss)
     if judge_trend(rows, target) == Trend.STALLED:
         tuning = "" if is_tuned else "set baseline=tuned for a better learning rate, or "
@@ -151,7 +149,7 @@ def diagnose_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned
     needed = extrapolate_epochs(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
     epochs = float(format_epochs(needed)) if needed and needed < math.inf else None
     fixes = [f"set budget.epochs={epochs:g}" if epochs else "raise budget.epochs"]
-    reached = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))
+    reached = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))  # rounded up to three significant digits
     if reached < curve[0][1]:
         fixes.append(f"set target.loss={reached:g}")
     if not is_tuned:
@@ -205,7 +203,7 @@ def suggest_batch_size(times: float, batch: float, algorithm: Algorithm, num_wor
     batch_size = algorithm.batch_size
     batches = min(batch / batch_size, num_workers) if batch_size else 1.0  # the batches that one update averages
     size = math.floor(batch_size / min(times, batches))
-    is_enough = times <= batches or times == math.inf
+    is_enough = times <= batches or times == math.inf  # at most `batches` times as many updates are possible
     is_possible = algorithm.least_batch <= size < batch_size and algorithm.takes != "own"
     return size if is_enough and is_possible else None
 

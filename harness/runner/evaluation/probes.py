@@ -1,8 +1,9 @@
 """Evaluates the probes of a run, which locate its target and are not rows of its history.
 
-Workers take a snapshot whenever their samples have grown by `target.resolution`, until the crossing is decided
-(`harness/crossing.py`). These probes depend on neither the budget nor `budget.observations`, so the crossing does not
-either. A simulation evaluates its probes at once, so that the time to the target does not depend on the host's speed.
+A probe is an extra evaluation that finds the crossing, where the curve reaches the target (`harness/crossing.py`).
+Workers take a snapshot whenever their samples have grown by `target.resolution`, until the crossing is decided.
+These probes depend on neither the budget nor `budget.observations`, so the crossing does not either. A simulation
+evaluates its probes at once, so that the time to the target does not depend on the host's speed.
 """
 
 import math
@@ -19,6 +20,9 @@ from harness.target import Target
 class Probes:
     """Receives the probes of one run, evaluates them, and builds their rows.
 
+    `keep` collects a probe's snapshots until it is complete, and `evaluate` then turns it into a row. After an
+    execution, `conclude` gives the rows their final times. A probe's number is its index in `grid`.
+
     Args:
         grid: the sample counts at which workers take probes.
         evaluate: returns the metrics of a model.
@@ -31,7 +35,7 @@ class Probes:
     Attributes:
         rows: the evaluated probes, with the same keys as the rows of a history.
         wanted_from: the sample count from which probes are still needed; infinite once they have decided.
-        decides_from: see `Monitor.decides_from`.
+        decides_from: the sample count from which a probe may confirm the crossing; infinite until one is found.
     """
 
     def __init__(
@@ -60,12 +64,12 @@ class Probes:
     def restart(self, rows: Sequence[Row]) -> None:
         """Start a new execution, keeping these probe rows of earlier executions."""
         self.rows = list(rows)
-        self._earlier = len(rows)
+        self._earlier = len(rows)  # the number of rows from earlier executions
         self.wanted_from = math.inf if rows and self._have_decided() else 0.0
         self.decides_from = self._find_deciding_samples()
-        self._open: dict[int, Point] = {}  # the probes that some worker has not reached yet, by index
-        self._waiting: dict[int, Point] = {}
-        self._evaluated: dict[int, Metrics] = {}
+        self._open: dict[int, Point] = {}  # the probes that some worker has not reached yet, by number
+        self._waiting: dict[int, Point] = {}  # the complete probes that have not been evaluated
+        self._evaluated: dict[int, Metrics] = {}  # the results of this execution's probes
 
     @property
     def are_waiting(self) -> bool:
@@ -78,7 +82,7 @@ class Probes:
         if number is None or self._grid[number] < self.wanted_from:
             return
         point = self._open[number] = [*self._open.get(number, ()), snapshot]
-        if snapshot.member is None or len(point) == self._num_workers:
+        if snapshot.member is None or len(point) == self._num_workers:  # the run's common model, or every worker's
             self._waiting[number] = self._open.pop(number)
 
     def evaluate(self) -> None:
@@ -86,7 +90,7 @@ class Probes:
         for number in sorted(self._waiting):
             point = self._waiting[number]
             if self._grid[number] >= self.wanted_from:
-                self._initial()  # first, so that cancelling leaves nothing half done
+                self._initial()  # evaluate the initial model first, so that cancelling leaves nothing half done
                 coming = [self._waiting[later] for later in sorted(self._waiting)]
                 self._look_ahead(self._points.drop_known(coming))
                 metrics, spread = self._points.evaluate(point, self._evaluate)
@@ -114,7 +118,7 @@ class Probes:
         return describe_stall(self._target, self._initial(), self.rows) if self._may_give_up and self.rows else ""
 
     def _find_deciding_samples(self) -> float:
-        """Return the last point of the grid up to the samples that decide, since a step may end beyond its point."""
+        """Return `decides_from`. It is rounded down to the grid, since a step may end beyond its probe's point."""
         if not (self._may_give_up and self.rows):
             return math.inf
         samples = self._target.find_deciding_samples(self._initial(), self.rows)
@@ -128,4 +132,5 @@ class Probes:
 
 
 def _get_probe_number(snapshot: Observation) -> int | None:
+    """Return the number of the probe for which a snapshot serves; None if it serves only the history."""
     return snapshot.milestone if snapshot.is_probe else snapshot.shared_probe

@@ -16,7 +16,7 @@ from harness.target import EXCHANGE, Target
 
 def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observation], Mapping[str, float]]) -> Row:
     """Return the mean and the worst value of each metric over the replicas' own models."""
-    size = setup.preflight.replica_size
+    size = setup.preflight.replica_size  # the number of workers that hold one replica
     target = setup.settings.target
     alive = [snapshot for snapshot in point if not snapshot.has_died]
     ordered = sorted(alive, key=lambda snapshot: snapshot.member or 0)
@@ -25,7 +25,7 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     row = {}
     for key in replicas[0]:
         values = [metrics[key] for metrics in replicas]
-        rises = (target if key == target.metric else Target(None, key, 0.0)).rises
+        rises = (target if key == target.metric else Target(None, key, 0.0)).rises  # whether larger values are better
         name = key.replace("/", "_")
         row[f"replicas/mean_{name}"] = fmean(values)
         row[f"replicas/worst_{name}"] = min(values) if rises else max(values)

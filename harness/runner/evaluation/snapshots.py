@@ -29,7 +29,7 @@ CPU = torch.device("cpu")
 CHUNK = 2**17  # how many elements of the snapshots are joined at a time
 SHORTEST_READ = 2**13  # in elements of one snapshot; with shorter reads, time grows with the square of the workers
 ROUNDINGS = 2  # models count as equal if their relative distance is at most this many times the machine epsilon
-FEWEST_AHEAD = 3  # a pass for several models takes as long as two or three passes for one
+FEWEST_AHEAD = 3  # the fewest models to evaluate in one pass, which takes as long as two or three passes for one
 
 Point = list[Observation]  # the snapshots of one evaluation point: the run's model, or one from each worker
 
@@ -70,7 +70,7 @@ class Evaluator:
             model, initial = self._get_model(seed, copy_number=seeds[:row].count(seed))
             load_parameters_(model, rows[row].to(self._device))
             changed = {name: buffer.to(self._device) for name, buffer in seen.buffers.get(seed, {}).items()}
-            # Frozen parameters may have changed too. Keep their initial values, for snapshots in which they have not.
+            # Training may have changed frozen parameters too. Save their initial values, for snapshots without changes.
             if frozen := changed.keys() - initial.keys():
                 initial |= {name: value.detach().clone() for name, value in model.named_parameters() if name in frozen}
             load_buffers_(model, {**initial, **changed})
@@ -233,7 +233,7 @@ def add_in_flight(stamp: Observation) -> Observation:
 
 def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
     """Return the run's model at an evaluation point, and its consensus distance; see `average_snapshots`."""
-    if point[0].member is None:
+    if point[0].member is None:  # the snapshot is of the run's common model already
         return point[0], {}
     snapshots = sorted((snapshot for snapshot in point if not snapshot.has_died), key=_get_rank)
     parameters, spread = _combine_models(snapshots)
@@ -289,9 +289,9 @@ def _read_columns(snapshots: Sequence[Observation], width: int) -> Iterator[torc
 
 def _combine_models(snapshots: Sequence[Observation]) -> tuple[torch.Tensor, dict[str, float]]:
     """Return the joined shards, the whole ensemble, or the average model with its consensus distance."""
-    if snapshots[0].part is not None:
+    if snapshots[0].part is not None:  # each worker has a shard
         return _join_shards(snapshots)
-    if snapshots[0].parameters.dim() == 2:
+    if snapshots[0].parameters.dim() == 2:  # each worker has some members of an ensemble
         return torch.cat([snapshot.parameters for snapshot in snapshots]), {}
 
     average = torch.empty_like(snapshots[0].parameters)

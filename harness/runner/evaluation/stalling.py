@@ -1,7 +1,8 @@
 """Decides when a run is given up: if its `budget.patience` has run out, or if it has stalled short of its target.
 
-A run that should train until its target has stalled if it has had an accident, and has then stayed far from the target
-for long without improving. A plateau without an accident, such as that before a model begins to learn, is no stall.
+A run that should train until its target has stalled if it has had an accident (its loss has blown up, or has risen from
+its lowest value), and has then stayed far from the target for long without improving. A plateau without an accident,
+such as that before a model begins to learn, is no stall.
 """
 
 import math
@@ -26,7 +27,7 @@ _Row = Mapping[str, Any]
 
 
 def describe_stall(target: Target, initial: _Row, probes: Sequence[_Row]) -> str:
-    """Return why a run is given up, as a phrase; "" if it may still reach its target.
+    """Return why a run is given up, judging by its evaluations `probes`; "" if it may still reach its target.
 
     Args:
         initial: the metrics of the initial model.
@@ -41,7 +42,7 @@ def describe_stall(target: Target, initial: _Row, probes: Sequence[_Row]) -> str
     later = losses[len(losses) // 2 :]
     level = median(later)
     is_improving = max(later) < min(earlier) or level < median(earlier) - IMPROVING * way
-    if is_improving or min(losses) < first - (1 - FAR) * way:
+    if is_improving or min(losses) < first - (1 - FAR) * way:  # the run improves, or is not far from its target
         return ""
     lowest = min(row.get(LOSS, math.inf) for row in probes)
     highest = max(row.get(LOSS, -math.inf) for row in probes)

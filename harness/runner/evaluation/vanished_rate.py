@@ -1,4 +1,4 @@
-"""Finds out whether a torch scheduler ends the learning early, as one does that counts epochs and gets every step."""
+"""Finds out whether a torch scheduler ends learning early, as when it expects a call per epoch, and gets one a step."""
 
 from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedule
 from harness.runner.setup import Setup
@@ -13,11 +13,11 @@ def describe_vanished_rate(setup: Setup, samples: int) -> str:
     if not isinstance(schedule, TorchSchedule) or schedule.metric:
         return ""
     scheduler = Scheduler(schedule, setup.algorithm, setup.problem, setup.update_samples, setup.budget_samples)
-    factors = []
+    factors = []  # the largest factor on any parameter group's rate, at each step of the scheduler
     for before in range(0, min(samples, TRIED_STEPS * scheduler.interval), scheduler.interval):
         factors.append(max(group.factor for group in scheduler.rate(before).groups))
     peak = max(factors, default=0.0)
-    steps = len(factors)
+    steps = len(factors)  # the loop lowers this to the number of steps before the rate vanishes for good
     while steps and peak > 0 and round(factors[steps - 1] / peak, 9) <= VANISHED:  # 0.1 * 0.1 is above 0.01
         steps -= 1
     if 2 * steps >= len(factors):

@@ -5,7 +5,7 @@ import threading
 from harness.core.contract.observation import Observation
 from harness.runner.evaluation.snapshots import Point, stamp_point
 
-Key = tuple[int, int, int]
+Key = tuple[int, int, int]  # samples, milestone (the index of the evaluation point) and updates
 
 
 class WaitingPoints:
@@ -41,7 +41,7 @@ class WaitingPoints:
                 self._open[observation.milestone] = point
                 return
             self.points.append(point)
-            if not self.last or make_key(point)[:2] >= make_key(self.last)[:2]:
+            if not self.last or make_key(point)[:2] >= make_key(self.last)[:2]:  # by samples, and then by milestone
                 self.last = point
 
     def sort(self) -> int:

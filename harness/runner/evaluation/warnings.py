@@ -119,7 +119,7 @@ def _describe_rise(rows: Sequence[Row], has_blown_up: bool = False) -> str:
 
 
 def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
-    """Return a warning if a run met its target and did not hold it; else ""."""
+    """Return a warning if a run met its target, but did not stay there until its end; else ""."""
     target = Target.of(summary)
     if not summary.get("target/lost") or target.metric not in rows[-1] or target.gap(rows[0]) <= 0:
         return ""
@@ -141,9 +141,9 @@ def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
 
 
 def _warn_about_early_end(setup: Setup, summary: Summary) -> Caveat | None:
-    """Return a warning if workers have communicated, but only within their replicas or groups."""
+    """Return a warning if the run ended before its replicas or groups of workers first averaged with each other."""
     steps = summary["progress/update"]
-    first = setup.preflight.first_average
+    first = setup.preflight.first_average  # a step number
     if steps >= first or setup.num_workers == setup.preflight.replica_size:
         return None
     sentence = f"the run ended after {steps} steps, and all its workers would first average after {first}"
@@ -151,7 +151,7 @@ def _warn_about_early_end(setup: Setup, summary: Summary) -> Caveat | None:
 
 
 def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) -> Caveat | None:
-    """Return a warning if far fewer samples were observed than the workers got."""
+    """Return a warning if the algorithm has reported at most half of the budget's samples to `worker.observe`."""
     samples = summary["progress/sample"]
     if setup.algorithm.takes == "own" or "run/deaths" in summary or 2 * samples > budget_samples:
         return None
@@ -167,6 +167,7 @@ def _warn_about_readers(setup: Setup, summary: Summary) -> Caveat | None:
     if DIFFERS_AT in summary:
         cause = f"{stream.field} differs each time that it is made, at the latest from sample {summary[DIFFERS_AT]:,}"
         return Caveat("samples", f"{cause}, so workers that must agree on their samples did not", GIVE_A_SEED)
+    # Copies within the dataset look like overlap too, so the overlap must be at least twice their fraction.
     if OVERLAP not in summary or summary[OVERLAP] < 2 * measure_copies([stream[at] for at in range(len(stream))]):
         return None
     overlap = f"about {summary[OVERLAP]:.0%} of the samples went to several workers or loaders in one pass"
@@ -187,7 +188,7 @@ def warn_about_repeats(setup: Setup, summary: Summary) -> str:
 
 
 def _warn_about_shares(setup: Setup, stream: Stream, summary: Summary) -> str:
-    """Return a warning if shares began again that are not equal parts of the declared length; else ""."""
+    """Return a warning if the workers' shares of a stream began again, and are not equal parts of its length; or ""."""
     division = divide_stream(setup)
     if division is None or "data/stream_samples_max" not in summary:
         return ""
@@ -195,7 +196,7 @@ def _warn_about_shares(setup: Setup, stream: Stream, summary: Summary) -> str:
         return ""
     mean = summary["data/stream_samples_mean"]
     longest = summary["data/stream_samples_max"]
-    even = (stream.length or 0) / division.shares
+    even = (stream.length or 0) / division.shares  # the size of a share if the declared length is divided equally
     if stream.length and max(abs(mean - even), abs(longest - even)) < max(1, _EVEN * even):
         return ""
     sizes = f"{mean:,.0f} samples"

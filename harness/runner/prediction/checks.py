@@ -1,4 +1,4 @@
-"""The checks of a prediction. They are the ordinary ones, with the replacements at the end of this file."""
+"""The checks of a prediction, a run with fake tensors: the ordinary ones, with the replacements at the end."""
 
 from dataclasses import replace
 

@@ -25,7 +25,7 @@ def complete_summary(setup: Setup, execution: Execution, summary: Summary) -> Su
 
 
 def add_predicted_rates(summary: Summary, num_samples: int) -> Summary:
-    """Return a prediction's summary with rates over whole periods, or with no rates if the prediction failed.
+    """Return a prediction's summary with the rates of its mean step, or with no rates if the prediction failed.
 
     Args:
         num_samples: the number of samples in an epoch.

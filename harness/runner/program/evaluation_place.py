@@ -4,7 +4,8 @@ Asynchronous algorithms, those with servers, `pipedream` and `data=streamed` nee
 TorchScript modules or quantized parameters, and a user's algorithm that does not set `observes_together`. The main
 process then needs memory for the whole model.
 
-Evaluations can steer the very next step only where real workers could evaluate, and the simulator keeps to that rule.
+An evaluation *steers* if its metric decides the very next step, through the schedule or `budget.patience`. All workers
+must then wait for it. That works only where real workers could evaluate, and the simulator keeps to that rule.
 """
 
 from collections.abc import Mapping
@@ -52,7 +53,7 @@ def evaluates_on_workers(setup: Setup) -> bool:
         UserError: if `evaluate_on=workers`, and the workers cannot evaluate.
     """
     if list_steering_metrics(setup):
-        return setup.hardware.clock_kind == "wall"
+        return setup.hardware.clock_kind == "wall"  # real workers then evaluate, and simulated ones never do
     evaluate_on = setup.settings.evaluate_on
     if setup.settings.evaluate_replicas and setup.algorithm.decentralised:
         check_own_models(evaluate_on, setup.algorithm)
@@ -85,7 +86,7 @@ def list_steering_metrics(setup: Setup) -> tuple[str, ...]:
 
 
 def find_obstacle_to_waiting(setup: Setup) -> tuple[str, str]:
-    """Return why the workers cannot all wait for an evaluation after the same step, and the fix; else two ""."""
+    """Return why the workers cannot all wait for an evaluation after the same step, and the fix; or ("", "")."""
     settings = setup.settings
     if reason := _explain_not_on_workers(setup.algorithm, setup.problem, setup.data, setup.choices):
         return reason, "train a plain model with algorithm=ddp and data=partitioned"
@@ -140,6 +141,7 @@ def check_own_models(evaluate_on: EvaluateOn, algorithm: Algorithm) -> None:
 def _explain_not_on_workers(
     algorithm: Algorithm, problem: Problem, data: DataPolicy, choices: Mapping[str, str]
 ) -> str:
+    """Return why the workers cannot evaluate the model; "" if they can."""
     if not algorithm.observes_together:
         return f"the workers of algorithm={choices['algorithm']} do not stop after the same step"
     if algorithm.releases_gil(problem):

@@ -17,7 +17,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     """Return the program that the hardware executes. This loads the data.
 
     Args:
-        probes: whether workers take probes, if the run has a target.
+        probes: whether workers take probes, the extra snapshots that find out when a target is reached.
     """
     if setup.problem.is_fake:
         return make_predicted_program(setup)
@@ -29,7 +29,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     replay = read_replay(setup)
     parts = setup.algorithm, setup.problem, setup.data
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
-    if program.observes_own and setup.algorithm.synchronous:
+    if program.observes_own and setup.algorithm.synchronous:  # each worker reports a model or a shard of its own
         milestones = _keep_last_of_each_step(milestones, setup.step_samples)
     program = replace(
         program,
@@ -53,7 +53,7 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
 
 
 def _choose_milestones(setup: Setup, samples: int) -> list[int]:
-    """Return the evaluation points. Those of a schedule with a metric do not depend on the budget."""
+    """Return the sample counts of the evaluations. If a schedule follows a metric, its interval sets them."""
     schedule = get_metric_schedule(setup)
     if schedule is None:
         return setup.settings.budget.milestones(samples, setup.stride)

@@ -16,7 +16,7 @@ FEDERATED_PERIODS = 6  # periods of a server's rounds to simulate; the first and
 
 
 def make_predicted_program(setup: Setup) -> Program:
-    """Return the program of a prediction. It has no probes, and nothing that steers or ends it."""
+    """Return the program of a prediction. No evaluation locates a target in it, changes its rate or ends it early."""
     settings = setup.settings
     most = find_sample_limit(setup, setup.allowed_samples)
     samples = min(most, estimate_needed_samples(setup))
@@ -38,8 +38,8 @@ def estimate_needed_samples(setup: Setup) -> int:
     """Return the number of samples that should suffice for a prediction. The simulator uses more if needed."""
     algorithm = setup.algorithm
     preflight = setup.preflight
-    period = preflight.period
-    startup = preflight.startup_steps
+    period = preflight.period  # the number of steps after which a worker's communication repeats, if it is declared
+    startup = preflight.startup_steps  # the first steps, which differ from later ones and are not measured
     if preflight.rounds is not None:
         return math.ceil(FEDERATED_PERIODS * (period or 1) * preflight.rounds.report_samples)
     if period is None:

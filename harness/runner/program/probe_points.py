@@ -1,7 +1,8 @@
-"""Chooses the sample counts at which workers take probes; `probes.py` evaluates the probes.
+"""Chooses the sample counts of probes: extra evaluations that locate a run's target (`evaluation/probes.py`).
 
-A native kernel can be observed only between its chunks. A run with smaller steps, whose baseline is such a kernel,
-takes its probes at the same counts, so that equal curves have equal crossings.
+A native kernel (a compiled training loop) processes a chunk of samples in each call, and can be observed only between
+chunks. A run with smaller steps, whose baseline is such a kernel, takes its probes at the same counts, so that equal
+curves reach the target at equal counts.
 """
 
 import math
@@ -30,7 +31,7 @@ def plan_probes(setup: Setup, program: Program, resolution: float) -> Program:
     else:
         program = add_probes(program, setup.step_samples, resolution)
     budget = setup.settings.budget
-    is_chosen = budget.has_even_rows and budget.observations != USUAL_OBSERVATIONS
+    is_chosen = budget.has_even_rows and budget.observations != USUAL_OBSERVATIONS  # the user has chosen the points
     if is_chosen or budget.patience is not None or program.steering_metrics:
         return program
     return _move_rows_to_probes(program)
@@ -44,11 +45,11 @@ def add_probes(program: Program, step_samples: int, resolution: float) -> Progra
 def add_kernel_probes(program: Program, num_workers: int, resolution: float) -> Program:
     """Return a program with probes for a native kernel, whose model can be observed only between its calls.
 
-    Chunks grow with the samples so far. So the workers finish theirs in turn, about one chunk apart.
+    Chunks grow with the samples so far. So the workers finish their chunks in turn, about one chunk apart.
     """
     num_samples = program.problem.num_samples
     chunk = find_usual_chunk(num_samples, num_workers)
-    growth = min(1 / USUAL_OBSERVATIONS, PIECE / num_workers)
+    growth = min(1 / USUAL_OBSERVATIONS, PIECE / num_workers)  # a chunk's size, as a fraction of the samples so far
     probes = space_geometrically(max(1, min(chunk, num_samples // FIRST_PIECES)), resolution, program.budget_samples)
     if num_workers == 1:
         probes = _move_to_chunk_ends(probes, ChunkSize(chunk, Chunking(num_samples, sys.maxsize, 1, growth, chunk)))
@@ -64,9 +65,9 @@ def _add_baseline_probes(program: Program, step_samples: int, resolution: float)
 
 
 def _move_rows_to_probes(program: Program) -> Program:
-    """Return a program in which each evaluation point that is nearest to a probe lies on it, and shares its snapshot.
+    """Move each evaluation point onto a probe if the two are each other's nearest, so that they share a snapshot.
 
-    The probes stay, so that the crossing does not depend on the history. The first and the last point stay too.
+    Probes never move, so that the time to the target does not depend on the history. Nor do the first and last point.
     """
     milestones = list(program.milestones)
     for number in range(1, len(milestones) - 1):
@@ -90,7 +91,7 @@ def _move_to_chunk_ends(points: list[int], chunks: ChunkSize) -> list[int]:
         end = ends[-1]
         while end < point:
             size = chunks.after(end)
-            end += size * (math.ceil((point - end) / size) if size == chunks else 1)
+            end += size * (math.ceil((point - end) / size) if size == chunks else 1)  # full-size chunks grow no more
         ends.append(end)
     return sorted(set(ends[1:]))
 

@@ -1,4 +1,4 @@
-"""Decides whether the gradients of a model's sparse tables stay sparse in a run, and says why if they do not."""
+"""Decides whether the gradients of sparse embedding tables stay sparse in a run, and says why if they do not."""
 
 from algorithms.parts.optimizers.torch_schedulers import Scheduler, TorchSchedule
 from algorithms.parts.replica.inner import SingleWorker
@@ -18,7 +18,7 @@ def find_sparse_tables(setup: Setup) -> tuple[str, ...]:
 
 
 def may_have_tables(setup: Setup) -> bool:
-    """Return whether autograd trains a user's model, which alone can have sparse tables."""
+    """Return whether autograd trains a user's model. Only such a model can have sparse tables."""
     is_by_autograd = isinstance(setup.algorithm, GradientAlgorithm) and not setup.algorithm.releases_gil(setup.problem)
     return setup.problem.runs_user_code and is_by_autograd
 
@@ -44,7 +44,7 @@ def explain_dense_gradients(setup: Setup) -> str:
 
 
 def _takes_rows(setup: Setup) -> bool:
-    """Return whether the optimizer, with the options that its schedule sets, updates only a gradient's rows."""
+    """Return whether the optimizer, with its schedule, changes only those rows of a table that have a gradient."""
     algorithm = setup.algorithm
     problem = setup.problem
     optimizer = algorithm.known_settings.optimizer

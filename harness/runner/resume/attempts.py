@@ -22,14 +22,14 @@ Execute = Callable[[Program, Live], Execution]
 
 
 class Attempts:
-    """The executions of one run.
+    """The executions of one run. An injected fault ends an execution, and the next one starts from a checkpoint.
 
     Args:
         folder: the run's checkpoint folder, which may hold a checkpoint to resume from; None if the run saves none.
 
     Attributes:
         attempt: the latest attempt that has begun.
-        spent: the run time so far.
+        spent: the run time so far, divided into productive steps, saving, lost steps, detection and restarts.
         was_told_to_stop: whether the process has received SIGTERM.
     """
 
@@ -48,7 +48,7 @@ class Attempts:
     def execute(
         self, program: Program, live: Live, say: Callable[[str], None], execute: Execute | None = None
     ) -> Execution:
-        """Execute the program until no fault ends it, and return that execution. `live` has the earlier rows.
+        """Execute the program again after each fault, and return the last execution. `live` keeps the rows of all.
 
         Args:
             say: prints a line.
@@ -102,7 +102,7 @@ class Attempts:
         latest = self._folder.latest() if self._folder else None
         assert fault is not None
         has_saved = latest != self.attempt.start
-        # No step follows the final checkpoint, so go back one.
+        # No step follows the run's final checkpoint. If this execution has saved it, restart from the one before.
         if self._folder and latest and latest.is_last and has_saved:
             checkpoints = self._folder.kept()
             latest = checkpoints[-2] if len(checkpoints) > 1 else None
@@ -146,7 +146,7 @@ class Attempts:
         return None
 
     def _wait_for_restart(self) -> None:
-        """Add the time of detection and restart. Another fault meanwhile starts both again, as in Daly's model."""
+        """Add the time of detection and restart. A fault during them starts both again (Daly's checkpointing model)."""
         while len(self.spent.faults) <= self._settings.max_restarts:
             fault_s = self._fault.time_s if self._fault else float("inf")
             for part, seconds in (("detect_s", self._settings.detect_s), ("restart_s", self._settings.restart_s)):

@@ -25,7 +25,7 @@ def restore_counts(attempt: Attempt, program: Program, num_ranks: int) -> Attemp
 
 
 def count_worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> list[int]:
-    """Return each rank's number of claimed batches over the whole run; [] if the earlier counts are unknown."""
+    """Return each rank's batches in the whole run, given its claims in this execution; [] if they are unknown."""
     if not decided or (attempt.start is not None and attempt.counted is None):
         return []
     counts = Counts(batches=[decisions.num_claims for decisions in decided])
@@ -42,7 +42,7 @@ def add_counts_(execution: Execution, counted: Counts | None) -> None:
         """Return the earlier bytes under a name, less those that the restart has sent again."""
         return counted.totals.get(name, 0) - sum(size for key, size in repeated.items() if name in key)
 
-    if execution.workers:
+    if execution.workers:  # the earlier bytes are a total of all ranks, and are all added to the first worker's
         first, *others = execution.workers
         execution.workers = [replace(first, sent_bytes=first.sent_bytes + more(SENT)), *others]
     if host_bytes := execution.metrics.pop(HOST_BYTES, 0) + more(THROUGH_HOST):
@@ -50,5 +50,5 @@ def add_counts_(execution: Execution, counted: Counts | None) -> None:
     measures: list[Measures] = [{key: Tally(pairs) for key, pairs in counted.measures.items()}]
     for of_rank in execution.measures:
         series = {key: values for key, values in of_rank.items() if isinstance(values, list | Tally)}
-        measures.append(counted.new_of(series))
+        measures.append(counted.new_of(series))  # without the one-time measures that the checkpoint has already
     execution.metrics |= distributions(measures)

@@ -39,7 +39,9 @@ NAMING = ("algorithm", "hardware", "problem", "data")
 
 
 def identify_command(config: DictConfig, setup: Setup) -> Command:
-    """Return a run's command with the launcher jobs that may repeat it. It has no jobs if its folder is fixed.
+    """Return what identifies a run's command, so that a restarted job of Slurm or torchrun finds the earlier folder.
+
+    The command has no jobs if the run saves no checkpoints, or if its folder is the same at every start.
 
     Raises:
         UserError: for `resume=auto` without checkpoints.
@@ -79,10 +81,10 @@ def reenter_earlier_folder(command: Command) -> bool:
 
 @dataclass(frozen=True)
 class Earlier(Record):
-    """The record of a run that may be resumed. In its manifest, settings that may differ have their current values.
+    """The record of a run that may be resumed.
 
-    Such settings are paths into a project that has moved, and values from the environment, which the record does not
-    store.
+    Two kinds of settings may differ without changing the run: paths into a project that has moved, and values from the
+    environment, which the record does not store. `manifest` returns both with their current values.
 
     Args:
         config: the present configuration, resolved.
@@ -98,7 +100,7 @@ class Earlier(Record):
     def has_same_settings(self) -> bool:
         """Return whether the stored and current settings are equal, ignoring `tracking` and fields added since."""
         manifest, changed_keys = self._compare_environment()
-        derived = list_derived_settings(self.setup, manifest)
+        derived = list_derived_settings(self.setup, manifest)  # the keys whose differences do not count
         if sorted(manifest.get("arguments", ())) == sorted(_drop_resume(self.setup.invocation.arguments)):
             # The same command may have had other defaults in an earlier version.
             derived += [*self.setup.suited, *manifest.get("suited", ())]
@@ -124,7 +126,7 @@ class Earlier(Record):
         return [file for file in changed if file.path.suffix != ".py"]
 
     def _compare_environment(self) -> tuple[dict[str, Any], list[str]]:
-        """Return the updated manifest, and the settings from the environment whose values have changed."""
+        """Return the result of `manifest`, and the keys of the settings whose values from the environment changed."""
         manifest = state_old_behaviour(super().manifest(), self.config)
         changed_keys = list[str]()
         from_environment = {dotted(setting.key): setting for setting in self.setup.from_environment}
@@ -162,7 +164,7 @@ def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal
     # Case 1: the folder has no record of a run that has begun.
     if not has_run(directory):
         if is_asked or (has_checkpoints and CheckpointFolder(directory).latest()):
-            return "resume"  # the resume reports what is wrong with the record
+            return "resume"  # resuming then reports what is wrong with the record
         with suppress(UserError):  # a manifest is left if the run was refused, or killed at once
             if (has_checkpoints or is_job) and "config" in Record(directory).manifest():
                 (directory / "manifest.json").unlink()
@@ -183,7 +185,7 @@ def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal
     continues = is_asked or is_restart
     if not continues and not (has_checkpoints and is_same):
         return "start"  # `Record.start` then refuses to overwrite the run
-    is_repeated = not is_asked or bool(jobs_of(os.environ))
+    is_repeated = not is_asked or bool(jobs_of(os.environ))  # the user or a launcher may only have repeated a command
     is_done = has_ended and is_same and is_repeated
     return "done" if is_done else "resume"
 

@@ -71,7 +71,7 @@ def has_live_holder(directory: Path) -> bool | None:
 
 
 def _is_holding(holder: _Holder) -> bool:
-    """Return whether a holder on this host lives. A process that began after the last heartbeat only has its pid."""
+    """Return whether a holder on this host lives. A process that began after its last heartbeat has reused its pid."""
     try:
         process = psutil.Process(holder.pid)
         return process.status() != psutil.STATUS_ZOMBIE and process.create_time() < holder.touched_s + SKEW_S

@@ -1,8 +1,10 @@
 """Prepares a resume: chooses its checkpoint and its identity, and refuses a run that differs from the stored one.
 
-`pipedream` drains before each checkpoint, so it resumes to the weights of an uninterrupted run with the same
-checkpoints. With a longer budget, `federated`, `fedbuff` and `ensemble` keep their shorter last round or batch. If all
-processes were killed, the rows of up to 2 s are missing. An online W&B run also keeps the rows that a resume abandons.
+A run's identity is its `RunInfo`, with its name, its ids and its tags. Some special cases of a resume:
+- `pipedream` drains before each checkpoint, so it resumes to the weights of an unbroken run with the same checkpoints.
+- With a longer budget, `federated`, `fedbuff` and `ensemble` keep their shorter last round or batch.
+- If all processes were killed, the rows of up to 2 s are missing.
+- An online W&B run keeps the rows that a resume abandons.
 """
 
 from collections.abc import Sequence
@@ -70,7 +72,7 @@ def prepare_resume(
     folder.go_back(start)
     if edited and start is None:  # the run starts again, and its baselines may have read the earlier content
         (record.directory / KEPT_BASELINES).unlink(missing_ok=True)
-    is_retry = resume.status == "diverged" or resume.asked
+    is_retry = resume.status == "diverged" or resume.asked  # `asked` is the checkpoint that `resume_from` names
     if is_retry or resume.steering or edited:  # the later rows are dropped, so that the tracker gets new ones
         Record(record.directory).rewrite([row for row in record.rows() if row["progress/sample"] <= resume.samples])
     identity = _identify_run(resume, edited)
@@ -96,7 +98,7 @@ def _describe_edit(files: Sequence[ChangedFile], when: str) -> str:
 
 def _select_edited_files(resume: Resume, changed_files: Sequence[ChangedFile]) -> list[ChangedFile]:
     """Return the edited files that the remaining steps read."""
-    unread = set(READ_ONCE) if resume.start else set(READ_ONCE) - {"weights.load"}
+    unread = set(READ_ONCE) if resume.start else set(READ_ONCE) - {"weights.load"}  # a new start loads weights again
     unread.update(key for key, _, _ in resume.changes)  # such a setting names another file now
     return [file for file in changed_files if file.is_edited and file.setting not in unread]
 
@@ -123,7 +125,7 @@ def _changes_schedule(resume: Resume) -> bool:
 
 
 def _identify_run(resume: Resume, edited: str) -> RunInfo:
-    """Return the run's identity. After a change of settings it describes the last part, and the run has no twin.
+    """Return the run's identity. If settings have changed, it describes the part since then, and pairs with no twin.
 
     Args:
         edited: the names of the input files whose content has changed, or "".
@@ -159,7 +161,7 @@ def describe_identity(info: RunInfo, setup: Setup, manifest: dict[str, Any]) -> 
     changed: dict[str, Any] = {}
     if info.changes or "changes" in manifest:
         changed = {"changes": info.changes, "mixes_clocks": info.mixes_clocks}
-    has_moved = info.num_workers != manifest["num_workers"] or info.tags[0] != manifest["tags"][0]
+    has_moved = info.num_workers != manifest["num_workers"] or info.tags[0] != manifest["tags"][0]  # [0]: algorithm
     if has_moved or setup.algorithm.batch_size != manifest["config"]["algorithm"]["batch_size"]:
         changed["was_resharded"] = True
     if info.num_hosts or "num_hosts" in manifest:

@@ -29,6 +29,9 @@ Change = tuple[str, Any, Any]  # a setting, its earlier value and its present on
 class Resume:
     """A stored run and the setup that is to continue it. The members raise a UserError if that cannot work.
 
+    Among the `changes` of settings, three kinds may alter the training: `moving` (which rank computes what), `steering`
+    (the learning rate, its schedule and clipping) and `limits` (the budget). `check` refuses any other that would.
+
     Args:
         info: the identity that the setup would have as a new run.
     """
@@ -37,7 +40,7 @@ class Resume:
     info: RunInfo
     folder: CheckpointFolder
     manifest: Mapping[str, Any]
-    status: str | None
+    status: str | None  # the stored run's `run/status`
 
     @property
     def field(self) -> str:
@@ -50,6 +53,7 @@ class Resume:
         manifest = self.manifest
         info = self.info
         setup = self.setup
+        # A manifest's first three tags name the algorithm, the hardware and the problem.
         then = {key: manifest[key] for key in ("num_workers", "kind")} | {"hardware": manifest["tags"][1]}
         now = {"num_workers": info.num_workers, "kind": info.kind, "hardware": setup.choices["hardware"]}
         placement_changes = list(differences(then, now))
@@ -119,7 +123,7 @@ class Resume:
 
     @cached_property
     def asked(self) -> int | None:
-        """The checkpoint that `resume_from` asks for; None if a repeated command has gone back to it already."""
+        """The number in `checkpoint.resume_from`; None if it is unset, or a repeated command has gone back already."""
         has_ended = self.status in ("finished", "diverged")
         number = self.setup.settings.checkpoint.resume_from
         earlier_number = self.manifest["config"].get("checkpoint", {}).get("resume_from")
@@ -191,7 +195,7 @@ class Resume:
             raise UserError(f"{self.field} names a run that has diverged: {fix}{again}")
 
     def _check_shares(self) -> None:
-        """Refuse other readers of a divided stream, since the checkpoint has the position of each."""
+        """Refuse a change of the workers or loaders of a divided stream, since the checkpoint has each one's place."""
         changed = list(self.moving)
         for key, old, new in self.changes:
             if key == "loader.num_workers":
@@ -203,7 +207,7 @@ class Resume:
             raise UserError(f"{self._make_refusal(changed[0], subject)} with weights.load={shown(self.folder.run)}")
 
     def _check_moving(self) -> None:
-        """Refuse another layout if the saved state cannot be moved to it, or if the steps would get other samples."""
+        """Refuse another layout of ranks if the saved state cannot move to it, or if steps would get other samples."""
         setup = self.setup
         start = self.start
         first = self.moving[0]
@@ -285,7 +289,7 @@ def _find_last_finite(checkpoints: Sequence[Checkpoint]) -> Checkpoint:
 
 
 def _is_off(value: Any) -> bool:
-    """Return whether a setting is turned off, so that it equals an algorithm without that setting."""
+    """Return whether a setting is turned off, so that the algorithm acts like one that lacks the setting."""
     if value and isinstance(value, Mapping):
         target = value.get("_target_", "")
         return any(is_same_class(target, f"{cls.__module__}.{cls.__name__}") for cls in (Uncompressed, Mean))

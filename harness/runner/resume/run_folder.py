@@ -41,6 +41,9 @@ from harness.terminal.summary import show
 class RunFolder:
     """The folder of a command's run, which may hold an earlier run.
 
+    The calls come in this order: `restore_calibration`, `enter` once the setup is built, and `accept` once it is
+    checked. If `enter` sets `has_ended`, only `show_earlier_summary` follows. Refusals go to `record_refusal`.
+
     Args:
         is_asked: whether the user has named this folder to continue its run.
         locks: holds the folder's lock until the run has ended.
@@ -48,7 +51,7 @@ class RunFolder:
     Attributes:
         resumes: whether the command continues the earlier run.
         has_ended: whether the earlier run has ended with the same settings, so that nothing is left to do.
-        is_accepted: whether the run is beyond the point at which an error refuses it.
+        is_accepted: whether `accept` was reached, or the run has ended. Until then, an error refuses the run.
     """
 
     def __init__(self, config: DictConfig, is_asked: bool, console: Terminal, locks: ExitStack) -> None:
@@ -58,8 +61,8 @@ class RunFolder:
         self._locks = locks
         self._is_locked = False
         self._setup: Setup | None = None
-        self._notes: list[str] = []
-        self._calibration: dict[str, Any] = {}
+        self._notes: list[str] = []  # about the settings that a resume has restored or derived
+        self._calibration: dict[str, Any] = {}  # the earlier manifest's entry; see `restore_calibration`
         self.resumes = False
         self.has_ended = False
         self.is_accepted = False
@@ -169,7 +172,7 @@ class RunFolder:
         return replace(setup, problem=keep_definition(setup.problem, record.manifest()))
 
     def _restore_steps(self, setup: Setup) -> Setup:
-        """Return the setup with the step times that a twin has measured, unless the resume gives it other devices."""
+        """Return the setup with the step times that the run has recorded, unless `hardware.compute` has changed."""
         directory = setup.invocation.directory
         if not (steps := read_recorded_steps(directory)):
             return setup

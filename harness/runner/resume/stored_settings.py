@@ -76,12 +76,13 @@ def restore_settings(config: DictConfig, setup: Setup, record: Record) -> tuple[
     typed = Typed(setup, manifest)
     stored = manifest["config"]
     # Earlier versions added no workers for federated clients, and took slow cores too.
+    # `setup.suited` has the settings whose defaults the harness has adapted to this run.
     if WORKERS in setup.suited or (_has_used_slow_cores(setup, manifest) and not typed.covers(WORKERS)):
         config.hardware.num_workers = manifest["num_workers"]
         setup = rebuild_setup(config, setup)
     if _keep_gloo_(config, manifest, typed):
         setup = rebuild_setup(config, setup)
-    for key, place in _find_servers_place(manifest).items():  # up to release 0.7 it followed the number of workers
+    for key, place in _find_servers_place(manifest).items():  # until release 0.7, the number of workers decided it
         if not typed.covers(key) and OmegaConf.select(config, key) != place:
             OmegaConf.update(config, key, place, force_add=True)
             setup = rebuild_setup(config, setup)
@@ -115,7 +116,7 @@ def _has_used_slow_cores(setup: Setup, manifest: Mapping[str, Any]) -> bool:
 
 
 def _keep_gloo_(config: DictConfig, manifest: Mapping[str, Any], typed: Typed) -> bool:
-    """Keep a run on gloo if it has used gloo, as all without `hardware.transport` did. Return whether `config` changed.
+    """Keep a run on gloo if it has used it, like all runs before `hardware.transport`. Return whether `config` changed.
 
     Shared memory would change its speed in mid-run, and the last bits of its sums.
     """
@@ -127,7 +128,7 @@ def _keep_gloo_(config: DictConfig, manifest: Mapping[str, Any], typed: Typed) -
 
 
 def _find_servers_place(manifest: Mapping[str, Any]) -> dict[str, int]:
-    """Return the setting that gives a stored run's servers their site or leaf; {} if it has none."""
+    """Return the setting that places a stored run's servers at a site or a leaf switch; {} if it has none."""
     network = manifest["config"].get("hardware", {}).get("network") or {}
     names = [name for name in ("server_site", "server_leaf") if network.get(name) is not None]
     return {f"hardware.network.{name}": network[name] for name in names}
@@ -178,7 +179,7 @@ def has_setting(config: Any, key: str) -> bool:
 def _find_untyped_changes(
     stored: Any, config: DictConfig, key: str, component: Any, typed: Typed
 ) -> Iterator[tuple[str, Any, Any]]:
-    """Yield the settings under a key that differ from the stored ones although the user has not typed them."""
+    """Yield (key, stored value, present value) of each setting under `key` that differs, though it was not typed."""
     node = OmegaConf.select(config, key)
     now = plain(OmegaConf.to_container(node, resolve=True) if OmegaConf.is_config(node) else node)
     if not any(differences({"": stored}, {"": now})):
@@ -211,12 +212,12 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
     then = manifest["config"]["algorithm"]
     latest = CheckpointFolder(record.directory).latest()
     is_moved = manifest["num_workers"] != setup.num_workers or any(key.startswith("algorithm") for key in typed.keys)
-    is_stuck = latest and (latest.unmovable or latest.format == 1)
+    is_stuck = latest and (latest.unmovable or latest.format == 1)  # the checkpoint loads only in its own layout
     if not algorithm.reshards or not is_moved or is_stuck:
         return {}
     total = manifest.get("step_samples") or (latest.step_samples if latest else 0)
     if total and "algorithm.batch_size" not in typed.keys and setup.update_samples != total:
-        batches = setup.update_samples // (algorithm.batch_size or setup.problem.num_samples)
+        batches = setup.update_samples // (algorithm.batch_size or setup.problem.num_samples)  # in one update
         if total % batches:
             fitting = ", ".join(str(count) for count in range(1, min(total, 4 * batches) + 1) if total % count == 0)
             keeps = f"resume={shown(record.directory)} keeps the global batch of {total} samples"
@@ -224,7 +225,7 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
         size = total // batches
         derived["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
     rate = compute_applied_rate(then, manifest["num_workers"])
-    factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)
+    factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)  # of `linear_scaling`, now
     is_rate_typed = any(key.endswith("learning_rate") for key in typed.keys)
     if not is_rate_typed and _find_scaling_factor(then, manifest["num_workers"]) != factor:
         note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"

@@ -1,8 +1,9 @@
-"""Gives a run on a twin of this machine the measured times of its own step, and of its baselines' steps.
+"""Gives a twin, a simulation of this machine, the real times of its run's own step and of its baselines' steps.
 
-The steps are timed without communication, and never in the run that is predicted. A resumed or replayed run takes them
-from its record, and a named calibration times none. The jobs of a sweep or a tuning time each step once.
+The steps are timed without communication, and never in the real run that the twin predicts. A resumed or replayed run
+takes them from its record, and a named calibration times none. The jobs of a sweep or a tuning time each step once.
 If its jobs run side by side, a sweep does that before they begin (`harness/commands/sweeps/twin_steps.py`).
+A step is identified by its `work`: the problem, the batch size, the number of cores and the optimizer's settings.
 """
 
 from collections.abc import Sequence
@@ -58,7 +59,7 @@ def _needs_steps(setup: Setup) -> bool:
 
 
 def _list_setups(setup: Setup) -> list[Setup]:
-    """Return the setups whose steps a run needs. For a job, the first has the step that links it with other jobs."""
+    """Return the setups whose steps a run needs. A job's first one is a reference that other jobs have too."""
     sequential = make_baseline(setup)
     baselines = [sequential, keep_one_worker(setup)] if setup.settings.baseline in (*FOUND, "tuned") else []
     if not are_steps_shared():
@@ -72,10 +73,10 @@ def _read_replayed_steps(setup: Setup) -> tuple[OwnStep, ...]:
 
 
 def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep]:
-    """Return the steps of this command, with those of `setups` added.
+    """Return the steps that the jobs of this command have timed, after timing those of `setups` that are new.
 
-    The machine's speed may have changed since an earlier job. So new steps are timed in turns with a known one, and
-    rescaled to the speed at which that was timed first.
+    The machine's speed may have changed since an earlier job. So new steps are timed in turns with a known step, the
+    reference, and are rescaled to the speed that the machine had when the reference was first timed.
 
     Raises:
         TwinclockError: if a step fails, or its model is too large to be held by every core.

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from harness.terminal.numbers import seconds
 
 FAR = 1.4  # two times disagree if their ratio is above this; the usual noise of a round is about 10%
-FREAKS = 10  # of this many rounds, the fastest one may be a freak
+FREAKS = 10  # for every so many rounds, one of the fastest is ignored as an outlier
 
 
 @dataclass(frozen=True)
@@ -27,9 +27,9 @@ class Timing:
         workers_s: the seconds of the whole step on each worker; empty if their cores are not equally fast anyway.
     """
 
-    loading_s: float
-    computing_s: float
-    disturbed_frac: float = 0.0
+    loading_s: float  # for reading the batch
+    computing_s: float  # for the rest of the step
+    disturbed_frac: float = 0.0  # the fraction of the time for which other programs took a core
     workers_s: tuple[float, ...] = ()
 
     @property
@@ -90,11 +90,12 @@ def average_rounds(rounds: Measurement) -> list[Timing]:
 
 
 def _find_level_s(timings: Round) -> float:
+    """Return the geometric mean of a round's step times, which shows how slow the machine was in that round."""
     return geometric_mean(timing.step_s for timing in timings)
 
 
 def _compare_workers(measurement: Measurement) -> str:
-    """Return a doubt if a worker is far from the typical one in at least half of the rounds. A median hides fewer."""
+    """Return a doubt if workers disagree in at least half of the rounds. Fewer such rounds do not move the median."""
     for timings in zip(*measurement, strict=True):
         uneven = [timing.workers_s for timing in timings if _are_uneven(timing.workers_s)]
         if 2 * len(uneven) >= len(timings):

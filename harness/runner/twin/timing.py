@@ -1,5 +1,8 @@
 """Times steps on this machine's cores and on its twin, and finds the factors that make both times equal.
 
+A step's *price* is the time that the simulator charges for it without a factor. A *timer* is a setup that only repeats
+one run's step, without communication (`make_timer`).
+
 A machine's speed changes within seconds. So the steps of a run and of its baselines take turns in short slices
 (`step_slices.py`), in a few rounds with new workers. Steps that cannot share workers follow each other in a round.
 If `rounds.py` doubts the result, all rounds are repeated.
@@ -69,7 +72,7 @@ def time_steps(setups: Sequence[Setup], update: Callable[[int], None]) -> list[O
 
 
 def _identify_step(setup: Setup, price: Timing) -> str:
-    """Return the key of a step's earlier times. The price tells models apart whose code differs, but no setting."""
+    """Return the key of a step's earlier times. Its price tells apart models with equal settings but other code."""
     assert isinstance(setup.hardware, Simulated)
     memory = setup.hardware.memory
     return digest([asdict(setup.work), memory and memory.pin_policy, f"{price.step_s:.2g}"])
@@ -116,7 +119,7 @@ def _measure_rounds(
 
 
 def _group_timers(timers: Sequence[Setup]) -> list[list[int]]:
-    """Return the indices of the timers that one program can run."""
+    """Return the indices of the timers, in groups that can take turns on the same workers."""
     if not _can_share_workers(timers[-1]):
         return [[index] for index in range(len(timers))]
     groups: dict[tuple, list[int]] = {}
@@ -142,7 +145,7 @@ def _can_share_workers(timer: Setup) -> bool:
 
 
 def _fit_step(setup: Setup, timer: Setup, price: Timing, real: Timing) -> OwnStep:
-    """Return the step with the factor and the time of loading at which the simulator needs the real time."""
+    """Return the step with the factor and the extra loading time that make its price equal its real time."""
     step = OwnStep(setup.work, real.step_s, 1.0, disturbed_frac=real.disturbed_frac)
     if setup.work.is_native:  # the cache misses of a kernel are predicted, and have no factor
 
@@ -151,13 +154,14 @@ def _fit_step(setup: Setup, timer: Setup, price: Timing, real: Timing) -> OwnSte
             return _price_step(replace(timer, hardware=hardware)).step_s
 
         return replace(step, factor=solve_factor(predict, real.step_s)[0])
+    # Add loading time until loading and computing have their real ratio. One factor then scales both.
     loading_s = real.loading_s * price.computing_s / real.computing_s - price.loading_s
     loading_s = max(loading_s, -timer.hardware.known_settings.compute.batch_overhead_s)
     return replace(step, factor=real.step_s / (price.step_s + loading_s), loading_s=loading_s)
 
 
 def make_timer(setup: Setup) -> Setup:
-    """Return the setup in which each core takes the steps of a run by itself, with the prices alone."""
+    """Return a setup in which each core repeats a run's step by itself. Simulating it gives the step's price."""
     algorithm = setup.algorithm
     algorithm_settings = algorithm.known_settings
     work = setup.work
