@@ -70,10 +70,8 @@ class LocalData(DataPolicy):
         parts = [np.sort(part) for part in self.rule.make_parts(problem, num_workers, seed)]
         for rank, part in enumerate(parts):
             if not len(part):
-                raise UserError(
-                    f"{self.option} leaves worker {rank} of {num_workers} without a sample of "
-                    f"{problem.num_samples}: {self.remedy}"
-                )
+                cause = f"{self.option} leaves worker {rank} of {num_workers} without a sample of {problem.num_samples}"
+                raise UserError(f"{cause}: {self.remedy}")
         return parts
 
 

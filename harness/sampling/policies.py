@@ -183,16 +183,10 @@ class ShardedPerNode(DataPolicy):
 
         first, stop = find_node_range(num_samples)
         rest_start, rest_stop = find_node_range(budget % num_samples)  # its part of the last, incomplete epoch
-        return Share(
-            first,
-            stop,
-            workers=node_workers,
-            index=nodes[:rank].count(node),
-            pool=node,
-            budget=budget // num_samples * (stop - first) + rest_stop - rest_start,
-            stream=(node,) if node_workers < workers else (),
-            node=node,
-        )
+        index = nodes[:rank].count(node)
+        node_budget = budget // num_samples * (stop - first) + rest_stop - rest_start
+        stream = (node,) if node_workers < workers else ()
+        return Share(first, stop, node_workers, index, pool=node, budget=node_budget, stream=stream, node=node)
 
 
 @dataclass(frozen=True)

@@ -69,9 +69,8 @@ class Split(Component, ABC):
         name = f"{type(self).__name__}.split"
         require(len(parts) == num_parts, name, f"must return {num_parts} parts", len(parts))
         for part in (part for part in parts if part.size):
-            are_indices = (
-                part.ndim == 1 and part.dtype.kind in "iu" and 0 <= part.min() <= part.max() < problem.num_samples
-            )
+            are_integers = part.ndim == 1 and part.dtype.kind in "iu"
+            are_indices = are_integers and 0 <= part.min() <= part.max() < problem.num_samples
             rule = f"must return lists of integers from 0 to {problem.num_samples - 1}"
             require(are_indices, name, rule, part)
         require(any(part.size for part in parts), name, "must return some samples", 0)

@@ -127,9 +127,8 @@ class Stream:
             message = torch.empty(message_bytes(layout), dtype=torch.uint8)
             self.asked_bytes += message.nbytes
             answer = self._group.recv([message], self._server, ROWS)
-            self._requested.append(
-                _RequestedBatch(problem, order.device, elapsed, size, layout, message, request, answer)
-            )
+            batch = _RequestedBatch(problem, order.device, elapsed, size, layout, message, request, answer)
+            self._requested.append(batch)
 
     def _send(self, position: int, size: int) -> dist.Work:
         """Send a request; a size of 0 is a stop request."""

@@ -204,10 +204,8 @@ def target_class(node: DictConfig, field: str) -> type:
         if not module.startswith(str(error.name)):
             raise
         _require_own_name(module, field)
-        raise UserError(
-            f"{field}._target_={path}: there is no module {error.name!r} in this repository, among the installed "
-            "packages or in the folder given by --config-dir"
-        ) from error
+        places = "in this repository, among the installed packages or in the folder given by --config-dir"
+        raise UserError(f"{field}._target_={path}: there is no module {error.name!r} {places}") from error
     except (AttributeError, ValueError) as error:
         _require_own_name(module, field)
         raise UserError(f"{field}._target_={path} names no class: write module.Class") from error

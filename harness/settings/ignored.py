@@ -37,9 +37,8 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
                 raise UserError(sentence)
             notes.append(sentence)
         else:
-            notes += [
-                f"{file.place} sets {name}, which nothing reads: {_suggest_key(name)}" for name in sorted(unknown)
-            ]
+            for name in sorted(unknown):
+                notes.append(f"{file.place} sets {name}, which nothing reads: {_suggest_key(name)}")
         notes += _describe_replaced_values(file, files[number + 1 :])
     return notes
 

@@ -76,11 +76,8 @@ def _describe_shared_state(summary: Summary) -> Caveat | None:
         return None
     names = " and ".join(summary[SHARED_STATE])
     cause = f"training has changed the class attribute {names}, which the baselines and all ranks in one process share"
-    return Caveat(
-        "state",
-        f"{cause}, so the result may be wrong",
-        "create it in __post_init__, or as a field with a default_factory",
-    )
+    fix = "create it in __post_init__, or as a field with a default_factory"
+    return Caveat("state", f"{cause}, so the result may be wrong", fix)
 
 
 def _describe_drift(summary: Summary) -> Caveat | None:
@@ -90,10 +87,8 @@ def _describe_drift(summary: Summary) -> Caveat | None:
     first, *others = summary[UNEQUAL]
     names = f"{first} and {len(others)} more" if others else first
     cause = "a forward pass that writes to a parameter, as Embedding(max_norm=...) does, changes only its own replica"
-    fix = "use torch.nn.utils.parametrize"
-    return Caveat(
-        "state", f"the workers ended with different values of {names}, and the result is worker 0's; {cause}", fix
-    )
+    sentence = f"the workers ended with different values of {names}, and the result is worker 0's; {cause}"
+    return Caveat("state", sentence, "use torch.nn.utils.parametrize")
 
 
 def _warn_about_loss(setup: Setup, summary: Summary, rows: Sequence[Row], stall: str) -> Caveat | None:

@@ -53,6 +53,8 @@ def describe_assumptions(setup: Setup) -> Summary:
     entries: Summary = {"predicted/parameter_dtype": dtype, "predicted/compute_dtype": computes_in}
     if experts_in(model_to_look_at(setup.problem)):
         entries["predicted/expert_skew"] = setup.preflight.metrics.get("predicted/expert_skew", 1.0)
-    entries |= {"predicted/float8": setup.preflight.float8} if setup.preflight.float8 else {}
-    optimizer = parts.get("algorithm/optimizer")
-    return entries | ({"predicted/optimizer": optimizer} if optimizer else {})
+    if setup.preflight.float8:
+        entries["predicted/float8"] = setup.preflight.float8
+    if optimizer := parts.get("algorithm/optimizer"):
+        entries["predicted/optimizer"] = optimizer
+    return entries

@@ -60,7 +60,8 @@ def add_kernel_probes(program: Program, num_workers: int, resolution: float) -> 
 def _add_baseline_probes(program: Program, step_samples: int, resolution: float) -> Program:
     """Return a program that probes its first minibatch, and then the steps at which a sequential kernel is probed."""
     steps = {math.ceil(samples / step_samples) for samples in add_kernel_probes(program, 1, resolution).probes}
-    steps |= {1} if step_samples > 1 else set()
+    if step_samples > 1:
+        steps.add(1)
     return replace(program, probes=[step * step_samples for step in sorted(steps)])
 
 

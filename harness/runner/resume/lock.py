@@ -107,9 +107,8 @@ def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
             return True
     if time.time() - holder.touched_s > SILENCE_S + SKEW_S:
         return False
-    print(
-        f"note: waiting up to {SILENCE_S:g} s for a sign of life of process {holder.pid} on {holder.host}", flush=True
-    )
+    note = f"note: waiting up to {SILENCE_S:g} s for a sign of life of process {holder.pid} on {holder.host}"
+    print(note, flush=True)
     deadline_s = time.monotonic() + SILENCE_S
     while (now := _read_holder(directory)) == holder and time.monotonic() < deadline_s:
         time.sleep(BEAT_S / 10)

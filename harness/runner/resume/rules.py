@@ -244,9 +244,8 @@ class Resume:
 
     def _make_refusal(self, change: Change, subject: str, fix: str = "keep the setting") -> UserError:
         key, old, new = change
-        return UserError(
-            f"{self.field} cannot change {subject} ({key} was {old!r}, is {new!r}): {fix}, or start a new run"
-        )
+        refusal = f"{self.field} cannot change {subject} ({key} was {old!r}, is {new!r})"
+        return UserError(f"{refusal}: {fix}, or start a new run")
 
 
 def explain_rollback(setup: Setup, folder: CheckpointFolder, diverged_at: float = math.inf) -> str:

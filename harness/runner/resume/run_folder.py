@@ -111,14 +111,8 @@ class RunFolder:
         notes = [f"the run in {place} has finished already, so nothing is trained", *earlier.notes()]
         for note in notes + describe_changed_files(earlier.list_changed_files()):
             self._console.say(f"note: {note}")
-        show(
-            self._console,
-            summary["run/name"],
-            summary,
-            place,
-            "",
-            details_command=format_show_command(earlier.directory),
-        )
+        details_command = format_show_command(earlier.directory)
+        show(self._console, summary["run/name"], summary, place, "", details_command=details_command)
         return summary
 
     def accept(self, setup: Setup, notes: list[str]) -> tuple[Setup, RunInfo, list[str]]:

@@ -99,9 +99,8 @@ def _compare_workers(measurement: Measurement) -> str:
     for timings in zip(*measurement, strict=True):
         uneven = [timing.workers_s for timing in timings if _are_uneven(timing.workers_s)]
         if 2 * len(uneven) >= len(timings):
-            return (
-                f"it took {_format_time(max(uneven[-1]))} on one core, but {_format_time(min(uneven[-1]))} on another"
-            )
+            last_s = uneven[-1]
+            return f"it took {_format_time(max(last_s))} on one core, but {_format_time(min(last_s))} on another"
     return ""
 
 
