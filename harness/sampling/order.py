@@ -57,10 +57,10 @@ class Order:
         """The same order on the CPU, where its rows can be read without waiting for a GPU."""
         if self._device.type == "cpu":
             return self
-        twin = copy.copy(self)
-        twin._device = torch.device("cpu")
-        twin._blocks = {}
-        return twin
+        host_order = copy.copy(self)
+        host_order._device = torch.device("cpu")
+        host_order._blocks = {}
+        return host_order
 
     def rows(self, start: int, stop: int) -> torch.Tensor:
         """Return the rows at positions start .. stop - 1."""

@@ -42,8 +42,8 @@ def without_settings_of_swept(arguments: Sequence[str]) -> list[str]:
     >>> without_settings_of_swept(["-m", "algorithm=ddp,fsdp", "algorithm.linear_scaling=true", "budget.steps=1"])
     ['-m', 'algorithm=ddp,fsdp', 'budget.steps=1']
     """
-    of_run = [argument for argument in filter(is_override, arguments) if not of_hydra(argument)]
-    overrides = dict(zip(of_run, parsed(of_run), strict=True))
+    run_arguments = [argument for argument in filter(is_override, arguments) if not of_hydra(argument)]
+    overrides = dict(zip(run_arguments, parsed(run_arguments), strict=True))
     varied = {_locate_settings(override) for override in overrides.values() if override.is_sweep_override()}
     if "algorithm" in varied:
         varied.add("problem")  # the default problem depends on the algorithm

@@ -69,15 +69,15 @@ def with_types(settings: Sequence[FromEnvironment], built: Mapping[str, Any]) ->
     Args:
         built: the built components and top-level settings, by key. Their types show which values are strings.
     """
-    typed = [_unhide_by_type(setting, built) for setting in settings]
-    hidden = [setting for setting in typed if is_hidden(setting.recorded)]
+    decided_settings = [_unhide_by_type(setting, built) for setting in settings]
+    hidden = [setting for setting in decided_settings if is_hidden(setting.recorded)]
     for setting in hidden:
         for variable, value in setting.variables.items():
             hide(value, variable)
         for text in (text for _, text in leaves(setting.value) if isinstance(text, str)):
             if not any(value in text for value in setting.variables.values()):  # a resolver changed the value
                 hide(text, next(iter(setting.variables)))
-    return typed
+    return decided_settings
 
 
 def recorded_config(config: Any, settings: Sequence[FromEnvironment], key: Key = ()) -> Any:

@@ -82,13 +82,13 @@ def check_brackets(text: str, where: str) -> None:
 def check_interpolations(settings: dict[Any, Any]) -> None:
     """Refuse unresolved settings whose interpolations repeat too many values, or lead through too many others."""
     nodes = dict(_list_nodes(settings, ()))
-    counted = dict[_Keys, tuple[int, int]]()
+    sizes = dict[_Keys, tuple[int, int]]()
 
     def size(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
         """Return a resolved setting's number of values, and how many are repeated. `trail` has led to this setting."""
         if keys in trail:
             raise UserError(f"{'.'.join(keys)} refers to itself through {'.'.join(trail[-1])}: give one a value")
-        if keys not in counted:
+        if keys not in sizes:
             LEVELS.check(len(trail), ".".join((*trail, keys)[0]), _FLATTEN)
             node = nodes[keys]
             trail = (*trail, keys)
@@ -96,8 +96,8 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
             referred = [size(other, trail) for other in _list_references(node, keys) if other in nodes]
             parts += [(values, values) for values, _ in referred]  # a reference repeats all values of its target
             own_values = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
-            counted[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
-        return counted[keys]
+            sizes[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
+        return sizes[keys]
 
     repeated = 0
     for key in map(str, settings):

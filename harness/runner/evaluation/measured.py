@@ -60,17 +60,17 @@ class MeasuredColumns:
     def average_between(self, before: Row, row: Row) -> Row:
         """Return each key's mean between the rows `before` and `row`. Means that are not finite are left out."""
         sums: dict[str, list[float]] = {}
-        numbers: dict[str, int] = {}
+        num_values: dict[str, int] = {}
         with self._lock:
             first = bisect_right(self._samples, before["progress/sample"])
             for samples in self._samples[first : bisect_right(self._samples, row["progress/sample"])]:
                 for key, (totals, counts) in self._notes[samples].items():
                     sums.setdefault(key, []).extend(totals)
-                    numbers[key] = numbers.get(key, 0) + sum(counts)
+                    num_values[key] = num_values.get(key, 0) + sum(counts)
         means = {}
         for key in sorted(sums):
             # Sorting makes the last bits independent of the order in which notes have arrived.
-            means[self._name_column(key)] = sum(sorted(sums[key])) / numbers[key]
+            means[self._name_column(key)] = sum(sorted(sums[key])) / num_values[key]
         return finite(means)
 
     def fill_rows_(self, rows: Sequence[Row], is_evaluated: Callable[[Row], object]) -> None:

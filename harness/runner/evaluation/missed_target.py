@@ -92,17 +92,19 @@ def diagnose_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm
     """
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     epochs = curve[-1][0]
-    half = [(epoch, loss) for epoch, loss in curve if epoch >= epochs / 2]
+    second_half = [(epoch, loss) for epoch, loss in curve if epoch >= epochs / 2]
     # A straggler's own model may be observed so late that all evaluation points have the same epoch.
-    if half[0][0] == epochs:
+    if second_half[0][0] == epochs:
         return None
-    lowest = min(target_loss, *(loss for _, loss in half))
-    if len(half) < FEWEST or not rows[-2]["progress/update"] or lowest <= 0:  # the fit needs logarithms of the losses
+    lowest = min(target_loss, *(loss for _, loss in second_half))
+    if (
+        len(second_half) < FEWEST or not rows[-2]["progress/update"] or lowest <= 0
+    ):  # the fit needs logarithms of the losses
         return None
-    needed = extrapolate_epochs(half, target_loss)
+    needed = extrapolate_epochs(second_half, target_loss)
     if needed is None:
-        ways = ", or ".join(algorithm.suggest_steadier_settings())
-        return Advice(f"train/loss did not fall steadily in the second half of the run: try {ways}")
+        steadier_settings = ", or ".join(algorithm.suggest_steadier_settings())
+        return Advice(f"train/loss did not fall steadily in the second half of the run: try {steadier_settings}")
     batch = rows[-2]["progress/sample"] / rows[-2]["progress/update"]  # the last update may have fewer samples
     updates = f"{rows[-1]['progress/update']:,} updates of {batch:.0f} samples"
     ran = f"{epochs:.3g} epoch{'' if round_to_digits(epochs) == 1 else 's'}"
@@ -145,13 +147,15 @@ def diagnose_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned
     target_loss = target.level
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     lowest = min(loss for _, loss in curve)
-    half = [point for point in curve if point[0] >= curve[-1][0] / 2]
-    needed = extrapolate_epochs(half, target_loss) if len(half) >= FEWEST and target_loss > 0 else None
+    second_half = [point for point in curve if point[0] >= curve[-1][0] / 2]
+    needed = extrapolate_epochs(second_half, target_loss) if len(second_half) >= FEWEST and target_loss > 0 else None
     epochs = float(format_epochs(needed)) if needed and needed < math.inf else None
     fixes = [f"set budget.epochs={epochs:g}" if epochs else "raise budget.epochs"]
-    reached = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))  # rounded up to three significant digits
-    if reached < curve[0][1]:
-        fixes.append(f"set target.loss={reached:g}")
+    reached_loss = float(
+        Context(3, ROUND_CEILING).create_decimal(str(lowest))
+    )  # rounded up to three significant digits
+    if reached_loss < curve[0][1]:
+        fixes.append(f"set target.loss={reached_loss:g}")
     if not is_tuned:
         fixes.append("set baseline=tuned for a better learning rate")
     if len(fixes) > 1:

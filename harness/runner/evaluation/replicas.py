@@ -36,10 +36,10 @@ def add_exchanges_(
     setup: Setup, program: Program, execution: Execution, rows: Sequence[Row], probes: Sequence[Row]
 ) -> None:
     """Add the time of averaging the replicas to each evaluation at which they differ; see `hardware/averaging.py`."""
-    apart = [row for row in (*rows, *probes) if row.get("stat/consensus_distance")]
-    if apart and evaluates_average(program, setup.machine.workers_offered):
+    unequal_rows = [row for row in (*rows, *probes) if row.get("stat/consensus_distance")]
+    if unequal_rows and evaluates_average(program, setup.machine.workers_offered):
         start_s = setup.settings.target.summary(rows, probes).get("target/time_s") or rows[-1]["time/run_s"]
         if seconds := setup.machine.time_averaging(program, execution, start_s):
-            for row in apart:
+            for row in unequal_rows:
                 row[EXCHANGE] = seconds
     execution.metrics.pop(EXCHANGE, None)

@@ -36,19 +36,19 @@ def describe_stall(target: Target, initial: _Row, probes: Sequence[_Row]) -> str
     if not stall or LOSS not in initial:
         return ""
     first = initial[LOSS]
-    way = target.gap(initial) if target.metric == LOSS else abs(first)
+    whole_way = target.gap(initial) if target.metric == LOSS else abs(first)
     losses = [row[LOSS] for row in stall]
     earlier = losses[: len(losses) // 2]
     later = losses[len(losses) // 2 :]
     level = median(later)
-    is_improving = max(later) < min(earlier) or level < median(earlier) - IMPROVING * way
-    if is_improving or min(losses) < first - (1 - FAR) * way:  # the run improves, or is not far from its target
+    is_improving = max(later) < min(earlier) or level < median(earlier) - IMPROVING * whole_way
+    if is_improving or min(losses) < first - (1 - FAR) * whole_way:  # the run improves, or is not far from its target
         return ""
     lowest = min(row.get(LOSS, math.inf) for row in probes)
     highest = max(row.get(LOSS, -math.inf) for row in probes)
     if highest - first > BLOWN_UP * abs(first):
         accident = f"rose from {first:.4g} to {highest:.4g}"
-    elif min(losses) - lowest > FALLEN_BACK * way:
+    elif min(losses) - lowest > FALLEN_BACK * whole_way:
         accident = f"fell back from {lowest:.4g}"
     else:
         return ""
@@ -60,12 +60,12 @@ def describe_lost_patience(patience: Patience | None, rows: Sequence[_Row]) -> s
     """Return how the patience of a run has run out in these rows of its history, as a phrase; "" if it has not."""
     if patience is None:
         return ""
-    steps = {row["progress/sample"]: row for row in rows if row["progress/sample"] and patience.metric in row}
-    samples = patience.find_last_progress((samples, row[patience.metric]) for samples, row in steps.items())
+    row_by_samples = {row["progress/sample"]: row for row in rows if row["progress/sample"] and patience.metric in row}
+    samples = patience.find_last_progress((samples, row[patience.metric]) for samples, row in row_by_samples.items())
     if samples is None:
         return ""
     lost = f"{patience.metric} made no progress in budget.patience={patience.evaluations} evaluations"
-    best = steps.get(samples)
+    best = row_by_samples.get(samples)
     return f"{lost} after it was {best[patience.metric]:.4g} at epoch {best['progress/epoch']:.4g}" if best else lost
 
 

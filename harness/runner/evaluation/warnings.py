@@ -97,9 +97,9 @@ def _warn_about_loss(setup: Setup, summary: Summary, rows: Sequence[Row], stall:
     if not unsteady:
         return None
     vanished = "" if BLEW_UP in summary else describe_vanished_rate(setup, summary.get("progress/sample", 0))
-    ways = ", or ".join(setup.algorithm.suggest_steadier_settings())
+    steadier_settings = ", or ".join(setup.algorithm.suggest_steadier_settings())
     blame = "" if BLEW_UP in summary else blame_unequal_shards(setup)
-    fix = f"{blame}; if that does not help, try {ways}" if blame else f"try {ways}"
+    fix = f"{blame}; if that does not help, try {steadier_settings}" if blame else f"try {steadier_settings}"
     return Caveat("unsteady", unsteady, vanished or fix)
 
 
@@ -124,9 +124,11 @@ def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
 def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
     """Return a warning if workers that should train one model together exchanged nothing."""
     algorithm = setup.algorithm
-    together = not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
+    must_exchange = (
+        not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
+    )
     has_exchanged = "comm/bytes_total" in summary or "comm/bytes_per_update" in summary
-    if setup.num_workers == 1 or has_exchanged or not together:
+    if setup.num_workers == 1 or has_exchanged or not must_exchange:
         return None
     whose = "the average of their models" if algorithm.decentralised else "that of worker 0"
     if algorithm.known_settings.evaluate == "outer":

@@ -18,13 +18,13 @@ FEDERATED_PERIODS = 6  # periods of a server's rounds to simulate; the first and
 def make_predicted_program(setup: Setup) -> Program:
     """Return the program of a prediction. No evaluation locates a target in it, changes its rate or ends it early."""
     settings = setup.settings
-    most = find_sample_limit(setup, setup.allowed_samples)
-    samples = min(most, estimate_needed_samples(setup))
+    most_samples = find_sample_limit(setup, setup.allowed_samples)
+    samples = min(most_samples, estimate_needed_samples(setup))
     milestones = settings.budget.milestones(samples, setup.step_samples)
     replay = read_replay(setup)
     parts = setup.algorithm, setup.problem, setup.data
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
-    return replace(program, savings=partial(setup.algorithm.suggest_savings, setup.problem), most_samples=most)
+    return replace(program, savings=partial(setup.algorithm.suggest_savings, setup.problem), most_samples=most_samples)
 
 
 def find_sample_limit(setup: Setup, budget_samples: int) -> int:

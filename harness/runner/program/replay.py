@@ -17,7 +17,7 @@ def read_replay(setup: Setup) -> Sequence[Interleaving]:
     if not setup.settings.replay:
         return ()
     field = f"replay={setup.settings.replay}"
-    decided = read(Path(str(setup.settings.replay), FILE))
+    interleavings = read(Path(str(setup.settings.replay), FILE))
     rule = f"must name a run of {setup.num_workers} workers and {setup.num_servers} servers, as this one has"
-    require(len(decided) == setup.num_workers + setup.num_servers, field, rule, f"{len(decided)} ranks")
-    return decided
+    require(len(interleavings) == setup.num_workers + setup.num_servers, field, rule, f"{len(interleavings)} ranks")
+    return interleavings

@@ -63,9 +63,9 @@ def prepare_resume(
     if manifest["problem_id"] != info.problem_id and not changed_files:
         notes.append("the files of the data or of the initial model were changed or copied since the run began")
     start_number = start.number if start else 0
-    later = [str(checkpoint.number) for checkpoint in folder.kept() if checkpoint.number > start_number]
-    if later:
-        notes.append(f"the checkpoints after it are deleted: {', '.join(later)}")
+    later_numbers = [str(checkpoint.number) for checkpoint in folder.kept() if checkpoint.number > start_number]
+    if later_numbers:
+        notes.append(f"the checkpoints after it are deleted: {', '.join(later_numbers)}")
     notes += _describe_changes(resume)
 
     # Delete what the run has saved after that checkpoint.
@@ -112,8 +112,8 @@ def _describe_changes(resume: Resume) -> list[str]:
     if resume.moving and setup.problem.traits.is_random:
         notes.append("in another layout, dropout and augmentation draw other random numbers")
     if _changes_schedule(resume):
-        then = "the learning rate may jump, since the steps so far followed the earlier budget"
-        notes.append(f"algorithm/schedule follows the budget: from here on it follows the new one; {then}")
+        consequence = "the learning rate may jump, since the steps so far followed the earlier budget"
+        notes.append(f"algorithm/schedule follows the budget: from here on it follows the new one; {consequence}")
     if resume.limits and resume.start.is_last and setup.algorithm.takes == "own":
         notes.append("the last round or batch of the earlier budget may have been shorter than in a long run")
     return notes

@@ -170,9 +170,9 @@ class RunFolder:
         directory = setup.invocation.directory
         if not (steps := read_recorded_steps(directory)):
             return setup
-        then = Record(directory).manifest()["config"]["hardware"]["compute"]
+        stored_compute = Record(directory).manifest()["config"]["hardware"]["compute"]
         now = json.loads(to_json(self._resolve_settings()["hardware"].get("compute")))
-        return replace(setup, scaling=replace(setup.scaling, steps=steps)) if then == now else setup
+        return replace(setup, scaling=replace(setup.scaling, steps=steps)) if stored_compute == now else setup
 
     def _read_earlier(self, setup: Setup) -> Earlier:
         return Earlier(setup.invocation.directory, setup, self._resolve_settings())

@@ -209,7 +209,7 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
     manifest = record.manifest()
     algorithm = setup.algorithm
     derived = {}
-    then = manifest["config"]["algorithm"]
+    stored_algorithm = manifest["config"]["algorithm"]
     latest = CheckpointFolder(record.directory).latest()
     is_moved = manifest["num_workers"] != setup.num_workers or any(key.startswith("algorithm") for key in typed.keys)
     is_stuck = latest and (latest.unmovable or latest.format == 1)  # the checkpoint loads only in its own layout
@@ -224,10 +224,10 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
             raise UserError(f"{keeps}, which {batches} data parallel workers cannot divide: use {fitting} of them")
         size = total // batches
         derived["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
-    rate = compute_applied_rate(then, manifest["num_workers"])
+    rate = compute_applied_rate(stored_algorithm, manifest["num_workers"])
     factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)  # of `linear_scaling`, now
     is_rate_typed = any(key.endswith("learning_rate") for key in typed.keys)
-    if not is_rate_typed and _find_scaling_factor(then, manifest["num_workers"]) != factor:
+    if not is_rate_typed and _find_scaling_factor(stored_algorithm, manifest["num_workers"]) != factor:
         note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"
         derived["learning_rate"] = rate / factor, note
     return derived
