@@ -60,16 +60,16 @@ def _find_part_changes(sources: Any, key: str, part: dict[str, Any], default: di
         if option.get("_target_") == part.get("name") and (settings := torch_part(key, option)[1]):
             options[name] = {"_target_": part["_target_"], **settings}  # the file names a class of torch.optim
 
-    def nearest(component: dict[str, Any]) -> str:
+    def find_nearest_option(component: dict[str, Any]) -> str:
         """Return the option of the component's class that differs least from it; the class's path if there is none."""
         target = component["_target_"]
         same_class = [name for name, option in options.items() if option.get("_target_") == target]
         return min(same_class, key=lambda name: len(_select_changes(component, options[name])), default=target)
 
-    name = nearest(part)
+    name = find_nearest_option(part)
     if name not in options:  # a component without an option group, such as a mesh
         return _prefix_keys(key, _select_changes(part, {**part, **(default or {})}))
-    default_name = nearest(default) if default is not None else ""
+    default_name = find_nearest_option(default) if default is not None else ""
     choice = {} if default_name == name else {key: name}
     # Overrides in the algorithm's own file do not count as changes.
     file_overrides = _select_changes(default, options[default_name]) if default and default_name in options else {}

@@ -103,7 +103,7 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
         UserError: if a variable is not set.
     """
 
-    def written(_: Key, value: Any) -> Any:
+    def strip_hash(_: Key, value: Any) -> Any:
         match = _HIDDEN.fullmatch(value) if isinstance(value, str) else None
         return match[1] if match else value
 
@@ -111,10 +111,12 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
         if key[-1] == "_target_" and isinstance(value, str) and not is_hidden(value):
             return update_class_name(value)
         try:
-            return _resolve_setting(OmegaConf.create(mapped(config, written)), key) if is_hidden(value) else value
+            return _resolve_setting(OmegaConf.create(mapped(config, strip_hash)), key) if is_hidden(value) else value
         except OmegaConfBaseException as error:
             reason = str(error).splitlines()[0].rpartition(": ")[2].strip('"')
-            raise UserError(f"{dotted(key)} of the run is {written(key, value)} ({reason}): set the variable") from None
+            raise UserError(
+                f"{dotted(key)} of the run is {strip_hash(key, value)} ({reason}): set the variable"
+            ) from None
 
     return mapped(config.get(section, {}), read, (section,))
 
@@ -209,12 +211,12 @@ def _record_variables() -> Iterator[dict[str, str]]:
     """Yield a dict to which `${oc.env:...}` adds the variables that it reads in this block, except those of W&B."""
     variables: dict[str, str] = {}
 
-    def noted(name: str, *default: Any) -> str | None:
+    def read_and_record(name: str, *default: Any) -> str | None:
         if name in os.environ and not OF_WANDB.fullmatch(name):
             variables[name] = os.environ[name]
         return oc.env(name, *default)
 
-    OmegaConf.register_new_resolver("oc.env", noted, replace=True)
+    OmegaConf.register_new_resolver("oc.env", read_and_record, replace=True)
     try:
         yield variables
     finally:

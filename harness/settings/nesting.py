@@ -84,7 +84,7 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
     nodes = dict(_list_nodes(settings, ()))
     sizes = dict[_Keys, tuple[int, int]]()
 
-    def size(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
+    def count_values(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
         """Return a resolved setting's number of values, and how many are repeated. `trail` has led to this setting."""
         if keys in trail:
             raise UserError(f"{'.'.join(keys)} refers to itself through {'.'.join(trail[-1])}: give one a value")
@@ -92,8 +92,8 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
             LEVELS.check(len(trail), ".".join((*trail, keys)[0]), _FLATTEN)
             node = nodes[keys]
             trail = (*trail, keys)
-            parts = [size((*keys, key), trail) for key, _ in _list_children(node)]
-            referred = [size(other, trail) for other in _list_references(node, keys) if other in nodes]
+            parts = [count_values((*keys, key), trail) for key, _ in _list_children(node)]
+            referred = [count_values(other, trail) for other in _list_references(node, keys) if other in nodes]
             parts += [(values, values) for values, _ in referred]  # a reference repeats all values of its target
             own_values = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
             sizes[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
@@ -101,7 +101,7 @@ def check_interpolations(settings: dict[Any, Any]) -> None:
 
     repeated = 0
     for key in map(str, settings):
-        repeated += size((key,), ())[1]
+        repeated += count_values((key,), ())[1]
         REPEATED_VALUES.check(repeated, key, "use fewer interpolations within interpolations")
 
 

@@ -40,10 +40,10 @@ def explain_dense_gradients(setup: Setup) -> str:
         return "a replica of several workers needs dense gradients: use algorithm/inner=none"
     if algorithm.needs_shared_memory and setup.hardware.has_gpus:
         return "a GPU copies the whole shared model: use CPUs, or algorithm=parameter_server"
-    return "" if _takes_rows(setup) else f"algorithm/optimizer needs dense gradients: {_OPTIMIZERS}"
+    return "" if _updates_only_touched_rows(setup) else f"algorithm/optimizer needs dense gradients: {_OPTIMIZERS}"
 
 
-def _takes_rows(setup: Setup) -> bool:
+def _updates_only_touched_rows(setup: Setup) -> bool:
     """Return whether the optimizer, with its schedule, changes only those rows of a table that have a gradient."""
     algorithm = setup.algorithm
     problem = setup.problem

@@ -38,14 +38,14 @@ def add_counts_(execution: Execution, counted: Counts | None) -> None:
     if counted is None:
         return
 
-    def more(name: str) -> int:
+    def count_earlier_bytes(name: str) -> int:
         """Return the earlier bytes under a name, less those that the restart has sent again."""
         return counted.totals.get(name, 0) - sum(size for key, size in repeated.items() if name in key)
 
     if execution.workers:  # the earlier bytes are a total of all ranks, and are all added to the first worker's
         first, *others = execution.workers
-        execution.workers = [replace(first, sent_bytes=first.sent_bytes + more(SENT)), *others]
-    if host_bytes := execution.metrics.pop(HOST_BYTES, 0) + more(THROUGH_HOST):
+        execution.workers = [replace(first, sent_bytes=first.sent_bytes + count_earlier_bytes(SENT)), *others]
+    if host_bytes := execution.metrics.pop(HOST_BYTES, 0) + count_earlier_bytes(THROUGH_HOST):
         execution.metrics[HOST_BYTES] = host_bytes
     measures: list[Measures] = [{key: Tally(pairs) for key, pairs in counted.measures.items()}]
     for of_rank in execution.measures:

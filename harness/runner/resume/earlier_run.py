@@ -131,7 +131,7 @@ class Earlier(Record):
         changed_keys = list[str]()
         from_environment = {dotted(setting.key): setting for setting in self.setup.from_environment}
 
-        def updated(then: Any, now: Any, key: Key) -> Any:
+        def update_stored(then: Any, now: Any, key: Key) -> Any:
             """Return the stored value `then`, with the present values of hidden settings and of moved paths."""
             setting = from_environment.get(dotted(key))
             if setting and (is_hidden(setting.recorded) or then == setting.recorded):
@@ -139,14 +139,14 @@ class Earlier(Record):
                     changed_keys.append(dotted(key))
                 return now
             if isinstance(then, dict) and isinstance(now, dict):
-                return {name: updated(value, now.get(name), (*key, name)) for name, value in then.items()}
+                return {name: update_stored(value, now.get(name), (*key, name)) for name, value in then.items()}
             if isinstance(then, list) and isinstance(now, list) and len(then) == len(now):
-                return [updated(*pair, (*key, index)) for index, pair in enumerate(zip(then, now, strict=True))]
+                return [update_stored(*pair, (*key, index)) for index, pair in enumerate(zip(then, now, strict=True))]
             are_paths = all(isinstance(path, str) and os.path.isabs(path) for path in (then, now))
             has_moved = are_paths and then != now and Places.of(self.directory, manifest).found(then) == Path(now)
             return now if has_moved or stands_for(then, now) else then
 
-        return manifest | {"config": updated(manifest.get("config", {}), plain(self.config), ())}, changed_keys
+        return manifest | {"config": update_stored(manifest.get("config", {}), plain(self.config), ())}, changed_keys
 
 
 def choose_action(earlier: Earlier, is_asked: bool, is_restart: bool) -> Literal["start", "resume", "done"]:

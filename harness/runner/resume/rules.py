@@ -64,7 +64,7 @@ class Resume:
         classes = [{"_target_": settings["algorithm"].get("_target_")} for settings in (manifest["config"], config)]
         is_other_algorithm = any(differences(classes[0], classes[1]))
 
-        def counts(key: str, old: Any, new: Any) -> bool:
+        def is_real_change(key: str, old: Any, new: Any) -> bool:
             if has_setting(manifest["config"], key) and has_setting(config, key):
                 return True
             if is_other_algorithm and key.startswith("algorithm."):  # only one of the two algorithms has this setting
@@ -74,7 +74,7 @@ class Resume:
         left_out = ("resume", "checkpoint.resume_from", *replaced)
         config_changes = differences(manifest["config"], config)
         candidates = [(key, old, new) for key, old, new in config_changes if not key.startswith(left_out)]
-        return placement_changes + [change for change in candidates if counts(*change)]
+        return placement_changes + [change for change in candidates if is_real_change(*change)]
 
     @cached_property
     def moving(self) -> list[Change]:
