@@ -103,7 +103,7 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
         UserError: if a variable is not set.
     """
 
-    def strip_hash(_: Key, value: Any) -> Any:
+    def unhash(_: Key, value: Any) -> Any:
         match = _HIDDEN.fullmatch(value) if isinstance(value, str) else None
         return match[1] if match else value
 
@@ -111,12 +111,10 @@ def read_again(config: Mapping[str, Any], section: str) -> Any:
         if key[-1] == "_target_" and isinstance(value, str) and not is_hidden(value):
             return update_class_name(value)
         try:
-            return _resolve_setting(OmegaConf.create(mapped(config, strip_hash)), key) if is_hidden(value) else value
+            return _resolve_setting(OmegaConf.create(mapped(config, unhash)), key) if is_hidden(value) else value
         except OmegaConfBaseException as error:
             reason = str(error).splitlines()[0].rpartition(": ")[2].strip('"')
-            raise UserError(
-                f"{dotted(key)} of the run is {strip_hash(key, value)} ({reason}): set the variable"
-            ) from None
+            raise UserError(f"{dotted(key)} of the run is {unhash(key, value)} ({reason}): set the variable") from None
 
     return mapped(config.get(section, {}), read, (section,))
 

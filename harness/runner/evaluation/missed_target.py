@@ -96,10 +96,8 @@ def diagnose_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm
     # A straggler's own model may be observed so late that all evaluation points have the same epoch.
     if second_half[0][0] == epochs:
         return None
-    lowest = min(target_loss, *(loss for _, loss in second_half))
-    if (
-        len(second_half) < FEWEST or not rows[-2]["progress/update"] or lowest <= 0
-    ):  # the fit needs logarithms of the losses
+    lowest = min(target_loss, *(loss for _, loss in second_half))  # the fit needs the logarithms of these
+    if len(second_half) < FEWEST or not rows[-2]["progress/update"] or lowest <= 0:
         return None
     needed = extrapolate_epochs(second_half, target_loss)
     if needed is None:
@@ -151,9 +149,7 @@ def diagnose_baseline(rows: Sequence[Row], target_loss: Target | float, is_tuned
     needed = extrapolate_epochs(second_half, target_loss) if len(second_half) >= FEWEST and target_loss > 0 else None
     epochs = float(format_epochs(needed)) if needed and needed < math.inf else None
     fixes = [f"set budget.epochs={epochs:g}" if epochs else "raise budget.epochs"]
-    reached_loss = float(
-        Context(3, ROUND_CEILING).create_decimal(str(lowest))
-    )  # rounded up to three significant digits
+    reached_loss = float(Context(3, ROUND_CEILING).create_decimal(str(lowest)))  # rounded up to 3 significant digits
     if reached_loss < curve[0][1]:
         fixes.append(f"set target.loss={reached_loss:g}")
     if not is_tuned:

@@ -124,11 +124,9 @@ def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
 def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
     """Return a warning if workers that should train one model together exchanged nothing."""
     algorithm = setup.algorithm
-    must_exchange = (
-        not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
-    )
+    must_send = not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
     has_exchanged = "comm/bytes_total" in summary or "comm/bytes_per_update" in summary
-    if setup.num_workers == 1 or has_exchanged or not must_exchange:
+    if setup.num_workers == 1 or has_exchanged or not must_send:
         return None
     whose = "the average of their models" if algorithm.decentralised else "that of worker 0"
     if algorithm.known_settings.evaluate == "outer":

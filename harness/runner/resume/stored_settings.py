@@ -225,7 +225,7 @@ def _keep_global_batch(setup: Setup, record: Record, typed: Typed) -> dict[str, 
         size = total // batches
         derived["batch_size"] = size, f"algorithm.batch_size is {size}, so that the global batch stays {total}"
     rate = compute_applied_rate(stored_algorithm, manifest["num_workers"])
-    factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)  # of `linear_scaling`, now
+    factor = compute_applied_rate(_describe_scaling(setup, 1.0), setup.num_workers)  # the new setup's scaling
     is_rate_typed = any(key.endswith("learning_rate") for key in typed.keys)
     if not is_rate_typed and _find_scaling_factor(stored_algorithm, manifest["num_workers"]) != factor:
         note = f"algorithm.learning_rate is {rate / factor:g}, so that with linear_scaling the rate stays {rate:g}"

@@ -1,7 +1,7 @@
 """Gives a twin, a simulation of this machine, the real times of its run's own step and of its baselines' steps.
 
-The steps are timed without communication, and never in the real run that the twin predicts. A resumed or replayed run
-takes them from its record, and a named calibration times none. The jobs of a sweep or a tuning time each step once.
+The steps are timed without communication, and never in the run that is predicted. A resumed or replayed run takes them
+from its record, and a named calibration times none. The jobs of a sweep or a tuning time each step once.
 If its jobs run side by side, a sweep does that before they begin (`harness/commands/sweeps/twin_steps.py`).
 A step is identified by its `work`: the problem, the batch size, the number of cores and the optimizer's settings.
 """
