@@ -86,8 +86,9 @@ def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:
     >>> first_difference({"algorithm": {"_target_": "sgd", "batch_size": 1}}, {"algorithm": {"batch_size": 2}})
     'algorithm.batch_size was 1, is 2'
     """
-    difference = next(differences(then, now), None)
-    return f"{difference[0]} was {difference[1]!r}, is {difference[2]!r}" if difference else ""
+    for key, old, new in differences(then, now):
+        return f"{key} was {old!r}, is {new!r}"
+    return ""
 
 
 def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any, Any]]:

@@ -160,21 +160,19 @@ class Dependencies:
         mentioned = {f"tree:{path}" for path in self._list_named_paths()}
         if self.has_user_code:
             first = reads.first_stamps()
-            sources = [entry[5:] for entry in first if entry.endswith(".py") and _is_loose(entry[5:])]
+            python_files = [entry.partition(":")[2] for entry in first if entry.endswith(".py")]
+            sources = list(filter(_is_loose, python_files))
             first = dict(_stamp_loaded_code()) | first
             self._first |= {entry: stamp for entry, stamp in first.items() if self._is_dependency(entry)}
             mentioned |= set(_list_mentioned(self._components, sources))
         new = mentioned - self._first.keys() - self._input_trees
-        self._first |= {
-            entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in new if self._is_dependency(entry)
-        }
+        entries = filter(self._is_dependency, new)
+        self._first |= {entry: add_digest(self._stamp(entry), entry, self._runs_dir) for entry in entries}
 
     def _is_dependency(self, entry: str) -> bool:
         name = entry.partition(":")[2]
-        return (
-            not f"{name}/".startswith((*reads.VOLATILE, *_PROJECT, f"{self._runs_dir}/wandb/"))
-            and name != self._runs_dir
-        )
+        ignored_prefixes = (*reads.VOLATILE, *_PROJECT, f"{self._runs_dir}/wandb/")
+        return not f"{name}/".startswith(ignored_prefixes) and name != self._runs_dir
 
     def _stamp(self, entry: str) -> str:
         return stamp_entry(entry, self._runs_dir)
@@ -189,9 +187,8 @@ class WrittenFiles:
     def __init__(self, record: Record) -> None:
         self._record = record
         self._stamps = read_stamps(record.directory) or {}
-        self._watched = [
-            entry for entry, stamp in self._stamps.items() if get_content(stamp) and not get_setting(entry)
-        ]
+        hashed = [entry for entry, stamp in self._stamps.items() if get_content(stamp)]
+        self._watched = [entry for entry in hashed if not get_setting(entry)]  # the user's data files, without inputs
 
     def mark(self) -> None:
         """Rewrite the record's stamps if the time stamps of a data file have changed."""
@@ -299,7 +296,8 @@ def _list_modules(component: Any) -> Iterator[str]:
     for value in (getattr(component, setting.name) for setting in fields(component)):
         if is_dataclass(value):
             yield from _list_modules(value)
-        for module, _, name in (text.replace(":", ".").rpartition(".") for text in texts_in(value)):
+        for text in texts_in(value):
+            module, _, name = text.replace(":", ".").rpartition(".")
             if module in sys.modules and hasattr(sys.modules[module], name):
                 yield module
 

@@ -80,7 +80,8 @@ class Command:
         """Return the folder that the command had before the restart, or None."""
         for job in self.jobs:
             for name, restarts in self._read_folders(job).items():
-                if restarts < job.restarts and (folder := Path(os.path.abspath(self.runs_dir / name))).is_dir():
+                folder = Path(os.path.abspath(self.runs_dir / name))
+                if restarts < job.restarts and folder.is_dir():
                     return folder
         return None
 

@@ -56,9 +56,8 @@ def texts_in_source(file: str) -> set[str]:
 
 def existing(texts: Iterable[str], folders: Iterable[Path]) -> Iterator[str]:
     """Yield the absolute paths of the texts that name or glob-match an existing file, relative to any folder."""
-    names = [
-        os.path.expanduser(text) for text in texts if text.strip("/*") and len(text) < _LONGEST and text.isprintable()
-    ]
+    plausible = [text for text in texts if text.strip("/*") and len(text) < _LONGEST and text.isprintable()]
+    names = list(map(os.path.expanduser, plausible))
     for path in {os.path.abspath(os.path.join(folder, name)) for folder in folders for name in names}:
         if os.path.exists(path) or ("*" in path and any(glob.iglob(path))):
             yield path

@@ -272,7 +272,8 @@ def compare_at_common_value(
     for value, worse in pairwise([*best_first, math.inf]):
         if math.isclose(value, worse, rel_tol=1e-6):
             continue  # float32's rounding would decide which of two equal evaluations meets it
-        run, base = map(replace(target, value=value).summary, (rows, baseline))
+        common_target = replace(target, value=value)
+        run, base = map(common_target.summary, (rows, baseline))
         if "target/samples_per_s" in run and "target/samples_per_s" in base:
             return {
                 "speedup/time_to_common_value": base["target/time_s"] / run["target/time_s"],

@@ -98,7 +98,8 @@ class Places:
         beside = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
         candidates = []
         if self.folder.is_relative_to(path):  # a parent of the record always exists, so require more evidence
-            if beside / self.folder.relative_to(path) == self.now or count_needed_files(beside) > 0:
+            holds_record = beside / self.folder.relative_to(path) == self.now
+            if holds_record or count_needed_files(beside) > 0:
                 candidates.append(beside)
         elif self.now != self.folder or self.folder.is_relative_to(self.working):
             candidates.append(beside)

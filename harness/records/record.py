@@ -21,19 +21,13 @@ from harness.records.canonical import to_json
 from harness.records.metrics import Row, Summary
 from harness.terminal.caveats import CAVEATS, store_caveats_
 
-FILES: tuple[str, ...] = (
-    "manifest.json",
-    "summary.json",
-    "history.jsonl",
-    "timeline.pt.trace.json.gz",
-    "interleaving.json",
-)
 BASELINE_JOB_FILE = "baseline_job.json"  # the results of the job that trains a run's baselines, until the sweep ends
-KEPT_BASELINES = "baselines.json"
-PROBES = "probes.jsonl"
-FILES += ("model.safetensors", "model.rest.safetensors", "adapter_model.safetensors", "adapter_config.json", PROBES)
-USERS = "users.json"
-FILES += (USERS,)
+KEPT_BASELINES = "baselines.json"  # the baselines of a run with checkpoints, so that a resume need not train them
+PROBES = "probes.jsonl"  # the additional evaluations that have located the target
+USERS = "users.json"  # the users of the data that each rank or client has
+FILES: tuple[str, ...] = ("manifest.json", "summary.json", "history.jsonl", "timeline.pt.trace.json.gz")
+FILES += ("interleaving.json", "model.safetensors", "model.rest.safetensors", "adapter_model.safetensors")
+FILES += ("adapter_config.json", PROBES, USERS)
 # The entries whose text may quote a setting, and so is scrubbed.
 SENTENCES = ("notices", "changes", "run/error", "run/warning", CAVEATS)
 Status = Literal["running", "finished", "failed", "diverged", "interrupted"]
@@ -74,7 +68,10 @@ class Record:
         self._write("manifest.json", self.manifest() | changes)
         self.finish({}, "running")
         for path in [*self.directory.glob(f"{ASIDE}*"), *self.directory.glob(".snapshot-*")]:
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
 
     def refuse(self, config: dict[str, Any], error: str) -> None:
         """Record a run that was refused before it had a name: its configuration, and the reason.

@@ -151,7 +151,8 @@ def value(name: str, default: Any = None) -> Any:
     if group == "transport":
         return _choose_transport(rest, content)
     is_placeholder = group == SHARED and SHARED not in content  # a run that needs it has it measured first
-    constant = OmegaConf.select(content, rest if group == "gloo" or is_placeholder else name, default=default)
+    key = rest if group == "gloo" or is_placeholder else name  # gloo's constants have no prefix, and are placeholders
+    constant = OmegaConf.select(content, key, default=default)
     if constant is None:
         raise UserError(f"{file} has no {name}: run `{typed('calibrate')}` to make it again")
     return constant

@@ -72,7 +72,8 @@ def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float)
     if fit >= 0:
         return None
     crossing = (math.log(target_loss) - line.intercept) / line.slope
-    needed = RESERVE * max(last, crossing if axis is linear_epochs else math.exp(min(crossing, HUGE)))
+    crossing_epoch = crossing if axis is linear_epochs else math.exp(min(crossing, HUGE))
+    needed = RESERVE * max(last, crossing_epoch)
     noise = 1 - fit**2  # the fraction of the variance that the line does not explain
     if needed <= last * FURTHEST and needed * noise <= last:
         return needed

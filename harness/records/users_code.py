@@ -25,8 +25,9 @@ def changed_files(recorded: Mapping[str, str]) -> list[Path]:
     changed = []
     for name, then in recorded.items():
         if name in imported:
-            if imported[name][1][:16] != then:
-                changed.append(imported[name][0])
+            imported_file, content = imported[name]
+            if content[:16] != then:
+                changed.append(imported_file)
         elif (file := _find_on_path(name)) and stamp(file)[:16] != then:
             changed.append(file)
     return changed

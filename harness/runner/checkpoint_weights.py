@@ -40,7 +40,10 @@ def copy_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
     file = copies / digest([checkpoint.name, list(map(stamp, checkpoint.glob("rank0.pt")))]) / FILE
     if file.exists():
         return file
-    export_format_1(checkpoint, file, problem) if is_of_format_1(checkpoint) else export(checkpoint, file)
+    if is_of_format_1(checkpoint):
+        export_format_1(checkpoint, file, problem)
+    else:
+        export(checkpoint, file)
     return file
 
 

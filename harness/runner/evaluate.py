@@ -69,9 +69,8 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
     """Return the rows and the summary of a run. A failure is returned in the outcome, with the results up to it."""
     setup, program, execution, attempts, live, label, home = executed
     execution.observations = live.take(execution.observations)
-    is_trained = (
-        live.trains and execution.failure is None and not find_missing_model(execution.observations, setup.num_workers)
-    )
+    is_whole = live.trains and execution.failure is None  # the run trains a model, and has not failed
+    is_trained = is_whole and not find_missing_model(execution.observations, setup.num_workers)
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
     write_weights = partial(write_final_weights, setup, live.last, home) if has_weights else None
     saving_failure = _save_weights(write_weights, home) if write_weights and home else None
@@ -202,9 +201,8 @@ def _can_replay(setup: Setup, execution: Execution, attempts: Attempts) -> bool:
 
 def _summarize_batches(setup: Setup, execution: Execution, attempts: Attempts) -> Summary:
     """Return `async/worker_batches` if several workers have claimed their batches as they needed them."""
-    batches = count_worker_batches(
-        attempts.attempt, [] if setup.algorithm.needs_shared_memory else execution.interleavings
-    )
+    interleavings = [] if setup.algorithm.needs_shared_memory else execution.interleavings
+    batches = count_worker_batches(attempts.attempt, interleavings)
     if setup.num_workers == 1 or not any(batches):
         return {}
     size = setup.preflight.replica_size  # the first worker of a replica claims the batches of all its workers

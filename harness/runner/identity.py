@@ -25,13 +25,14 @@ def describe_run(setup: Setup, config: dict[str, Any], group: str | None) -> Run
         config: the composed configuration, in plain types.
         group: the sweep that the run belongs to, or None.
     """
-    algorithm = describe_component(setup.algorithm)
-    cast(dict, algorithm[1]).pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
+    algorithm = describe_component(setup.algorithm)  # its class and its settings, for `pair_id`
+    algorithm_settings = cast(dict, algorithm[1])
+    algorithm_settings.pop("queue_clients", None)  # it only decides the number of workers, and twins differ in it
     for key in ("all_reduce_gradients", "overlap_gradients"):  # they change no value, and a preset has gained them
-        cast(dict, algorithm[1]).pop(key, None)
+        algorithm_settings.pop(key, None)
     rule = find_combining(setup.algorithm)
     if not rule.is_mean:  # many rules have no settings, so only their classes tell them apart
-        cast(dict, algorithm[1])["combining"] = _describe_value(rule)
+        algorithm_settings["combining"] = _describe_value(rule)
     kind = setup.hardware.kind
     choices = setup.choices
     seed = setup.settings.seed

@@ -118,9 +118,8 @@ def read_collectives(measured: Measurements, num_hosts: int) -> Scaling:
     kinds = ", ".join(dict.fromkeys(timing.kind for timing in timings))
     counts = ", ".join(map(str, sorted({timing.num_ranks for timing in timings})))
     largest_bytes = max(timing.sizes_bytes[-1] for timing in timings)
-    note = (
-        f"the collectives in {measured.collectives} ({kinds} on {counts} GPUs, up to {largest_bytes / 2**20:,.5g} MiB)"
-    )
+    extent = f"{kinds} on {counts} GPUs, up to {largest_bytes / 2**20:,.5g} MiB"
+    note = f"the collectives in {measured.collectives} ({extent})"
     most_hosts = max(timing.num_hosts for timing in timings)
     if most_hosts == 1 < num_hosts:
         note += ", but not between hosts, where none was measured"

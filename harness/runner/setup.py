@@ -169,7 +169,8 @@ class Setup:
         budget = replace(budget, tokens=samples) if samples else budget  # `tokens` now counts samples
         step_samples = self._step_samples(preflight)
         round_samples = None if preflight.rounds is None else preflight.rounds.mean_samples
-        return budget.most_epochs(problem.num_samples, step_samples, 1 if samples else None, round_samples)
+        tokens_per_sample = 1 if samples else None
+        return budget.most_epochs(problem.num_samples, step_samples, tokens_per_sample, round_samples)
 
     @cached_property
     def timetable(self) -> Timetable | None:
@@ -240,7 +241,8 @@ class Setup:
     def large(self) -> "Setup":
         """Return the setup of the large model's prediction, which gives a run with `timed_as` its times."""
         assert self.timed_as is not None
-        settings = Settings(0, Budget(USUAL_EPOCHS, 1), Target(None), "none", None, self.settings.runs_dir)
+        budget = Budget(USUAL_EPOCHS, observations=1)
+        settings = Settings(0, budget, Target(None), baseline="none", replay=None, runs_dir=self.settings.runs_dir)
         choices = self.choices | {"problem": self.choices["timed_as"]}
         parts = self.algorithm, self.hardware.even(), self.timed_as, Partitioned("index"), self.tracking
         return Setup(*parts, settings, choices, self.invocation)

@@ -72,7 +72,7 @@ def list_shard_sizes(setup: Setup) -> list[int]:
     """Return the samples of each shard; [] if there are no shards. Workers that split a model have the same one."""
     if not isinstance(setup.data, LocalData) or is_divided(setup):
         return []
-    num_shards = setup.preflight.batch_of(0, setup.num_workers)[1]
+    _, num_shards = setup.preflight.batch_of(0, setup.num_workers)
     results = get_dry_run_results(setup.problem)
     key = "sizes of shards", repr(setup.data.rule), num_shards, setup.settings.seed
     if key not in results:

@@ -73,7 +73,7 @@ def _list_rank_settings(setup: Setup) -> list[str]:
 def _list_users_of_ranks(setup: Setup) -> list[list[str]]:
     """Return the ids of each rank's users. Ranks that split a model have the same ones."""
     num_workers = setup.num_workers
-    num_shards = setup.preflight.batch_of(0, num_workers)[1]
+    _, num_shards = setup.preflight.batch_of(0, num_workers)
     parts = setup.data.parts(setup.problem, num_shards, setup.settings.seed)
     assert parts is not None
     users = list_users_of_parts(setup.problem, parts)

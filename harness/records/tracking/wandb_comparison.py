@@ -62,9 +62,9 @@ def write_comparison(settings: "WandB", comparison: ComparisonRun) -> tuple[str,
         with TemporaryDirectory(prefix=".", dir=home) as aside:
             draft = Path(aside, "run")
             run_id = _write_run(settings, comparison, draft)
-            name = name_folder(FOLDER_TIME, run_id)
             earlier = folders(settings, run_id)
-            return run_id, earlier[0].absolute() if earlier else draft.rename(home / name)
+            folder = earlier[0].absolute() if earlier else draft.rename(home / name_folder(FOLDER_TIME, run_id))
+            return run_id, folder
     except OSError as error:
         raise UserError(unwritable(home, error)) from error
 

@@ -216,7 +216,8 @@ class OfflineRun:
         fields = run_fields(self._settings, self._info, tags)
         fields |= {"entity": self._settings.entity, "project": self._settings.project}
         others = [folder for folder in folders(self._settings, self._id) if folder.absolute() not in parts]
-        run = wandb_log.encode_run(fields, self._started_s, bool(self._settings.id and others), self._info.working_git)
+        resumes = bool(self._settings.id and others)  # it continues the other runs with this `tracking.id`
+        run = wandb_log.encode_run(fields, self._started_s, resumes, self._info.working_git)
         return [run, *(wandb_log.encode_metric(**definition) for definition in metric_definitions(self._info))]
 
     def _encode_rows(self, rows: Sequence[Row], first_step: int) -> list[bytes]:

@@ -208,7 +208,8 @@ class RunTracker(Tracker):
                 shutil.rmtree(folder)
             return
         rows = self._final_rows or [*self._recorded_rows, *self._logged_rows]
-        offline.write(rows, summary, exit_code, tags, [] if is_online or run is None else [Path(run.settings.sync_dir)])
+        absorbed = [] if is_online or run is None else [Path(run.settings.sync_dir)]  # the service's offline folder
+        offline.write(rows, summary, exit_code, tags, absorbed)
         offline.mark_latest()
         self._hint = offline.hint
 

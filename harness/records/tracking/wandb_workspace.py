@@ -229,14 +229,14 @@ def _list_first_sections(panels: _Panels, report: ShownReport | None, averages_s
     results = panels.list_results()
     bars = [panels.make_bars(title, [key], averages_seeds) for key, title in results.items()]
     sections = [_make_section("By algorithm", bars, is_open=True, columns=3)]
-    for setting in report.swept if report else ():
+    swept_settings = report.swept if report else ()
+    for setting in swept_settings:
         is_log = report is not None and setting in report.logarithmic
         word = "workers" if setting == WORKERS else setting
         x = SummaryMetric(WORKERS_IN_SUMMARY) if setting == WORKERS else Config(setting)
         plots = [ScatterPlot(title=title, x=x, y=SummaryMetric(key), log_x=is_log) for key, title in results.items()]
-        sections.append(
-            _make_section(f"Over {word} (a point for each run, paler if simulated)", plots, is_open=True, columns=3)
-        )
+        name = f"Over {word} (a point for each run, paler if simulated)"
+        sections.append(_make_section(name, plots, is_open=True, columns=3))
     curves = []
     for key, name in RATIO_CURVES.items():
         curves += panels.make_curves(key, "progress/epoch", name)
