@@ -55,7 +55,7 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
     except (OSError, ValueError):  # the file is missing or damaged
         return f"unknown: `{typed('fidelity')}` measures it on this machine"
 
-    def distance(case: Case) -> tuple:
+    def distance(case: Case) -> tuple:  # the algorithm matters most, then the problem, then the number of workers
         return case.algorithm != algorithm, case.problem != problem, abs(math.log(case.num_workers / num_workers))
 
     nearest = min(cases, key=distance, default=None)

@@ -51,12 +51,12 @@ def normalize_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def state_old_behaviour(manifest: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a manifest whose settings give today what its version did. `now` is today's configuration."""
+    """Return a manifest whose settings make today's code behave as its version did. `now` is today's configuration."""
     return {**manifest, "config": describe_as_it_ran(manifest, now)}
 
 
 def list_settings_kept_off(then: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
-    """Return the settings in which two configurations may differ because of `state_old_behaviour`."""
+    """Return the settings that are off in `then` but not in `now`, and that `state_old_behaviour` may turn off."""
     return [key for key, old, _ in differences(then, now) if key in ONCE_OFF and old is False]
 
 
@@ -71,7 +71,7 @@ def find_class_name(settings: Mapping[str, Any]) -> str:
 
 
 def update_class_name(path: str) -> str:
-    """Return today's name of a stored `_target_`. A user's module keeps its name, even if ours had it once."""
+    """Return today's name of a stored `_target_`. A user's module keeps its name, even if one of ours once had it."""
     return current_name(path) if path.startswith("harness.") else path
 
 

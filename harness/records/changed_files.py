@@ -33,7 +33,7 @@ class FileChanges:
 
     def __init__(self, runs_dir: Path) -> None:
         self._runs_dir = os.path.abspath(runs_dir)
-        self._stamps: dict[tuple[str, str], str] = {}
+        self._stamps: dict[tuple[str, str], str] = {}  # the current stamps, by entry and recorded stamp
 
     def find(self, folder: Path, content: Mapping[str, Any]) -> list[ChangedFile]:
         """Return the changed files of the record in a folder; none if it has no stamps.
@@ -43,12 +43,12 @@ class FileChanges:
         """
         places = Places.of(folder, content)
         changed = []
-        for entry, recorded in (read_stamps(folder) or {}).items():
+        for entry, recorded in (read_stamps(folder) or {}).items():  # an entry is "kind:name"; see dependencies.py
             kind, _, name = unscrubbed(entry).partition(":")
             if not is_path(entry) or (kind == "tree" and recorded == UNKNOWN):  # a huge tree has no stamp
                 continue
             path = places.follow(name)
-            then = unscrubbed(recorded).removeprefix(UNKNOWN)
+            then = unscrubbed(recorded).removeprefix(UNKNOWN)  # the run's first stamp may follow this mark
             now = self._stamp_once(f"{kind}:{path}", then)
             has_other_content = get_content(then) != get_content(now)
             if has_entry_changed(entry, then, now, has_moved=path != Path(name)):

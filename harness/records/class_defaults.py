@@ -39,8 +39,8 @@ def complete_settings(manifests: Sequence[Mapping[str, Any]]) -> list[dict[str, 
 
 
 def _complete_children_(parents: Sequence[_Node], prefix: str) -> None:
-    """Replace the mappings in some nodes by completed copies, at any depth."""
-    groups: dict[tuple, list[_Node]] = {}
+    """Replace the mappings in some nodes by completed copies, at any depth. `prefix` is the nodes' dotted place."""
+    groups: dict[tuple, list[_Node]] = {}  # the nodes of a group are to have the same settings
     for parent in parents:
         options = dict(zip(TAGGED, parent.manifest["tags"], strict=False))
         is_baseline = "settings" in parent.manifest["config"]  # a baseline does not name its nested classes
@@ -59,14 +59,14 @@ def _complete_children_(parents: Sequence[_Node], prefix: str) -> None:
 def _add_defaults_(nodes: Sequence[_Node], place: str) -> None:
     """Give all nodes each setting that one of them states, or whose default has changed between them.
 
-    A run that does not know a setting gets the default of the first node that does.
+    A run whose class lacked a setting gets the default of the oldest run whose class had it.
     """
     recorded = [find_class_defaults(node.manifest, place, node.settings) for node in nodes]
-    oldest: dict[str, Any] = {}
-    needed: dict[str, Any] = {}
+    oldest: dict[str, Any] = {}  # the first recorded default of each setting
+    needed: dict[str, Any] = {}  # the settings that all nodes are to have, each with an example of its value
     for node, defaults in zip(nodes, recorded, strict=True):
         for name, default in defaults.items():
-            if oldest.setdefault(name, default) != default:
+            if oldest.setdefault(name, default) != default:  # the default has changed
                 needed.setdefault(name, default)
         needed |= node.settings
     for node, defaults in zip(nodes, recorded, strict=True):

@@ -56,7 +56,7 @@ from twinclock_imports import HOME
 
 FILE = "dependencies.json.gz"
 _INPUT = "input "
-_PROJECT = (
+_PROJECT = (  # Twinclock's own code, which is no dependency
     *(f"{Path(__file__).parents[2] / name}/" for name in (*reads.OWN, "hydra_plugins", "twinclock_imports")),
     os.path.join(HOME, "twinclock.py"),
 )
@@ -78,7 +78,7 @@ class Dependencies:
         for module in _list_users_modules(components):
             reads.watch(module)
         self.has_user_code = has_user_code(components)
-        self._first: dict[str, str] = {}
+        self._first: dict[str, str] = {}  # the stamp that each "kind:name" had at its first use
         self._input_trees = set()  # an input needs no second stamp for being mentioned
         for setting, path in inputs:
             entry = f"{_INPUT}{setting}:{os.path.abspath(path)}"
@@ -103,7 +103,7 @@ class Dependencies:
     def list_stamps(self) -> dict[str, str]:
         """Return the stamps to record. One that has changed since its first use is marked unknown.
 
-        The first stamp of a Python file or an input follows that mark, since the run has used what it loaded first.
+        A Python file or an input keeps its first stamp after that mark, since the run has used what it loaded first.
         """
         self._collect()
         opened = [entry.removeprefix("file:") for entry in self._first if entry.startswith("file:")]
@@ -139,13 +139,14 @@ class Dependencies:
         return sorted(names)
 
     def _differs(self, entry: str, then: str, places: Places | None) -> bool:
+        """Return whether a dependency differs from its recorded stamp `then`, or has changed during this run."""
         kind, _, name = entry.partition(":")
         current = f"{kind}:{places.follow(name)}" if places and is_path(entry) else entry
         now = stamp_again(current, then, self._runs_dir)
         if kind == "module":
             if not now:  # the code that will extend sys.path has not run yet
                 return False
-            if places and now == str(places.follow(then)):
+            if places and now == str(places.follow(then)):  # the module has only moved with the project
                 then = now
         if has_entry_changed(entry, then, now, has_moved=current != entry):
             return True
@@ -227,7 +228,7 @@ def stamp_again(entry: str, earlier: str, runs_dir: str) -> str:
 
 
 def has_entry_changed(entry: str, then: str, now: str, has_moved: bool) -> bool:
-    """Return whether a dependency has changed. A moved file keeps the first word of its stamp, a hash or its size."""
+    """Return whether a dependency has changed. Moving a file keeps the first word of its stamp: a hash or its size."""
     if has_moved and entry.startswith("file:") and then.split()[:1] != now.split()[:1]:
         return True
     return has_changed(then, now, has_moved)

@@ -22,6 +22,7 @@ def check_file_system(runs_dir: Path, directory: Path) -> None:
 
 
 def _try_operations(folder: Path, name: str) -> None:
+    """Try each operation on temporary files in a folder, or in its nearest existing parent. Errors call it `name`."""
     with ExitStack() as stack:
         try:
             existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())

@@ -52,7 +52,7 @@ class RunIndex:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.path = root / "index.jsonl"
-        self._said_damaged = False
+        self._said_damaged = False  # whether the warning about damaged lines has been given
 
     def add(self, key: str, record: Record) -> None:
         """Append one run that has ended.

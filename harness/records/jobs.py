@@ -44,7 +44,7 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
     under_torchrun = "TORCHELASTIC_RESTART_COUNT" in environment
     if under_torchrun:
         # torchrun's run id is "none" by default, so also use the agent's log folder, which is new for each typed
-        # command.
+        # command. In the path of the error file, that folder precedes "/attempt_".
         logs, attempt, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
         name = f"torchrun {environment.get('TORCHELASTIC_RUN_ID')}"
         count = environment["TORCHELASTIC_RESTART_COUNT"]
@@ -93,7 +93,7 @@ class Command:
         """
         name = os.path.relpath(folder, self.runs_dir)
         for job in self.jobs:
-            folders = self._read_folders(job) if job.is_script else {}
+            folders = self._read_folders(job) if job.is_script else {}  # in a script, a command may have several runs
             folders[name] = int(job.restarts) if math.isfinite(job.restarts) else 0
             path = self._path(job)
             try:

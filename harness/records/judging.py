@@ -40,8 +40,8 @@ def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, A
 
 
 def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Judge a run's copy of its baseline as `judge_crossing` does. Its rows have a rate, and its probes do not."""
-    rows = list(evaluations[:1])
+    """Judge a baseline that a run has stored, as `judge_crossing` does. Its rows have a rate, and its probes do not."""
+    rows = list(evaluations[:1])  # the row of the initial model has no rate yet
     probes = []
     for row in evaluations[1:]:
         if "perf/samples_per_s" in row:
@@ -52,9 +52,13 @@ def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) ->
 
 
 def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row], list[Row]]]) -> Mapping[str, Any]:
-    """Return a summary with today's crossing, without its old one if that was luck, or else with a mark."""
-    has_lost = "target/lost" in summary
-    if DECIDED in summary or not (summary.get(_TIME) or has_lost):
+    """Return a summary with the crossing that today's rule finds, which is the point where the run reaches its target.
+
+    If that rule decides none, the target counts as lost if the run has diverged, or if its old crossing was luck.
+    Otherwise the old crossing stays, and is marked with `EARLIER_RULE`.
+    """
+    has_lost = "target/lost" in summary  # the run has met its target, but did not hold it
+    if DECIDED in summary or not (summary.get(_TIME) or has_lost):  # it is judged already, or there is nothing to judge
         return summary
     without_speedups = {key: value for key, value in summary.items() if key not in AT_TARGET}
     lost = drop_crossing(without_speedups) if summary.get(_TIME) else summary
@@ -62,8 +66,8 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
         return lost
     target = Target.of(summary)
     rows, probes = read_curve()
-    judged = target.summary(rows, probes)
-    if judged.get(DECIDED):
+    judged = target.summary(rows, probes)  # the entries on the target, by today's rule
+    if judged.get(DECIDED):  # later evaluations could not have moved this crossing
         updated = without_speedups if has_lost else _move_speedups(summary, judged)
         return {key: value for key, value in updated.items() if key not in KEYS} | judged
     if has_lost or (not judged["target/reached"] and _has_missed(target, in_order(rows, probes), summary)):
@@ -73,7 +77,7 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
 
 
 def _read_curve(record: Record) -> tuple[list[Row], list[Row]]:
-    """Return the history and the probes of a run; nothing if they are damaged, since a table needs neither."""
+    """Return a run's history and its probes (additional evaluations); nothing if damaged, as a table needs neither."""
     try:
         return [row for row in record.rows() if "progress/sample" in row], record.probes()
     except UserError:
@@ -81,7 +85,7 @@ def _read_curve(record: Record) -> tuple[list[Row], list[Row]]:
 
 
 def _has_missed(target: Target, evaluations: Sequence[Row], summary: Mapping[str, Any]) -> bool:
-    """Return whether a run without a crossing went on for long enough to show that its recorded one was luck."""
+    """Return whether a run that has no crossing today trained long enough to show that its recorded one was luck."""
     curve = [row for row in evaluations if target.metric in row]
     if not curve:
         return False
@@ -90,7 +94,7 @@ def _has_missed(target: Target, evaluations: Sequence[Row], summary: Mapping[str
 
 
 def _move_speedups(summary: Mapping[str, Any], judged: Summary) -> Summary:
-    """Return a summary whose speedups are those at the new crossing, against the baseline's recorded one.
+    """Return a summary whose speedups are scaled to the crossing in `judged`. The baseline keeps its recorded crossing.
 
     A comparison computes them anew if the baseline's folder is still there.
     """

@@ -5,7 +5,7 @@ from pathlib import Path
 
 def find_latest_run(working_directory: Path) -> Path | None:
     """Return the folder of the last single run or sweep in `runs/`, or None. Its path has its date and time."""
-    folders = {}
+    folders = {}  # by date and time
     for manifest in working_directory.glob("runs/????-??-??/*/manifest.json"):
         folders[f"{manifest.parent.parent.name}_{manifest.parent.name}"] = manifest.parent
     for sweep in working_directory.glob("runs/sweeps/????-??-??_*/sweep.json"):

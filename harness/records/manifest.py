@@ -44,7 +44,7 @@ class RunInfo:
         changes: descriptions of the settings that were changed when the run was resumed.
         mixes_clocks: whether one part of the run was real and another simulated, so that it has no run time.
         calibration: the `id` of the calibration that the hardware uses, and the `settings` that come from it.
-        suited: the settings whose defaults have given way to the chosen options.
+        suited: the settings whose defaults were replaced, because they do not suit the chosen options.
         working_git: the `commit` and the `remote` of the repository in which the user works; empty outside of one.
         folder: the run's folder, for its tracker; None if the run writes no files.
         defaults: the defaults in the classes of the run's components, by place, such as "algorithm.optimizer".

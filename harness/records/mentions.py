@@ -32,7 +32,7 @@ def texts_in(root: object) -> set[str]:
             texts.add(str(value))
         elif isinstance(value, dict | list | tuple | set):
             queue.extend(value.values() if isinstance(value, dict) else value)
-        # Loggers hold the path of the run's log.
+        # An object with a `__dictoffset__` has attributes. Loggers are skipped: they hold the path of the run's log.
         elif kind.__dictoffset__ and not kind.__module__.startswith("logging"):
             queue.extend(vars(value).values())
     return texts
@@ -50,7 +50,7 @@ def texts_in_source(file: str) -> set[str]:
     for f_string in (node for node in nodes if isinstance(node, ast.JoinedStr)):
         pattern = "".join(str(part.value) if isinstance(part, ast.Constant) else "*" for part in f_string.values)
         if "." in pattern or "/" in pattern:
-            literals.add(pattern.removeprefix("*/"))
+            literals.add(pattern.removeprefix("*/"))  # f"{root}/a.txt" becomes "a.txt"
     return {text for text in literals if any(map(str.isalnum, text))}
 
 

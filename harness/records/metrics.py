@@ -87,7 +87,7 @@ class SteadyRates:
     A rate is measured from the latest earlier row that is at least half the mean row spacing away.
 
     Args:
-        marks: the time, samples and updates of the rows so far.
+        marks: a tuple (time_s, samples, updates) for each row so far.
     """
 
     def __init__(self, marks: Sequence[tuple[float, int, int]]) -> None:
@@ -95,7 +95,7 @@ class SteadyRates:
 
     def until(self, seen: Observation) -> Row:
         """Return the rates for the row of the next observation."""
-        least_s = seen.time_s / max(1, len(self._marks)) / 2
+        least_s = seen.time_s / max(1, len(self._marks)) / 2  # half the mean spacing of the rows
         row: Row = {}
         for time_s, samples, updates in reversed(self._marks):
             seconds = seen.time_s - time_s
@@ -132,7 +132,7 @@ def summarise(
         rows: the result of `history`.
         num_samples: size of the training set.
         target_loss: the target, or a value of `train/loss` to reach, or None.
-        probes: the evaluations that have located the target.
+        probes: the additional evaluations that have located the target.
         num_data_servers: how many of the ranks after the workers are data servers. They have the last ranks.
     """
     # A failed run has no reports; its last observation is the best estimate of its length.
@@ -181,7 +181,7 @@ def retarget(summary: Summary, rows: Sequence[Row], target_loss: Target | float 
 
 
 def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None = None) -> Summary:
-    """Return `compare_at_target` of two recorded summaries, at the speeds that the run has measured for both.
+    """Return `compare_at_target` of two recorded summaries, both scaled to the speeds that the run has measured.
 
     Args:
         self_baseline: summary of the same algorithm on one worker, or None.
@@ -221,9 +221,9 @@ def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -
         product = entries["speedup/throughput"] * entries["stat/efficiency_ratio"]
         assert math.isclose(entries["speedup/time_to_target"], product, rel_tol=1e-9), (entries, product)
         entries |= _estimate_intervals(entries, summary, baseline)
-        if baseline.get(NOISE, 0.0) >= NOISY:
+        if baseline.get(NOISE, 0.0) >= NOISY:  # the target lies in the noise of the baseline's curve
             entries[BASELINE_NOISE] = baseline[NOISE]
-        if CLEARER in baseline:
+        if CLEARER in baseline:  # an easier target, which the baseline crosses with less noise
             entries[BASELINE_CLEARER] = baseline[CLEARER]
     return entries
 
@@ -269,7 +269,7 @@ def compare_at_common_value(
 
     # Take the best of them that gives both runs a time to it, as a target would.
     best_first = sorted(candidates, reverse=target.rises)
-    for value, worse in pairwise([*best_first, math.inf]):
+    for value, worse in pairwise([*best_first, math.inf]):  # infinity gives the last value a pair too
         if math.isclose(value, worse, rel_tol=1e-6):
             continue  # float32's rounding would decide which of two equal evaluations meets it
         common_target = replace(target, value=value)

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from harness.problems.base import Problem
 
-KEY = "mixed_loss"
+KEY = "mixed_loss"  # the key in a manifest. Its value is one of the two below, or None
 AVERAGED = "averaged"
 POOLED = "pooled"
 
 
 def describe_mixed_loss(problem: "Problem") -> dict[str, str | None]:
-    """Return the manifest's entry for `problem=custom`, which is None for other losses. Other problems have none."""
-    if not hasattr(problem, "mixed_loss_batch_size"):
+    """Return the manifest's entry for `problem=custom`: None unless its loss is mixed. Other problems have no entry."""
+    if not hasattr(problem, "mixed_loss_batch_size"):  # only `problem=custom` has this setting
         return {}
     if not problem.loss_terms.is_mixed:
         return {KEY: None}
@@ -25,8 +25,8 @@ def describe_mixed_loss(problem: "Problem") -> dict[str, str | None]:
 
 
 def read_definition(manifest: Mapping[str, Any]) -> str | None:
-    """Return how a recorded run has evaluated its loss if that is mixed; None if it is known not to be."""
-    return manifest.get(KEY, POOLED)
+    """Return how a recorded run has evaluated a mixed loss, `AVERAGED` or `POOLED`; None if the loss is not mixed."""
+    return manifest.get(KEY, POOLED)  # without the entry, a mixed loss was pooled
 
 
 def has_same_definition(problem: "Problem", manifest: Mapping[str, Any]) -> bool:

@@ -21,7 +21,7 @@ SELF_MARGIN = "speedup/self_margin_frac"  # the margin of the timings of the run
 ONE_TIMING = 0.1  # the margin of a real timing on a shared host
 SEEDS = 0.1  # the margin for differences between seeds that a smooth curve does not show
 SAME_EPOCHS = 1e-4  # equal algorithms reach the target after epochs that differ by less, from rounding
-SAME_NOISE = 1e-3
+SAME_NOISE = 1e-3  # two values of `Noise.curve` count as equal if they differ by less
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,7 @@ def estimate_timing_margin(spread: float, count: int) -> float:
 def _read_timing_margin(summary: Mapping[str, Any]) -> float:
     if summary.get("time/clock") == "virtual":
         return 0.0
-    if "speedup/throughput_min" not in summary:
+    if "speedup/throughput_min" not in summary:  # the summary has no range of repeated timings
         return max(ONE_TIMING, summary.get(TIMING_MARGIN, 0.0))
     spread = summary["speedup/throughput_max"] / summary["speedup/throughput_min"]
     return estimate_timing_margin(spread, summary["speedup/timings"])

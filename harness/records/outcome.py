@@ -28,7 +28,7 @@ class Outcome:
         weights: writes the final model into a folder; None if the model is not saved, or the workers have saved it.
         was_told_to_stop: whether SIGTERM came during a run with checkpoints. The run may still have finished.
         notices: notes that arose during the run on how it differs from what was asked for, for the manifest.
-        probes: the evaluations that located the target, with the keys of `rows`.
+        probes: the additional evaluations that located the target, with the keys of `rows`.
         are_weights_saved: whether the run's folder has the final model already.
     """
 
@@ -83,7 +83,7 @@ class Outcome:
             record.attach(TIMELINE, self.timeline)
 
     def report(self, tracker: Tracker, record: Record | None = None) -> None:
-        """Finish a tracker that already has all rows: with the files that `keep` has written, if the run has any."""
+        """Finish a tracker that already has all rows. If the run has a record, report what `keep` has written there."""
         if record is None:
             tracker.finish(self.summary, exit_code=int(self.failure is not None), tags=self.tags)
         else:

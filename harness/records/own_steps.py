@@ -1,4 +1,7 @@
-"""The steps that a twin of this machine has timed, and the file through which the jobs of one command share them."""
+"""The timings of a run's own training step, and the file through which the jobs of one command share them.
+
+A twin of this machine (`hardware=sim_here`) scales its prices, the simulated times of operators, to match that step.
+"""
 
 import json
 import math
@@ -40,10 +43,10 @@ class OwnStep:
 
     Args:
         step_s: its real seconds, with the reading of its batch.
-        factor: the factor of the prices with which the simulator reproduces that time.
+        factor: the factor by which the simulator must multiply its prices to reproduce that time.
         loading_s: the seconds that reading a batch takes beyond its price, before the factor. It may be negative.
         disturbed_frac: the fraction of the time for which other programs took a core.
-        doubt: how its timings disagreed, if repeating them has not settled that; else "".
+        doubt: a text on how its timings disagreed, if repeating them has not settled that; else "".
     """
 
     work: Work

@@ -86,7 +86,7 @@ class Places:
     def found(self, recorded: str | Path) -> Path:
         """Return where a recorded path is now: relative to the record, in the working directory, or unchanged.
 
-        If several candidates exist, the one with the most needed files wins, and the first one on a tie.
+        If several candidates exist, the one that has the most of `files` wins, and the first one on a tie.
         """
         path = Path(os.path.abspath(self.working / os.path.expanduser(recorded)))
         needed = [file.relative_to(path) for file in self.files if file.is_relative_to(path) and file != path]

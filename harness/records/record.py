@@ -28,14 +28,14 @@ USERS = "users.json"  # the users of the data that each rank or client has
 FILES: tuple[str, ...] = ("manifest.json", "summary.json", "history.jsonl", "timeline.pt.trace.json.gz")
 FILES += ("interleaving.json", "model.safetensors", "model.rest.safetensors", "adapter_model.safetensors")
 FILES += ("adapter_config.json", PROBES, USERS)
-# The entries whose text may quote a setting, and so is scrubbed.
+# The text of these entries may quote a setting, so the values of environment variables are scrubbed from it.
 SENTENCES = ("notices", "changes", "run/error", "run/warning", CAVEATS)
 Status = Literal["running", "finished", "failed", "diverged", "interrupted"]
 
 
 @dataclass(frozen=True)
 class Record:
-    """The files of one run.
+    """The files of one run. `manifest`, `summary`, `rows` and `probes` raise `UserError` if their file is unreadable.
 
     Args:
         directory: the run's folder, which `start` or `refuse` creates.
@@ -133,35 +133,19 @@ class Record:
                 raise
 
     def manifest(self) -> dict[str, Any]:
-        """Return the manifest, as written.
-
-        Raises:
-            UserError: if the manifest cannot be read.
-        """
+        """Return the manifest, as written."""
         return self._read("manifest.json")
 
     def summary(self) -> Summary:
-        """Return the summary, as written.
-
-        Raises:
-            UserError: if the summary cannot be read.
-        """
+        """Return the summary, as written."""
         return self._read("summary.json")
 
     def rows(self) -> list[Row]:
-        """Return the history so far, without a last line that was cut short when the run was killed.
-
-        Raises:
-            UserError: if the history cannot be read.
-        """
+        """Return the history so far, without a last line that was cut short when the run was killed."""
         return self._read_rows(self._path("history.jsonl"))
 
     def probes(self) -> list[Row]:
-        """Return the evaluations that located the target, with the keys of `rows`; [] if the run made none.
-
-        Raises:
-            UserError: if the probes cannot be read.
-        """
+        """Return the additional evaluations that located the target, with the keys of `rows`; [] if there are none."""
         return self._read_rows(self._path(PROBES))
 
     def _read_rows(self, path: Path) -> list[Row]:
@@ -181,6 +165,7 @@ class Record:
         return self.directory / name
 
     def _write(self, name: str, content: dict[str, Any]) -> None:
+        """Write a JSON file atomically, with its `SENTENCES` scrubbed."""
         content = content | {key: _scrub_sentences(content[key]) for key in SENTENCES if key in content}
         text = to_json(content, indent=2) + "\n"
         path = self._path(name)

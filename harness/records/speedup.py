@@ -25,16 +25,16 @@ class Trained(Protocol):
 
 @dataclass(frozen=True)
 class Speedup:
-    """A pure function of a run and its baseline, in two parts, since a table need not read any history.
+    """The speedup as a pure function of a run and its baseline. It has two methods, so that a table needs no history.
 
-    Both sides have the same target, and the times that count (`time_scale.py`).
+    Both runs have the same target, and their times are already scaled to the median timing (`time_scale.py`).
     """
 
     run: Trained
     baseline: Trained
 
     def summarize(self) -> Summary:
-        """Return the speedup and the efficiency with their intervals, or those at a common value short of the target.
+        """Return the speedup and the efficiency with intervals; without a time to the target, at a value both reach.
 
         Raises:
             UserError: if the runs had different targets.
@@ -47,7 +47,7 @@ class Speedup:
         return entries
 
     def list_points(self) -> list[Point]:
-        """Return the speedup and the efficiency at each value reached. A running run has only the decided points.
+        """Return the speedup and the efficiency at each value reached; during a run, only points that are final.
 
         Raises:
             UserError: if a history cannot be read.

@@ -1,9 +1,10 @@
 """Derives two curves from a run's history: its speedup and its statistical efficiency at the loss reached so far.
 
-The run and its baseline get the same monotone fit (`harness/crossing.py` draws one). Each block of the run's fit is a
-point: the run was there at the block's centre, and the baseline where its own fit has that loss. Like a crossing, a
-block is decided once the samples have grown by a quarter. So a point is the same whether it is sent live or derived
-afterwards, and a late spike moves no early point. The curves are not in `history.jsonl`.
+The run and its baseline get the same monotone fit (`harness/crossing.py` draws one), whose blocks are the means of
+consecutive evaluations. Each block of the run gives a point, which compares the block's centre with the place where the
+baseline's fit has the same loss. Like a crossing, a block is decided (final) once the samples have grown by a quarter.
+So a point is the same whether it is sent live or derived afterwards, and a late spike moves no early point.
+The curves are not in `history.jsonl`.
 """
 
 import math
@@ -43,7 +44,7 @@ class _Block(NamedTuple):
 def derive_curves(
     rows: Sequence[Mapping[str, Any]], baseline: Sequence[Mapping[str, Any]], target: Target, has_ended: bool = True
 ) -> list[Point]:
-    """Return a run's points, from its first gain on its initial model to the best value of the baseline.
+    """Return a run's points, from the first that is better than its initial model to the best value of the baseline.
 
     Args:
         rows, baseline: all evaluations of each run, in the order of their samples.
@@ -57,7 +58,7 @@ def derive_curves(
     """
     baseline_fit = _fit_blocks(baseline, target, has_ended=True)
     points = []
-    for reached in _fit_blocks(rows, target, has_ended)[1:]:
+    for reached in _fit_blocks(rows, target, has_ended)[1:]:  # the first block has the initial model
         place = bisect_left(baseline_fit, reached.progress, key=lambda block: block.progress)
         if not 0 < place < len(baseline_fit) or reached.time_s <= 0 or reached.epochs <= 0:
             continue
@@ -74,7 +75,7 @@ def derive_curves(
 
 
 def _fit_blocks(rows: Sequence[Mapping[str, Any]], target: Target, has_ended: bool) -> list[_Block]:
-    """Return a monotone fit, by pooling adjacent violators that are not yet decided."""
+    """Return a monotone fit. A block that is worse than the one before is pooled with it, unless that is decided."""
     sign = 1 if target.rises else -1
     decided: list[_Block] = []
     pending: deque[_Block] = deque()

@@ -1,7 +1,7 @@
 """Remembers the last times that twins have measured for each step, in a file beside the stored calibration.
 
-A twin compares its measurement with the median of these times. One slow measurement does not move that median, and
-two in a row do. So a machine that has really become slower is doubted by at most two commands.
+A twin (`hardware=sim_here`) compares its measurement with the median of these times. One slow measurement does not move
+that median, and two in a row do. So a machine that has really become slower is doubted by at most two commands.
 """
 
 import json
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from harness.records import stored_calibration
 
-KEPT_TIMES = 3  # of each step
+KEPT_TIMES = 3  # the number of times that are remembered for each step
 KEPT_STEPS = 1000  # the steps that were not timed for longest are forgotten
 
 
@@ -27,7 +27,7 @@ def add_step_times(steps_s: Mapping[str, float]) -> None:
     """Remember a new time of some steps, by their keys. The caller holds the calibration's lock."""
     history = read_step_times()
     for key, step_s in steps_s.items():
-        history[key] = [*history.pop(key, []), step_s][-KEPT_TIMES:]
+        history[key] = [*history.pop(key, []), step_s][-KEPT_TIMES:]  # `pop` moves the key to the end
     latest = dict(list(history.items())[-KEPT_STEPS:])
     with suppress(OSError):  # a full disk must not end a run that has its measurement
         _find_file().write_text(json.dumps(latest) + "\n", encoding="utf-8")

@@ -5,7 +5,7 @@ one of them needs a new calibration. The environment variable TWINCLOCK_CALIBRAT
 as another machine's calibration. `harness/calibration/in_use.py` decides when the stored file changes.
 
 Jobs with other cores may share the stored file, so the numbers of sockets and cores come from the current topology.
-Those in a file count only if it is named, or is the copy of a sweep.
+The numbers in a file count only if the user has named that file, or if it is a sweep's copy.
 """
 
 import math
@@ -64,7 +64,7 @@ def path_in_use() -> Path:
 
 
 def is_usable() -> bool:
-    """Return whether the calibration in use exists. The stored one must also be whole, since it can be replaced."""
+    """Return whether the calibration in use exists. A stored one that is cut short does not count, and is replaced."""
     file = path_in_use()
     if not file.is_file() or is_fixed():
         return file.is_file()
@@ -110,7 +110,7 @@ def read_layout() -> dict[str, int]:
 def copy_with_layout(copy: Path) -> None:
     """Copy the stored calibration, with the current numbers of sockets and cores."""
     text = path().read_text(encoding="utf-8")
-    for key, count in read_layout().items():
+    for key, count in read_layout().items():  # a line "  NAME: COUNT" is replaced if its count differs
         text = re.sub(rf"(?m)^(  {key.partition('.')[2]}:) (?!{count}\b).*", rf"\1 {count}", text)
     copy.write_text(text, encoding="utf-8")
 
@@ -125,7 +125,7 @@ def _name_file(allowed: frozenset[int]) -> str:
     cpus = min(len(allowed), cpu_quota() or math.inf)
     slow = find_slow_cpus(allowed)
     kinds = f" {len(slow)} slow" if slow else ""  # a file without these words has measured the slow cores too
-    nodes = {core.node: core.package for core in _read_cores(allowed).cores}
+    nodes = {core.node: core.package for core in _read_cores(allowed).cores}  # the processor of each NUMA node
     if len(nodes) > 1:  # cores of one node cannot measure the times between sockets
         kinds += f" {len(nodes)} nodes {len(set(nodes.values()))} processors"
     machine = re.sub(r"[^\w.]+", "-", f"{processor()} {cpus:g} cpus{kinds} torch {version('torch')}").lower()
@@ -159,7 +159,7 @@ def value(name: str, default: Any = None) -> Any:
 
 
 def _choose_transport(setting: str, content: DictConfig) -> str:
-    """Return the transport that a value of `hardware.transport` means. Files without `measured` are never completed."""
+    """Return the transport that a value of `hardware.transport` means. A file without `measured` gets no new times."""
     can_be_measured = "measured" in content and not is_fixed() and find_default_transport() == SHARED
     automatic = SHARED if SHARED in content or can_be_measured else "gloo"
     rule = "must be auto, shared_memory or gloo"

@@ -33,7 +33,7 @@ def judge_trend(rows: Sequence[Mapping[str, Any]], target: Target) -> Trend:
     if not measured or target.level is None:
         return Trend.PROMISING
     middle = measured[-1]["progress/epoch"] / 2
-    if target.metric != LOSS:
+    if target.metric != LOSS:  # another metric has stalled if its best value came in the first half
         return Trend.STALLED if min(measured, key=target.gap)["progress/epoch"] < middle else Trend.PROMISING
     half = [(row["progress/epoch"], row[LOSS]) for row in measured if row["progress/epoch"] >= middle]
     is_too_short = len(half) < FEWEST or half[0][0] == half[-1][0]
@@ -69,12 +69,12 @@ def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float)
     axis = min(linear_epochs, log_epochs, key=lambda scale: correlation(scale, log_losses))
     fit = correlation(axis, log_losses)
     line = linear_regression(axis, log_losses)
-    if fit >= 0:
+    if fit >= 0:  # the loss does not fall
         return None
     crossing = (math.log(target_loss) - line.intercept) / line.slope
     crossing_epoch = crossing if axis is linear_epochs else math.exp(min(crossing, HUGE))
     needed = RESERVE * max(last, crossing_epoch)
     noise = 1 - fit**2  # the fraction of the variance that the line does not explain
-    if needed <= last * FURTHEST and needed * noise <= last:
+    if needed <= last * FURTHEST and needed * noise <= last:  # a noisier curve is extrapolated less far
         return needed
     return math.inf if noise <= 1 - STEADY else None

@@ -10,7 +10,7 @@ from harness.records.dependencies import users_sources
 
 
 def hashes(earlier: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return the hashes of the modules that this process and its workers have imported so far.
+    """Return 16 digits of the hash of each module that this process and its workers have imported so far, by path.
 
     Args:
         earlier: the recorded hashes. Their modules are hashed again, even if they are not imported yet.
@@ -20,7 +20,7 @@ def hashes(earlier: Mapping[str, str] | None = None) -> dict[str, str]:
 
 
 def changed_files(recorded: Mapping[str, str]) -> list[Path]:
-    """Return the files of the recorded modules that are different now."""
+    """Return the files of the modules that have changed since `hashes` returned `recorded`."""
     imported = _list_imported()
     changed = []
     for name, then in recorded.items():

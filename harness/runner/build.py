@@ -18,7 +18,7 @@ from harness.settings.from_environment import settings_from_environment, with_ty
 
 
 @remember_interrupts()
-@send_calls_to(EARLY)
+@send_calls_to(EARLY)  # receives the calls to wandb that the user's code makes before the run begins
 def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
     """Build every component of the composed configuration. Their modules may lie in the folder given by --config-dir.
 
@@ -33,13 +33,13 @@ def build_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
         setup = build_unscaled_setup(config, kept)
         return _scale_setup(setup, _find_scaling(setup))
     except Exception:
-        with_types(settings_from_environment(config), {})  # the error may quote a value from the environment
+        with_types(settings_from_environment(config), {})  # hide the environment's values, in case the error has one
         raise
 
 
 @send_calls_to(EARLY)
 def rebuild_setup(config: DictConfig, earlier: Setup) -> Setup:
-    """Build the components after `config` has got the stored values of a resumed run. No value gives way."""
+    """Build the components after `config` has got the stored values of a resumed run. No default is replaced."""
     return _scale_setup(rebuild_components(config, earlier), earlier.scaling)
 
 
@@ -50,11 +50,12 @@ def _limit_threads() -> None:
 
 
 def _scale_setup(setup: Setup, scaling: Scaling) -> Setup:
+    """Return the setup with scaled hardware. A scaling without a `note` leaves it as it is."""
     return replace(setup, hardware=scaling.scale_hardware(setup.hardware), scaling=scaling) if scaling.note else setup
 
 
 def _find_scaling(setup: Setup) -> Scaling:
-    """Return the result of the user's measurements. A resumed run keeps the one that it has had."""
+    """Return how the settings `measured.*` scale the hardware. A resumed run keeps the scaling that it has had."""
     measured = setup.settings.measured
     if not (measured.has_step or measured.collectives):
         return Scaling()
@@ -63,7 +64,7 @@ def _find_scaling(setup: Setup) -> Scaling:
     from harness.runner.building.measured_step import add_step, name_device  # noqa: PLC0415 - few runs need it
 
     stored = read_stored_scaling(measured, setup.invocation)
-    if stored is not None and stored.device in ("", name_device(setup)):
+    if stored is not None and stored.device in ("", name_device(setup)):  # a factor holds for one device
         return stored
     scaling = read_collectives(measured, len(set(setup.hardware.hosts)))
     return add_step(setup, scaling) if measured.has_step else scaling

@@ -8,7 +8,7 @@ from harness.runner.setup import Setup
 
 
 @remember_interrupts()
-@send_calls_to(EARLY)
+@send_calls_to(EARLY)  # receives the calls to wandb that the user's code makes before the run begins
 def check_setup(setup: Setup) -> tuple[Setup, list[str]]:
     """Refuse a run that cannot work, and leave out workers that the algorithm cannot use.
 

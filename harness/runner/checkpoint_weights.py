@@ -31,7 +31,7 @@ def copy_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
     Raises:
         UserError: if the checkpoint cannot be read, or the file cannot be written.
     """
-    copies = runs_dir.absolute() / COPIES / digest(str(path))
+    copies = runs_dir.absolute() / COPIES / digest(str(path))  # it has a folder for each exported checkpoint
     if not path.exists():  # a resumed run may have started from a checkpoint that is deleted by now
         return max(copies.glob(f"*/{FILE}"), key=lambda copy: copy.stat().st_mtime, default=None)
     checkpoint = checkpoint_at(path)
@@ -48,7 +48,7 @@ def copy_weights(path: Path, problem: Problem, runs_dir: Path) -> Path | None:
 
 
 def export_format_1(checkpoint: Path, file: Path, problem: Problem | None = None) -> None:
-    """Export the model of a checkpoint of format 1. Without `problem`, the problem of its run is built."""
+    """Export the model of a checkpoint of the old format 1. Without `problem`, the problem of its run is built."""
     problem = problem or build(OmegaConf.create(read_again(_read_config(checkpoint), "problem")), "problem")
     state = load_format_1(problem, checkpoint).state_dict()
     with writable(file):
@@ -70,4 +70,4 @@ def load_format_1(problem: Problem, checkpoint: Path) -> nn.Module:
 
 
 def _read_config(checkpoint: Path) -> dict[str, Any]:
-    return Record(checkpoint.absolute().parent.parent).manifest()["config"]
+    return Record(checkpoint.absolute().parent.parent).manifest()["config"]  # the run's folder is two levels up

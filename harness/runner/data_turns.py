@@ -1,7 +1,7 @@
 """Lets jobs that run side by side take turns at preparing a user's data, so that none reads a half-written file.
 
-Data with different settings may come from the same file, so all of them share one turn. Once a job has loaded some data
-without changing a file that it reads, the others with these settings load them at the same time.
+A turn is a lock among the jobs. Data with different settings may come from the same file, so all data share one turn.
+Once a job has loaded some data without changing a file that it reads, other jobs with these settings need no turn.
 Built-in problems need no turns, since they give a file its name only when it is complete. A run warns if it reads a
 file that a failed job has left half-written (`harness/data_files/writes.py`).
 """
@@ -30,7 +30,8 @@ BUILT_IN = "harness.problems.built_in."
 NOT_OF_DATA = ("model", "learning_rate", "minibatch_size", "minibatch_learning_rate", "target_loss", "recipe")
 TIME_STAMP_S = 0.02  # the clock of files' time stamps may lag by this much
 
-_first_turns_s: dict[str, float] = {}  # by key. A file that an import has written counts in all later turns too
+# The start of this process's first turn for each work. A file that an import has written counts in all later turns too.
+_first_turns_s: dict[str, float] = {}
 
 
 @contextmanager
@@ -49,7 +50,7 @@ def warn_about_unfinished_files(setup: Setup) -> list[str]:
 
 
 def _wait_to_load(config: DictConfig) -> AbstractContextManager[None]:
-    if not are_claims_shared():
+    if not are_claims_shared():  # no other job runs beside this one
         return nullcontext()
     modules = _list_users_modules(config)
     if not modules and str(config.problem.get("_target_")).startswith(BUILT_IN):
@@ -70,11 +71,11 @@ def take_turn_to_use(problem: Problem) -> AbstractContextManager[None]:
 
 @contextmanager
 def take_turn(work: str, turn: str = "the user's files") -> Iterator[None]:
-    """Run a block while no other job has a turn, unless some job has done the same work without changing a file."""
+    """Run a block under the lock `turn`. No lock is needed once a job has done this `work` without changing a file."""
     key = digest(work)
     if not is_done(key):
         with claim(turn):
-            if not is_done(key):
+            if not is_done(key):  # another job may have done it during the wait
                 began_s = _first_turns_s.setdefault(key, time.time())
                 with forbid_preemption():
                     yield
@@ -94,7 +95,7 @@ def _list_users_modules(config: DictConfig) -> list[str]:
 
 @contextmanager
 def _take_turns(step: str, settings: Mapping[str, Any]) -> Iterator[None]:
-    """Wait for the jobs with the same problem, whose model may have files too, and then for the turn of the data."""
+    """Take the turn of this problem, whose model may have files too, and then the turn that all data share."""
     problem = f"{step} with the problem {settings}"
     data_settings = {name: value for name, value in settings.items() if name not in NOT_OF_DATA}
     with take_turn(problem, turn=problem), take_turn(f"{step} with the data {data_settings}"):

@@ -51,7 +51,7 @@ class Executed(NamedTuple):
 
     Args:
         execution: what the hardware has reported of the last attempt.
-        live: has the rows so far, and the snapshots that are not evaluated yet.
+        live: the evaluation during the run. It has the rows so far, and the snapshots that are not evaluated yet.
         label: the text of the run's progress bar.
         home: the folder for the final model; None if it is not saved.
     """
@@ -74,7 +74,7 @@ def evaluate_run(executed: Executed, info: RunInfo) -> Outcome:
     has_weights = is_trained and setup.settings.weights.save and live.last and not program.evaluates_on_workers
     write_weights = partial(write_final_weights, setup, live.last, home) if has_weights else None
     saving_failure = _save_weights(write_weights, home) if write_weights and home else None
-    if execution.may_hold_locks:
+    if execution.may_hold_locks:  # a failed run may have left a lock held, which an evaluation would wait for
         live.forgo_evaluations()
     unevaluated, evaluation_failure = live.conclude(execution.observations, label)
     execution.observations = [snapshot for snapshot in execution.observations if not snapshot.is_probe]
@@ -129,8 +129,8 @@ def _summarize_execution(
     if setup.num_servers:
         summary["run/num_servers"] = setup.num_servers
     summary |= {**setup.preflight.metrics, **setup.scaling.summarize()}
-    is_whole = live.trains and execution.failure is None
-    due_samples = program.budget_samples if program.ending is None else 0
+    is_whole = live.trains and execution.failure is None  # the run trains a model, and has not failed
+    due_samples = program.budget_samples if program.ending is None else 0  # 0 if another limit may end the run
     stall = live.probes.describe_stall() if is_whole and not summary.get("target/reached") else ""
     is_cut = is_whole and summary.get("progress/sample", 0) < program.budget_samples
     lost_patience = describe_lost_patience(setup.settings.patience, live.rows) if is_cut else ""
@@ -196,6 +196,7 @@ def _finish_summary(
 def _can_replay(setup: Setup, execution: Execution, attempts: Attempts) -> bool:
     """Return whether timing has decided something in a run, and the recorded decisions suffice to repeat it."""
     has_decisions = any(rank.claims or rank.sources or rank.times for rank in execution.interleavings)
+    # Only a run with checkpoints or faults has a goodput.
     return has_decisions and not setup.algorithm.needs_shared_memory and not attempts.goodput()
 
 
@@ -214,7 +215,7 @@ def _summarize_attempts(summary: Summary, attempts: Attempts, num_samples: int) 
     start = attempts.attempt.start
     updates = summary["progress/update"]
     summary = summary | attempts.goodput()
-    if attempts.attempt.spent.total_s:
+    if attempts.attempt.spent.total_s:  # earlier executions have used run time
         run_s = attempts.spent.total_s
         summary |= {"time/run_s": run_s} | rates(summary["progress/sample"], updates, run_s, num_samples)
     if start is None or attempts.attempt.counted is not None:

@@ -40,7 +40,7 @@ def execute_run(
         execute: takes the place of `Hardware.execute`.
     """
     free_earlier_runs()
-    home = curves.folder if setup.settings.weights.save else None
+    home = curves.folder if setup.settings.weights.save else None  # the folder for the final model
     program = make_program(setup, probes=setup.algorithm.compared_with != "nothing")
     if home is not None and program.evaluates_on_workers:
         program = replace(program, weights_folder=str(home.absolute()))
@@ -56,7 +56,7 @@ def execute_run(
         live = Live(setup, program.budget_samples, curves, progress, update, program.probes, plan)
         live.evaluator.folder = curves.folder
         parts = find_users_parts(setup.algorithm)
-        initial_fingerprints = fingerprint_classes(parts)
+        initial_fingerprints = fingerprint_classes(parts)  # to notice changed class attributes, which ranks share
         execution = attempts.execute(program, live, progress.say, execute)
     fingerprints = fingerprint_classes(parts)
     changed_attributes = [name for name in fingerprints if fingerprints[name] != initial_fingerprints.get(name)]

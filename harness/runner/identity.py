@@ -82,7 +82,7 @@ def _drop_inert_settings(config: dict[str, Any], setup: Setup) -> dict[str, Any]
 
 
 def describe_defaults(setup: Setup, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the defaults in the classes of a run's components, by place. `complete_settings` reads them."""
+    """Return the defaults in the classes of a run's components, by their dotted places, for `complete_settings`."""
     config = {**config.get("settings", {}), **config}  # a baseline has its budget and so on under `settings`
     places: dict[str, Any] = {}
     for group, stated in config.items():
@@ -92,7 +92,7 @@ def describe_defaults(setup: Setup, config: Mapping[str, Any]) -> dict[str, Any]
 
 
 def _list_defaults(component: Any, stated: Any, place: str) -> dict[str, Any]:
-    """Return the defaults of a component and of its parts. `stated` is its part of the configuration."""
+    """Return the defaults of a component and its parts, but no secret that `stated`, its configuration, lacks."""
     if not is_dataclass(type(component)) or not isinstance(stated, Mapping):
         return {}
     places: dict[str, Any] = {}
@@ -166,6 +166,6 @@ def _name_details(setup: Setup, varied: Mapping[str, Any]) -> tuple[dict[str, An
 
 
 def find_changed_settings(setup: Setup) -> dict[str, Any]:
-    """Return the algorithm's settings that differ from its YAML file, except defaults that have given way."""
+    """Return the algorithm's settings that differ from its YAML file, except defaults replaced to suit the run."""
     changes = changed_settings(setup.algorithm, setup.problem, setup.choices["algorithm"], setup.invocation.sources)
     return {key: value for key, value in changes.items() if f"algorithm.{key}" not in setup.suited}

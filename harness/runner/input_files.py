@@ -61,7 +61,7 @@ def _list_files_of_settings(setup: Setup) -> Iterator[tuple[str, Path]]:
 
 
 def _list_files_of_component(component: Any, place: str) -> Iterator[tuple[str, Path]]:
-    """Yield (setting, path) for the files of a component and of its parts. A user's field may name an output."""
+    """Yield (setting, path) for the files of a component and its parts. Users' fields may name outputs: skip them."""
     for field in fields(component):
         value = getattr(component, field.name)
         setting = f"{place}.{field.name}"

@@ -1,7 +1,7 @@
 """Decides which kind a run is of: an ordinary one, a prediction, or one that is timed as a larger model.
 
-The steps of a run take the parts in which the kinds differ from here. `prediction/` has those of the last two kinds,
-and builds them from the ordinary ones.
+A prediction is a simulation with fake tensors. The steps of a run ask its `Kind` for the parts in which kinds differ.
+`prediction/` has the parts of the last two kinds, and builds them from the ordinary ones.
 """
 
 from collections.abc import Callable, Sequence
@@ -48,7 +48,7 @@ def choose_kind(problem: Problem, large_problem: Problem | None = None) -> Kind:
 
 
 def _check_large_kind(setup: Setup) -> list[str]:
-    """Refuse a large model whose run would be no prediction."""
+    """Refuse a model in `timed_as` that has real tensors, since its times must come from a prediction."""
     if setup.timed_as is not None and not setup.timed_as.is_fake:
         raise UserError(f"timed_as={setup.choices['timed_as']} must have fake tensors: set ++timed_as.fake=true")
     return []
@@ -76,7 +76,7 @@ LARGE_MODEL_CHECKS: tuple[Check, ...] = (
     timed_as.prepare_small_model,
     timed_as.check_large_model,
 )
-_FOR_TIMED_AS: dict[Check, list[Check]] = {
+_FOR_TIMED_AS: dict[Check, list[Check]] = {  # the checks that take the place of an ordinary one
     sizes.check_simulated_ranks: [sizes.check_simulated_ranks, *LARGE_MODEL_CHECKS],
     absences.check_absences: [timed_as.refuse_absences],
 }

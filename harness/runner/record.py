@@ -68,7 +68,7 @@ class Recording:
         self._info = info
         self._tracker = tracker
         self._record = Record(directory) if setup.tracking.writes_files else None
-        self._has_results = False
+        self._has_results = False  # whether `_keep` has written an outcome already
         self.curves = Curves(self._record, tracker)
         if self._record is not None:
             self._origin = Origin(setup)
@@ -78,9 +78,9 @@ class Recording:
                 self._record.start(_describe_start(directory, setup, info, notes))
             if resumes and CheckpointFolder(directory).latest():
                 self._origin.dependencies.keep_stamps(self._record, READ_ONCE)
-            if setup.settings.checkpoint.is_on:  # a run that is killed is resumed too
+            if setup.settings.checkpoint.is_on:  # write them now, since a run that is killed may be resumed too
                 self._origin.dependencies.write(self._record)
-                self.curves.on_row = WrittenFiles(self._record).mark
+                self.curves.on_row = WrittenFiles(self._record).mark  # notes the data files that the run writes
             record_users(setup, self._record)
 
     def track_baseline(self, references: References | None) -> None:
@@ -89,7 +89,7 @@ class Recording:
             return
         baseline = references.baseline
         target = self._setup.settings.target
-        if baseline is None or baseline.extent != "full":
+        if baseline is None or baseline.extent != "full":  # a partial baseline gives only a throughput
             self._tracker.set_baseline((), None, target)
         else:
             record = find_record(baseline.summary["run/id"], [Path(self._setup.settings.runs_dir)])
@@ -102,7 +102,7 @@ class Recording:
                 self._keep(outcome, self._record, status)
 
     def finish(self, outcome: Outcome, references: References | None = None) -> None:
-        """Write the outcome to the files, and then send it to the tracker, with the baselines that it ends with."""
+        """Write the outcome to the files, and then send it to the tracker. `references` has the final baselines."""
         store_caveats_(outcome.summary)
         if self._record is not None:
             self._write_files(outcome, self._record)
@@ -126,7 +126,7 @@ class Recording:
         return outcome.summary
 
     def _keep(self, outcome: Outcome, record: Record, status: Status) -> None:
-        """Write an outcome, except the parts that an earlier call has written and that no comparison changes."""
+        """Write an outcome. A second call skips the parts that the comparison with the baselines does not change."""
         if self._has_results:
             outcome = replace(outcome, rows=[], probes=(), weights=None, timeline=None, interleavings=())
         outcome.keep(record, status)

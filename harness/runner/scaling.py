@@ -1,4 +1,4 @@
-"""The settings `measured.*`, and what these and a twin's own measurements change in a simulated machine."""
+"""The settings `measured.*`, and how a simulated machine is scaled to them, or to the steps that `sim_here` times."""
 
 import math
 from collections.abc import Mapping
@@ -53,7 +53,7 @@ class Scaling:
     """The result of the measurements. A manifest stores it, so that a run needs their files only once.
 
     Args:
-        given: the settings that it comes from.
+        given: the values of the settings `measured.*` that it comes from.
         compute_factor: the factor of all computing times; None if no step was measured.
         timings: the fields of the `Timings` of each measured collective.
         note: a sentence that says what the run is scaled by.
@@ -102,7 +102,7 @@ class Scaling:
 def read_stored_scaling(measured: Measurements, invocation: Invocation) -> Scaling | None:
     """Return the scaling of the run that is resumed; None for a new run, other measurements or other hardware."""
     with suppress(UserError, KeyError, OmegaConfBaseException):  # a plan has no folder, and a new run no manifest
-        manifest = Record(invocation.directory).manifest()
+        manifest = Record(invocation.directory).manifest()  # its second tag is the option of `hardware`
         if manifest["scaling"]["given"] == asdict(measured) and manifest["tags"][1] == invocation.choices["hardware"]:
             return Scaling(**manifest["scaling"] | {"steps": parse_steps(manifest["scaling"].get("steps", ()))})
     return None

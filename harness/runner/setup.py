@@ -45,7 +45,7 @@ class Setup:
             Only the runs of a tuning have one. They train a little beyond the target, to show that they hold it.
         timed_as: the large model whose step times, bytes and memory are charged; None to charge the run's own problem.
         from_environment: the settings that read environment variables.
-        suited: the defaults that have given way to the chosen options, each with a note for the user, or with "".
+        suited: the settings whose defaults were replaced to suit the chosen options, each with a note, or with "".
         has_default_workers: whether nobody has chosen the number of workers, so that a split model may take fewer.
         scaling: what the user's measurements have changed in `hardware`, and the steps that a twin has timed.
         baseline_settings: the settings of SGD that the baseline takes from the problem, since the user has left the
@@ -83,7 +83,7 @@ class Setup:
         the machine if possible.
         """
         offered = self.hardware.workers_offered
-        if self.hardware.num_workers is None:
+        if self.hardware.num_workers is None:  # colocated servers take no GPU, so they replace no worker on GPUs
             counts_gpus = self.hardware.device_per_rank and not self.hardware.joins_world
             offered = max(1, offered - self.num_servers + (self.num_colocated if counts_gpus else 0))
         return min(offered, self.algorithm.max_workers or offered)
@@ -105,7 +105,7 @@ class Setup:
         Raises:
             UserError: if the algorithm refuses the problem, the number of workers or the budget.
         """
-        epochs = self._count_epochs(Preflight())
+        epochs = self._count_epochs(Preflight())  # a first guess, since the epochs may depend on the answer
         answer = self.algorithm.preflight(self.problem, self.num_workers, epochs)
         if self._count_epochs(answer) != epochs:  # the answer has rounds, or fewer batches per step than workers
             answer = self.algorithm.preflight(self.problem, self.num_workers, self._count_epochs(answer))
@@ -136,7 +136,7 @@ class Setup:
         budget = self.settings.budget
         if budget.rounds is None or self.preflight.rounds is None:
             return None
-        if (budget.epochs, budget.steps, budget.tokens) == (None, None, None):
+        if (budget.epochs, budget.steps, budget.tokens) == (None, None, None):  # no other limit counts samples
             return RoundLimit(budget.rounds, MOST_SAMPLES)
         epochs = self._count_epochs(replace(self.preflight, rounds=None))
         return RoundLimit(budget.rounds, max(1, round(epochs * self.problem.num_samples)))
@@ -159,10 +159,12 @@ class Setup:
         return find_usual_chunk(self.problem.num_samples, self.num_workers) if is_native else self.step_samples
 
     def _step_samples(self, preflight: Preflight) -> int:
+        """Return `step_samples` for a preflight, whose `batch_of` also gives the number of batches in a step."""
         batches = preflight.batch_of(0, self.num_workers)[1] if self.algorithm.synchronous else 1
         return self.algorithm.count_batch_samples(self.problem) * batches
 
     def _count_epochs(self, preflight: Preflight) -> float:
+        """Return the most epochs that the budget allows, with the sizes of steps and rounds that `preflight` gives."""
         budget = self.settings.budget
         problem = self.problem
         samples = problem.samples_with(budget.tokens) if budget.tokens else None
@@ -218,7 +220,7 @@ class Setup:
 
     @cached_property
     def own_step(self) -> OwnStep | None:
-        """The timed step that gives a twin its computing times; None if it has only the operators' prices."""
+        """The step, timed on real cores, that gives `sim_here` its computing times; None if it has only its prices."""
         steps = self.scaling.steps
         return find_nearest_step(steps, replace(self.work, cores=self.num_workers)) if steps else None
 

@@ -38,7 +38,7 @@ def blame_unequal_shards(setup: Setup) -> str:
     cause = describe_unequal_shards(setup)
     if not cause:
         return ""
-    obstacle = find_obstacle(setup)
+    obstacle = find_obstacle(setup)  # (reason, fix), or None
     return f"{cause}: {obstacle[1]}, and set {BY_SIZE}" if obstacle else f"{cause}: set {BY_SIZE}"
 
 
@@ -73,7 +73,7 @@ def list_shard_sizes(setup: Setup) -> list[int]:
     if not isinstance(setup.data, LocalData) or is_divided(setup):
         return []
     _, num_shards = setup.preflight.batch_of(0, setup.num_workers)
-    results = get_dry_run_results(setup.problem)
+    results = get_dry_run_results(setup.problem)  # used as a cache
     key = "sizes of shards", repr(setup.data.rule), num_shards, setup.settings.seed
     if key not in results:
         results[key] = [len(part) for part in setup.data.parts(setup.problem, num_shards, setup.settings.seed)]
@@ -89,4 +89,4 @@ def _is_linear(optimizer: Optimizer) -> bool:
     """Return whether an optimizer's steps are known to be proportional to its gradients."""
     if isinstance(optimizer, TorchOptimizer):
         return optimizer_class(optimizer.name) is torch.optim.SGD
-    return type(optimizer).over in (PlainSGD.over, Momentum.over)
+    return type(optimizer).over in (PlainSGD.over, Momentum.over)  # `over` builds torch's optimizer

@@ -1,4 +1,4 @@
-"""Records which users each rank or client has with `by_user`, and says where numbers in settings are not users."""
+"""Records which of the data's users each rank or client has (`by_user`), and warns of numbers that look like users."""
 
 import json
 
@@ -22,7 +22,7 @@ def note_numbers_of_users(setup: Setup) -> list[str]:
     settings = _list_rank_settings(setup)
     if not (settings and _has_users_on_ranks(setup)):
         return []
-    users = _list_users_of_ranks(setup)[0]
+    users = _list_users_of_ranks(setup)[0]  # those of rank 0
     first_users = f"user {users[0]}" if len(users) == 1 else f"{len(users):,} users, such as {users[0]}"
     spread = f"data=by_user spreads the users by the seed, and rank 0 has {first_users}"
     return [f"the numbers in {' and '.join(settings)} are ranks, not users: {spread}{_point_to_file(setup, 'rank')}"]
@@ -50,6 +50,7 @@ def _has_users_on_ranks(setup: Setup) -> bool:
 
 
 def _note_clients(setup: Setup) -> list[str]:
+    """Return the warnings of `note_numbers_of_users` for a run whose clients are divided by user."""
     algorithm = setup.algorithm
     assert isinstance(algorithm, WithClients)
     notes = []
@@ -76,7 +77,7 @@ def _list_users_of_ranks(setup: Setup) -> list[list[str]]:
     _, num_shards = setup.preflight.batch_of(0, num_workers)
     parts = setup.data.parts(setup.problem, num_shards, setup.settings.seed)
     assert parts is not None
-    users = list_users_of_parts(setup.problem, parts)
+    users = list_users_of_parts(setup.problem, parts)  # by shard; `batch_of` first gives a rank's shard
     return [users[setup.preflight.batch_of(rank, num_workers)[0]] for rank in range(num_workers)]
 
 

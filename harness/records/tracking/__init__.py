@@ -82,7 +82,7 @@ MODES = {  # maps W&B's names of modes to the three that a single reporting proc
     "shared": "online",
 }
 DEFAULT_PROJECT = "twinclock"
-NOT_IN_IDS = "/\\#?%:"
+NOT_IN_IDS = "/\\#?%:"  # the characters that the id of a run and the name of a project must not have
 
 
 @dataclass(frozen=True)
@@ -96,7 +96,7 @@ class WandB(Tracking):
         directory: W&B's own files go to `<directory>/wandb`, the same for all runs.
         name, notes, group, id: the fields of the same names on W&B; None for the defaults.
         tags: further tags, as a list or separated by commas.
-        is_project_typed: whether the user has named the default project, so that nothing replaces it. A run sets this.
+        is_project_typed: whether the user chose the default project by name, so nothing replaces it. A run sets this.
     """
 
     project: str
@@ -132,7 +132,7 @@ class WandB(Tracking):
         return self.id or own
 
     def direct_upload(self) -> "WandB":
-        """Return the settings of an upload, in which W&B's variables, or else its files, replace the run's defaults."""
+        """Return the settings for an upload. W&B's variables, or else its files, replace a default team or project."""
         return self._replace_defaults(os.environ.get("WANDB_ENTITY"), os.environ.get("WANDB_PROJECT"))._follow_init()
 
     def _follow_init(self) -> "WandB":
@@ -147,6 +147,7 @@ class WandB(Tracking):
         return self._replace_defaults(entity, project)
 
     def _replace_defaults(self, entity: str | None, project: str | None) -> "WandB":
+        """Return these settings with this entity and this project, except where the user has chosen one."""
         if not project or self.is_project_typed or self.project != DEFAULT_PROJECT:
             project = self.project
         return replace(self, entity=self.entity or entity or None, project=project)

@@ -65,7 +65,7 @@ class _Guarded(Tracker):
     def hint(self) -> str:
         with self._warn_on_error("hint"):
             return self._tracker.hint
-        return ""
+        return ""  # after an error
 
     @override
     def log(self, rows: Sequence[Row]) -> None:

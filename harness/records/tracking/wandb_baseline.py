@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-UPLOAD = "; to upload: wandb sync "  # the part of a hint that its folders follow
+UPLOAD = "; to upload: wandb sync "  # in a tracker's hint, the folders to upload follow this text
 SECOND = timedelta(seconds=1)
 REFIT_GROWTH = 1.05  # a running run is fitted again once its samples have grown by this factor
 
@@ -74,7 +74,7 @@ def read_evaluations(record: Record) -> list[Row]:
 
 
 def find_record(baseline_id: str, roots: Iterable[Path]) -> Record | None:
-    """Return a baseline's record from the first of some folders that is its `runs_dir`; None if it is gone."""
+    """Return a baseline's record, trying each of `roots` as its `runs_dir`; None if it is gone."""
     for root in roots:
         with suppress(OSError, UserError):
             record = Record(root / BASELINES / baseline_id)
@@ -86,7 +86,7 @@ def find_record(baseline_id: str, roots: Iterable[Path]) -> Record | None:
 
 
 def find_baseline(record: Record) -> Record | None:
-    """Return the full baseline of a run's summary; None if it has none, or is its own baseline."""
+    """Return the record of a run's baseline; None if it has none or only a partial one, or is its own baseline."""
     summary = record.summary()
     baseline_id = summary.get(ID)
     if not baseline_id or baseline_id == summary.get("run/id") or "speedup/baseline_extent" in summary:
@@ -96,12 +96,12 @@ def find_baseline(record: Record) -> Record | None:
 
 
 def scale_baseline(evaluations: Sequence[Row], summary: Summary) -> list[Row]:
-    """Return the recorded evaluations of a run's baseline with the times that the run's summary counts."""
+    """Return the recorded evaluations of a baseline, with their times scaled by the factor in a run's summary."""
     return scale_rows(evaluations, get_factor(summary, summary.get(ID)) or 1.0)
 
 
 def add_points(rows: Sequence[Row], probes: Sequence[Row], summary: Summary, baseline: Sequence[Row]) -> list[Row]:
-    """Return the rows of a run with their points of the two curves against a baseline with these evaluations."""
+    """Return a run's rows with the values of the two curves added. `baseline` has the baseline's evaluations."""
     evaluations = scale_rows(in_order(rows, probes), find_median_factor(summary))
     points = Speedup(History(summary, evaluations), History({}, baseline)).list_points()
     extended = []
@@ -131,13 +131,13 @@ def write_baseline(settings: "WandB", baseline: Record, evaluations: Sequence[Ro
     info = replace(read_info(baseline), kind=BASELINE_JOB, group=None)
     summary = baseline.summary()
     recorded = read_evaluations(baseline)
-    if evaluations and recorded and recorded[-1]["time/run_s"]:
+    if evaluations and recorded and recorded[-1]["time/run_s"]:  # scale the summary like the evaluations
         summary = scale_times(summary, evaluations[-1]["time/run_s"] / recorded[-1]["time/run_s"])
     with claim(f"W&B run {info.id}"):
         if not any(is_in_project(settings, folder, info.id) for folder in folders(settings, info.id)):
             _write_folder(settings, info, History(summary, evaluations), before.astimezone() - SECOND)
         elif evaluations != recorded and any(is_baseline(folder, info.id) for folder in unsent(settings, info.id)):
-            OfflineRun(settings, info, before).write(evaluations, summary, exit_code=0)
+            OfflineRun(settings, info, before).write(evaluations, summary, exit_code=0)  # with the new times
     return [folder for folder in unsent(settings, info.id) if is_in_project(settings, folder, info.id)]
 
 
@@ -157,6 +157,8 @@ def _write_folder(settings: "WandB", info: RunInfo, baseline: History, started: 
 class BaselineTracker(Tracker):
     """Adds a run's baseline to what one of W&B's trackers reports. A failure gives a warning, and never fails the run.
 
+    A run calls `set_baseline`, then `log` and `extend_curves` as it trains, then `set_baseline` again and `finish`.
+
     Args:
         upload: uploads a baseline's folders if the server can be reached; None if W&B is offline.
     """
@@ -174,14 +176,14 @@ class BaselineTracker(Tracker):
         self._info = info
         self._started = started
         self._upload = upload
-        self._recorded: Sequence[Row] = ()
-        self._evaluations: Sequence[Row] = ()
+        self._recorded: Sequence[Row] = ()  # the baseline's evaluations, with their recorded times
+        self._evaluations: Sequence[Row] = ()  # the same, at the speed that this run has measured
         self._target = Target(None)
-        self._rows: list[Row] = []
-        self._fitted_up_to = 0
+        self._rows: list[Row] = []  # the run's own rows so far
+        self._fitted_up_to = 0  # the run's samples at the last fit of the curves
         self._has_ended = False
         self._baseline: Record | None = None
-        self._baseline_folders: list[Path] = []
+        self._baseline_folders: list[Path] = []  # those that were not uploaded when the baseline was written
 
     @property
     @override
@@ -206,7 +208,7 @@ class BaselineTracker(Tracker):
         self._evaluations = scale_rows(evaluations, factor)
         self._target = target
         self._baseline = record
-        if not self._rows:
+        if not self._rows:  # otherwise `finish` does this
             self._write_baseline()
             self._upload_waiting()
 
@@ -216,7 +218,7 @@ class BaselineTracker(Tracker):
         self._tracker.log(rows)
 
     def extend_curves(self) -> None:
-        """Report the points that are decided by now. Call this when the run's folder has the probes so far."""
+        """Report the points that later rows cannot move. Call this when the run's folder has its probes so far."""
         if self._evaluations and self._rows and self._rows[-1][POSITION] > REFIT_GROWTH * self._fitted_up_to:
             self._fitted_up_to = self._rows[-1][POSITION]
             self._send_points(running_summary(self._info))
@@ -248,14 +250,14 @@ class BaselineTracker(Tracker):
         if self._info.folder:
             with suppress(UserError):
                 probes = Record(self._info.folder).probes()
-        summary = summary | self._target.summary([])  # it names the metric
+        summary = summary | self._target.summary([])  # this adds the target's metric
         self._tracker.replace_rows(add_points(self._rows, probes, summary, self._evaluations))
 
     def _write_baseline(self) -> None:
         self._baseline_folders = []
         if self._baseline is None:
             return
-        earlier = folders(self._settings, self._settings.run_id(self._info.id))
+        earlier = folders(self._settings, self._settings.run_id(self._info.id))  # a resumed run began earlier
         began = read_start(earlier[0]) if earlier else self._started
         try:
             self._baseline_folders = write_baseline(self._settings, self._baseline, self._evaluations, began)

@@ -51,7 +51,7 @@ class ComparisonRun:
 
 
 def write_comparison(settings: "WandB", comparison: ComparisonRun) -> tuple[str, Path]:
-    """Write the offline run unless it exists, and return its id and its folder. Call this within `contained`.
+    """Write the offline run unless it exists, and return its id and its folder. Call this in `wandb_runs.contained`.
 
     Raises:
         UserError: if the folder cannot be written.

@@ -14,13 +14,13 @@ if TYPE_CHECKING:
 
 MAX_NAME = 128  # W&B's limit on the characters of the name of a run or a group
 MAX_TAG = 64  # W&B's limit on the characters of a tag
-OVER_EPOCHS = ("train/*", "eval/*", "ensemble/*", "perf/*", "async/*", "stat/*")
+OVER_EPOCHS = ("train/*", "eval/*", "ensemble/*", "perf/*", "async/*", "stat/*")  # keys plotted over epochs
 CURVES = ("train/", "eval/")  # prefixes of the keys that are also plotted over run time
 BY_TIME = "by_time/"  # the prefix of their copies, since W&B plots a key over only one axis
 COUNTERS: tuple[str, ...] = ("progress/epoch", "progress/sample", "progress/update", "progress/sent_bytes")
 COUNTERS += ("time/run_s", "time/wall_s", "time/left_s")
 POSITION = "progress/sample"  # the key that tells the rows of a run apart
-# The position of the last row with points against the baseline. W&B draws no key that begins with an underscore.
+# The `POSITION` of the last row with points of the speedup curves. W&B draws no key that begins with an underscore.
 COMPARED_UP_TO = "_compared_up_to"
 BASELINE_JOB = "baseline"  # the job type of a baseline's run
 OPTIONS = ("algorithm", "hardware", "problem")  # the first tags of a run name its options of these groups
@@ -100,13 +100,13 @@ def _choose_axis(info: RunInfo) -> str:
 
 
 def list_late_points(rows: Sequence[Row], compared_up_to: float) -> list[Row]:
-    """Return the points against the baseline after a position, as rows that can be appended to a run's history.
+    """Return the points of the speedup curves after the position `compared_up_to`, as rows to append to the history.
 
-    These rows have their own epoch as the axis. They lack `POSITION`, which keeps telling how far the history is.
+    These rows have their own epoch as the axis. They lack `POSITION`, so that it still tells how far the history is.
     """
     late = []
     for row in rows:
-        if row.get(COMPARED_UP_TO, compared_up_to) > compared_up_to:
+        if row.get(COMPARED_UP_TO, compared_up_to) > compared_up_to:  # a row without points is left out
             points = {key: value for key, value in row.items() if key.startswith((AGAINST_BASELINE, COMPARED_UP_TO))}
             late.append(points | {"progress/epoch": row["progress/epoch"]})
     return late

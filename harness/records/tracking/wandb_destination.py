@@ -1,7 +1,7 @@
 """Sends offline runs to one project of one team on one server, unless they are there already.
 
-The server says which runs it has, and how many of their rows. The marker of `wandb sync`, which is deleted whenever a
-run changes, says whether they are up to date: we list in it the destinations that have got the run.
+The server says which runs it has, and how many of their rows. A run's marker file says whether they are up to date:
+`wandb sync` creates it empty, we list in it the destinations that have got the run, and a change of the run deletes it.
 The server may count rows minutes late, so only the next upload checks the count.
 """
 
@@ -52,9 +52,9 @@ class Destination:
         return [run_id for run_id, folders in runs.items() if deleted.intersection(folders)]
 
     def send_or_replace(self, runs: Folders) -> dict[str, str]:
-        """Upload runs, each under a new id if it was deleted. Return their ids on the server, by their own ids."""
+        """Upload runs, and return the server's id by each run's own. A deleted run is sent as a copy with a new id."""
         present = self.find_present([copy for run_id in runs for copy in _name_copies(run_id)])
-        replaced = [run_id for run_id in runs if present.keys() & _name_copies(run_id)]
+        replaced = [run_id for run_id in runs if present.keys() & _name_copies(run_id)]  # these have a copy already
         deleted = self.send({run_id: runs[run_id] for run_id in runs if run_id not in replaced})
         ids = {run_id: run_id for run_id in runs}
         for run_id in (*replaced, *deleted):
@@ -67,7 +67,7 @@ class Destination:
 
     def _send_copy(self, run_id: str, folders: Sequence[Path], present: Present) -> str:
         """Return the id of the copy that the server has, or else of the first one that it takes."""
-        for copy in sorted(_name_copies(run_id), key=lambda copy: copy not in present):
+        for copy in sorted(_name_copies(run_id), key=lambda copy: copy not in present):  # present ones come first
             if not self.send({copy: folders}, f"--id={copy}"):
                 return copy
         raise RuntimeError(f"the run {run_id} was deleted {MOST_COPIES} times")
@@ -77,10 +77,10 @@ class Destination:
         if not marker.exists():
             return False
         addresses = marker.read_text("utf-8").splitlines()
-        return self._address in addresses if addresses else self.is_default
+        return self._address in addresses if addresses else self.is_default  # empty after a plain `wandb sync`
 
     def _sync(self, ids: Mapping[Path, str], options: Sequence[str]) -> set[Path]:
-        """Upload folders, given with their ids on the server, whatever their markers say. Return the deleted ones."""
+        """Upload folders whatever their markers say, and return the deleted ones. `ids` has their ids on the server."""
         if not ids:
             return set()
         markers = [find_marker(folder) for folder in ids]
@@ -99,7 +99,7 @@ class Destination:
                 if marker.exists() and not marker.read_bytes():  # `wandb sync` has just uploaded the folder
                     marker.write_text(f"{earlier.get(marker, '')}{self._address}\n", "utf-8")
                     self.num_sent += 1
-                elif marker in earlier and (marker.exists() or marker not in disproved):
+                elif marker in earlier and (marker.exists() or marker not in disproved):  # it was not uploaded
                     marker.write_text(earlier[marker], "utf-8")
 
 

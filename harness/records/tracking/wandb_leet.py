@@ -21,7 +21,7 @@ SEPARATOR = re.compile(r"[(),/\s]|(?<!\de)(?<!=)-")  # the minus of a number sep
 
 
 def link_runs(view: Path, jobs: Mapping[Path, str], baselines: Mapping[Path, str]) -> None:
-    """Replace the links in the folder `view`, and select them all, given the run's name for each of W&B's folders.
+    """Replace the links in the folder `view`, and select them all. Both mappings have runs' names by their folders.
 
     Raises:
         OSError: if the folder cannot be written, or its file system has no links.
@@ -41,7 +41,7 @@ def link_runs(view: Path, jobs: Mapping[Path, str], baselines: Mapping[Path, str
 
 
 def label_runs(names: Sequence[str]) -> list[str]:
-    """Return for each name the words that tell it from the others. Words that only follow earlier ones are left out.
+    """Return for each name the words that tell it from the others. Of words that the same runs have, the first stays.
 
     >>> label_runs(["real-ddp(learning_rate=1e-05)-cpu-w2-s0", "sim-ddp(learning_rate=1e-05)-here-w2-s0",
     ...             "sim-ddp(learning_rate=0.1)-here-w2-s0"])

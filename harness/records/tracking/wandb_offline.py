@@ -166,7 +166,7 @@ class OfflineRun:
         Args:
             rows: all rows of the run. Without any, the rows that were written before stay.
             exit_code: None for a run that goes on.
-            absorbed: further folders in which W&B's service has written the run.
+            absorbed: further folders in which W&B's service has written the run. They are merged, and then deleted.
         """
         parts = list(dict.fromkeys(folder.absolute() for folder in (*self.parts(), *absorbed)))
         self._axes = Axes(self._info)
@@ -196,7 +196,7 @@ class OfflineRun:
         self._num_rows += len(rows)
 
     def append_exit(self, summary: Summary, exit_code: int) -> None:
-        """End the file that `write` has begun, for a `wandb leet` that has it open and does not see it replaced."""
+        """End the file that `write` has begun. A `wandb leet` that has it open sees this, but not a replaced file."""
         summary_record = wandb_log.encode_summary(logged_summary(self._info, summary))
         self._append([summary_record, wandb_log.encode_exit(exit_code, 0)])
 
@@ -206,10 +206,11 @@ class OfflineRun:
 
     def _choose_new_folder(self, started: datetime) -> Path:
         folder = Path(self._settings.directory, "wandb", name_folder(started, self._id)).absolute()
-        is_taken = self._settings.id and os.path.exists(folder)
+        is_taken = self._settings.id and os.path.exists(folder)  # by another run with the same `tracking.id`
         return self._choose_new_folder(started + timedelta(seconds=1)) if is_taken else folder
 
     def _locate_marker(self, folder: Path) -> Path:
+        """Return the file that marks a folder as this run's, since several runs may have the same `tracking.id`."""
         return folder / f"twinclock-{self._info.id}"
 
     def _encode_beginning(self, parts: Sequence[Path], tags: Sequence[str]) -> list[bytes]:
@@ -266,9 +267,9 @@ class OfflineTracker(Tracker):
         self._run = OfflineRun(settings, info, datetime.now())
         self._info = info
         self._rows: list[Row] = []
-        self._has_begun = False
+        self._has_begun = False  # whether the file is written, so that rows can be appended
         self._has_ended = False
-        self._has_failed = False
+        self._has_failed = False  # after an error, `log` writes nothing, and `finish` tries again
         self._hint = ""
 
     @property

@@ -41,7 +41,7 @@ class Revision:
 
     Args:
         settings: the W&B settings with which the run is tracked.
-        removed: not needed, since W&B loses every key that `summary` lacks.
+        removed: is ignored, since the run on W&B loses every key that `summary` lacks.
         rows: the run's history, with its points against the baseline. Without any rows, W&B keeps those that it has.
         started: when the run began.
         baseline: the files of the full baseline that `summary` names, or None.
@@ -77,7 +77,9 @@ class Revision:
 
 
 def revise(revisions: Sequence[Revision]) -> Iterator[str]:
-    """Write runs to W&B, offline if they wait to be uploaded or the server refuses. Yield instructions for the user.
+    """Write runs to W&B, and yield instructions for the user.
+
+    A run is written offline if it has not been uploaded yet, or if the server refuses it.
 
     Raises:
         UserError: if the runs cannot be written offline either.
@@ -85,7 +87,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     online = [revision for revision in revisions if revision.settings.mode == "online"]
     online = [revision for revision in online if not unsent(revision.settings, revision.id)]
     baselines = write_baselines(revisions)
-    done: set[str] = set()
+    done: set[str] = set()  # the ids of the runs that the server has taken
     if online:
         # Stop at the first failure, so that the other runs do not wait for the server.
         with suppress(UserError, ImportError):
@@ -97,7 +99,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
         except OSError as error:
             raise UserError(unwritable(Path(revision.settings.directory, "wandb"), error)) from error
     refused = [revision for revision in offline if revision.settings.mode == "online"]
-    if not all(any(folder.glob("*.wandb.synced")) for folder in baselines):
+    if not all(any(folder.glob("*.wandb.synced")) for folder in baselines):  # a baseline was not uploaded
         refused += online
     if refused:
         folder = shlex.quote(os.path.relpath(Path(refused[0].settings.directory, "wandb"), typed_in()))
@@ -137,7 +139,7 @@ def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequ
             earlier = folders(revision.settings, revision.id)
             run = wandb_tracker.begin_run(revision.settings, revision.info, resumes=True)
             try:
-                # Points against a new baseline must not continue the curves that the server has against the old one.
+                # After a change of baseline (`OWN_ID`), new points must not continue the server's old curves.
                 if OWN_ID not in revision.summary or run.summary.get(COMPARED_UP_TO) is None:
                     wandb_tracker.send_missing_rows(run, revision.info, revision.rows, Axes(revision.info))
                 wandb_tracker.replace_summary(run, revision.info, revision.summary)

@@ -284,7 +284,7 @@ def finish_run(run: wandb.Run, exit_code: int) -> None:
     run.finish(exit_code=exit_code)
     log = Path(run.settings.log_internal)
     if log.exists():
-        for error in read_log([log], GIVEN_UP).values():
+        for error in read_log([log], GIVEN_UP).values():  # the first error, if there is any
             raise RuntimeError(error)
 
 

@@ -21,7 +21,7 @@ from harness.records.tracking import wandb_log
 
 UPLOAD_TIMEOUT_S = 60.0  # the timeout for uploading one offline run
 POLL_S = 0.2
-AT_ONCE = 5  # the number of runs that are sent at a time; as many deleted ones block all others
+AT_ONCE = 5  # the number of runs that are sent at a time. If that many are deleted ones, they block all others
 DELETED = re.compile("previously created and deleted|Error 1062: Duplicate entry")  # older servers say the second
 GIVEN_UP = re.compile("fatal error|failed to upload")  # W&B's service does not try these again
 ERRORS = "errors.txt"
@@ -36,9 +36,9 @@ def sync_folders(
     options: Sequence[str] = (),
     show_count: Callable[[int], None] = lambda count: None,
 ) -> list[Path]:
-    """Upload the offline runs that have no marker, and return the folders of those that were deleted on the server.
+    """Upload the offline runs that are not marked as uploaded. Return the folders of those deleted on the server.
 
-    These get a marker too, so that they do not block the user's own `wandb sync`.
+    These get a marker too (`find_marker`), so that they do not block the user's own `wandb sync`.
 
     Args:
         timeout_s: the longest wait; None for `UPLOAD_TIMEOUT_S` for each run.
@@ -103,7 +103,7 @@ def _list_waiting(folders: Sequence[Path]) -> list[Path]:
 def _sync_until_blocked(
     folders: Sequence[Path], options: Sequence[str], check_progress: Callable[[], None]
 ) -> list[Path]:
-    """Run the command until it ends or only tries deleted runs, and return the folders of those."""
+    """Run the command until it ends or is stuck on deleted runs, and return the folders of the deleted runs."""
     with TemporaryDirectory(ignore_cleanup_errors=True) as name:
         scratch = Path(name)
         try:
@@ -120,6 +120,7 @@ def _sync_until_blocked(
 def _wait_until_blocked(
     process: subprocess.Popen, folders: Sequence[Path], scratch: Path, check_progress: Callable[[], None]
 ) -> list[Path]:
+    """Poll the command's log until it ends or only deleted runs are being sent, and return their folders."""
     while True:
         check_progress()
         with suppress(subprocess.TimeoutExpired):

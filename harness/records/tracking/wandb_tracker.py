@@ -97,20 +97,24 @@ def replace_summary(run: Any, info: RunInfo, summary: Mapping[str, Any]) -> None
 
 
 class RunTracker(Tracker):
-    """Tracks a run on W&B. An error of W&B gives one warning, and never fails the run."""
+    """Tracks a run on W&B. An error of W&B gives one warning, and never fails the run.
+
+    `start` begins the W&B run in a thread. Rows are only collected until that thread has set `_run`, and it then sends
+    them. `finish` waits for the thread, sends the summary, and writes the run offline unless the server has it all.
+    """
 
     def __init__(self, settings: "WandB") -> None:
         self._settings = settings
-        self._run: Any = None
+        self._run: Any = None  # W&B's run, from the time that it has begun until `finish`
         self._starter: threading.Thread | None = None
         self._info: RunInfo | None = None  # the run's identity, from `start` until `finish`
         self._started = datetime.now()
         self._recorded_rows: Sequence[Row] = ()  # rows from before the run was resumed
-        self._logged_rows: list[Row] = []
-        self._final_rows: Sequence[Row] = ()
-        self._compared_up_to = -1
-        self._lock = threading.Lock()
-        self._has_begun = False
+        self._logged_rows: list[Row] = []  # the rows that `log` has got
+        self._final_rows: Sequence[Row] = ()  # the whole history, as `replace_rows` has got it
+        self._compared_up_to = -1  # the position up to which the points of the speedup curves have been sent
+        self._lock = threading.Lock()  # shared with the starting thread
+        self._has_begun = False  # unlike `_run`, this outlasts `finish`
         self._has_failed = False
         self._hint = ""
 
@@ -172,7 +176,7 @@ class RunTracker(Tracker):
 
     @override
     def finish(self, summary: Summary, exit_code: int, tags: Sequence[str] = ()) -> None:
-        info, self._info = self._info, None
+        info, self._info = self._info, None  # so that a second call does nothing
         if info is None:
             return
         try:
@@ -199,7 +203,7 @@ class RunTracker(Tracker):
             logger.warning("W&B's offline run could not be written: %s", error)
 
     def _settle_offline(self, info: RunInfo, run: Any, summary: Summary, exit_code: int, tags: Sequence[str]) -> None:
-        """Write the run offline unless the server has all of it. Else delete the older copy, which would replace it."""
+        """Write the run offline. If the server has it all, instead delete the offline copy, which would replace it."""
         offline = OfflineRun(self._settings, info, self._started)
         is_online = self._settings.mode == "online"
         was_sent = is_online and not self._has_failed

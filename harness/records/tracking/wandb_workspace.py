@@ -51,7 +51,7 @@ RESULTS = {  # the titles of the first panels, by their keys in a summary
     "stat/efficiency_at_common_value": "statistical efficiency at the common value",
     "stat/epochs_to_target": "epochs to the target",
 }
-STAND_INS = {  # each of these results is only shown if no run has the result beside it
+STAND_INS = {  # each key is a result that is shown only if no run has the result that it maps to
     "target/time_s": "speedup/time_to_target",
     "perf/samples_per_s": "speedup/throughput",
     "perf/step_s": "perf/samples_per_s",  # a script may not count its samples
@@ -192,13 +192,13 @@ class _Panels:
     def list_results(self) -> dict[str, str]:
         """Return the titles of the results that the workspace opens with, by their keys."""
         titles = {}
-        for key in sorted(RESULTS, key=lambda key: AT_COMMON_VALUE.get(key) in self.summary_keys):
+        for key in sorted(RESULTS, key=lambda key: AT_COMMON_VALUE.get(key) in self.summary_keys):  # False sorts first
             if key in self.summary_keys and STAND_INS.get(key) not in self.summary_keys:
                 titles[key] = RESULTS[key]
         return titles
 
     def make_bars(self, title: str, keys: Sequence[str], averages_seeds: bool = False) -> BarPlot:
-        """Return bars of some keys of the summaries. W&B groups a panel by only one key, so the runs have a label."""
+        """Return bars of some keys of the summaries. W&B groups by only one key, so `LABEL` groups a run's seeds."""
         bars = BarPlot(title=title, metrics=list(keys), max_runs_to_show=self.limit)
         bars.max_bars_to_show = self.limit * len(keys)
         if averages_seeds:
@@ -213,7 +213,7 @@ class _Panels:
         if key not in self.row_keys or axis not in self.row_keys:
             return []
         plot = LinePlot(
-            title=f"{name} over {AXES[axis].partition(' in s')[0]}",
+            title=f"{name} over {AXES[axis].partition(' in s')[0]}",  # without the unit
             x=axis,
             y=[key],
             title_x=AXES[axis],

@@ -1,4 +1,4 @@
-"""Names a problem on which an algorithm was measured to gain, and a run that gains.
+"""Suggests a problem or a run with which an algorithm was measured to gain, which means to beat its baseline.
 
 The default problems train in seconds, and so their steps are too short for most parallel algorithms to gain.
 `python -m experiments.benchmarks.defaults first_runs` measures each algorithm on both problems.
@@ -11,7 +11,7 @@ from harness.runner.baselines.setups import FOUND
 from harness.runner.defaults.notes import has_default_problem
 from harness.runner.setup import Setup
 
-# Each has the settings to type, and the reason.
+# Each pair has the settings to type, and the reason.
 MORE_COMPUTE = ("problem=mnist1d", "its steps compute much longer, so communication and overhead weigh less")
 MORE_ROWS = ("problem=word2vec", "its updates compute longer, and seldom write to the same cache lines")
 # These options gain on one of the two problems. The README and docs/reference/measurements.md have their speedups.
@@ -38,7 +38,7 @@ def can_replace_problem(setup: Setup) -> bool:
 
 
 def describe_better_problem(setup: Setup, throughput: float) -> str:
-    """Return the line `better` for a slow run; "" if no problem is known on which such a run gains.
+    """Return the summary's line `better` for a slow run; "" if no problem is known on which such a run gains.
 
     Args:
         throughput: the run's throughput over that of its baseline.
@@ -51,9 +51,9 @@ def describe_better_problem(setup: Setup, throughput: float) -> str:
 
 
 def suggest_gaining_run(setup: Setup, throughput: float) -> list[str]:
-    """Return the overrides for a run that was measured to gain, mostly on another problem; [] if none is near.
+    """Return the overrides for a similar run that was measured to gain, mostly on another problem; else [].
 
-    An algorithm that gains on no problem gives way to its relative that does, if it has one.
+    If an algorithm gains on no problem, a related one that gains is suggested, if there is one.
 
     Args:
         throughput: the run's throughput over that of its baseline.
@@ -65,7 +65,7 @@ def suggest_gaining_run(setup: Setup, throughput: float) -> list[str]:
         return replicas
     better = choose_better_problem(setup)
     if better:
-        return [better[0]]
+        return [better[0]]  # its settings
     if setup.algorithm.splits_model:
         return ["algorithm=all_reduce", MORE_COMPUTE[0]]
     if _has_shared_kernel(setup) and not setup.algorithm.is_sgd:
