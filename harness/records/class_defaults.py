@@ -62,17 +62,17 @@ def _add_defaults_(nodes: Sequence[_Node], place: str) -> None:
     A run whose class lacked a setting gets the default of the oldest run whose class had it.
     """
     recorded = [find_class_defaults(node.manifest, place, node.settings) for node in nodes]
-    oldest: dict[str, Any] = {}  # the first recorded default of each setting
+    oldest_defaults: dict[str, Any] = {}  # the first recorded default of each setting
     needed: dict[str, Any] = {}  # the settings that all nodes are to have, each with an example of its value
     for node, defaults in zip(nodes, recorded, strict=True):
         for name, default in defaults.items():
-            if oldest.setdefault(name, default) != default:  # the default has changed
+            if oldest_defaults.setdefault(name, default) != default:  # the default has changed
                 needed.setdefault(name, default)
         needed |= node.settings
     for node, defaults in zip(nodes, recorded, strict=True):
         for name, example in needed.items():
-            if name in oldest and name not in node.settings:
-                node.settings[name] = _copy_default(defaults.get(name, oldest[name]), example)
+            if name in oldest_defaults and name not in node.settings:
+                node.settings[name] = _copy_default(defaults.get(name, oldest_defaults[name]), example)
 
 
 def _copy_default(default: Any, example: Any) -> Any:

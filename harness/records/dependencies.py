@@ -160,11 +160,11 @@ class Dependencies:
         """Give a first stamp to each dependency that the run has used or mentioned so far."""
         mentioned = {f"tree:{path}" for path in self._list_named_paths()}
         if self.has_user_code:
-            first = reads.first_stamps()
-            python_files = [entry.partition(":")[2] for entry in first if entry.endswith(".py")]
+            first_stamps = reads.first_stamps()
+            python_files = [entry.partition(":")[2] for entry in first_stamps if entry.endswith(".py")]
             sources = list(filter(_is_loose, python_files))
-            first = dict(_stamp_loaded_code()) | first
-            self._first |= {entry: stamp for entry, stamp in first.items() if self._is_dependency(entry)}
+            first_stamps = dict(_stamp_loaded_code()) | first_stamps
+            self._first |= {entry: stamp for entry, stamp in first_stamps.items() if self._is_dependency(entry)}
             mentioned |= set(_list_mentioned(self._components, sources))
         new = mentioned - self._first.keys() - self._input_trees
         entries = filter(self._is_dependency, new)

@@ -72,9 +72,9 @@ class RunIndex:
         entries = self.entries()
         # An extended run is valid only under its last key. Baselines are exempt: they are never extended, and a tuned
         # one has two keys.
-        last = {entry.id: entry for entry in entries if not entry.directory.startswith(f"{BASELINES}/")}
+        last_by_id = {entry.id: entry for entry in entries if not entry.directory.startswith(f"{BASELINES}/")}
         for entry in reversed(entries):
-            if entry.key == key and entry.status == "finished" and last.get(entry.id, entry).key == key:
+            if entry.key == key and entry.status == "finished" and last_by_id.get(entry.id, entry).key == key:
                 record = self._record(entry)
                 with suppress(UserError):  # the record was deleted: try an older one
                     if record.summary().get("run/status") == "finished":

@@ -45,10 +45,10 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
     if under_torchrun:
         # torchrun's run id is "none" by default, so also use the agent's log folder, which is new for each typed
         # command. In the path of the error file, that folder precedes "/attempt_".
-        logs, attempt, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
+        log_folder, separator, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
         name = f"torchrun {environment.get('TORCHELASTIC_RUN_ID')}"
         count = environment["TORCHELASTIC_RESTART_COUNT"]
-        jobs.append(Job(f"{name} {platform.node()} {logs}") if attempt else Job(name, int(count)))
+        jobs.append(Job(f"{name} {platform.node()} {log_folder}") if separator else Job(name, int(count)))
     if task := environment.get("SKYPILOT_TASK_ID"):
         jobs.append(Job(f"SkyPilot {task}"))
     elif number := environment.get("SLURM_JOB_ID"):

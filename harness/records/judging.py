@@ -61,9 +61,9 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
     if DECIDED in summary or not (summary.get(_TIME) or has_lost):  # it is judged already, or there is nothing to judge
         return summary
     without_speedups = {key: value for key, value in summary.items() if key not in AT_TARGET}
-    lost = drop_crossing(without_speedups) if summary.get(_TIME) else summary
+    lost_summary = drop_crossing(without_speedups) if summary.get(_TIME) else summary
     if summary.get("run/status") == "diverged":
-        return lost
+        return lost_summary
     target = Target.of(summary)
     rows, probes = read_curve()
     judged = target.summary(rows, probes)  # the entries on the target, by today's rule
@@ -71,7 +71,7 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
         updated = without_speedups if has_lost else _move_speedups(summary, judged)
         return {key: value for key, value in updated.items() if key not in KEYS} | judged
     if has_lost or (not judged["target/reached"] and _has_missed(target, in_order(rows, probes), summary)):
-        return lost
+        return lost_summary
     uncertainty = {key: judged[key] for key in ("target/uncertainty_frac", NOISE) if key in judged}
     return {**summary, **uncertainty, EARLIER_RULE: True}
 

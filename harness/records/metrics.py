@@ -190,9 +190,9 @@ def compare(summary: Summary, baseline: Summary, self_baseline: Summary | None =
     scaled_baseline = scale_times(baseline, get_factor(summary, baseline["run/id"]) or 1.0)
     entries = compare_at_target(scaled, scaled_baseline)
     if self_baseline is not None:
-        over, ratio = _compare_throughput(summary, self_baseline)
+        span, ratio = _compare_throughput(summary, self_baseline)
         if ratio is not None:
-            entries |= {"speedup/self": ratio, "speedup/self_over": over}
+            entries |= {"speedup/self": ratio, "speedup/self_over": span}
     return entries
 
 
@@ -207,15 +207,15 @@ def compare_at_target(summary: Mapping[str, Any], baseline: Mapping[str, Any]) -
         UserError: if the runs had different targets (see `retarget`).
     """
     entries = baseline_entries(baseline)
-    over, ratio = _compare_throughput(summary, baseline)
+    span, ratio = _compare_throughput(summary, baseline)
     if ratio is not None:
         entries |= {
             "speedup/throughput": ratio,
-            "speedup/throughput_over": over,
+            "speedup/throughput_over": span,
             "speedup/parallel_efficiency": ratio / summary["run/num_workers"],
-            "speedup/baseline_s": baseline["target/time_s" if over == "target" else "time/run_s"],
+            "speedup/baseline_s": baseline["target/time_s" if span == "target" else "time/run_s"],
         }
-    if over == "target":
+    if span == "target":
         entries["speedup/time_to_target"] = baseline["target/time_s"] / summary["target/time_s"]
         entries["stat/efficiency_ratio"] = baseline["stat/epochs_to_target"] / summary["stat/epochs_to_target"]
         product = entries["speedup/throughput"] * entries["stat/efficiency_ratio"]
@@ -317,9 +317,9 @@ def _compare_throughput(summary: Mapping[str, Any], baseline: Mapping[str, Any])
         f"must equal the baseline's ({baseline.get('target/value')}): choose baseline=auto, or that target",
         summary.get("target/value"),
     )
-    for over, key in (("target", "target/samples_per_s"), ("run", "perf/samples_per_s")):
+    for span, key in (("target", "target/samples_per_s"), ("run", "perf/samples_per_s")):
         if key in summary and key in baseline:
-            return over, summary[key] / baseline[key]
+            return span, summary[key] / baseline[key]
     return "", None
 
 

@@ -72,9 +72,9 @@ class Outcome:
             record.rewrite(self.probes, PROBES)
         if self.weights is not None and not self.are_weights_saved:
             record.attach_all(self.weights)
-        started = record.manifest()
-        tags = [*started["tags"], *(tag for tag in self.tags if tag not in started["tags"])]
-        notices = [*started["notices"], *(notice for notice in self.notices if notice not in started["notices"])]
+        manifest = record.manifest()
+        tags = [*manifest["tags"], *(tag for tag in self.tags if tag not in manifest["tags"])]
+        notices = [*manifest["notices"], *(notice for notice in self.notices if notice not in manifest["notices"])]
         record.amend({"facts": self.facts, "tags": tags, "notices": notices})
         record.finish(self.summary, status or self.status, str(self.failure or ""))
         if self.interleavings:

@@ -95,14 +95,14 @@ class Places:
             return sum(_exists(folder / file) for file in needed)
 
         # This is the path if it has moved together with the record.
-        beside = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
+        moved_path = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
         candidates = []
         if self.folder.is_relative_to(path):  # a parent of the record always exists, so require more evidence
-            holds_record = beside / self.folder.relative_to(path) == self.now
-            if holds_record or count_needed_files(beside) > 0:
-                candidates.append(beside)
+            holds_record = moved_path / self.folder.relative_to(path) == self.now
+            if holds_record or count_needed_files(moved_path) > 0:
+                candidates.append(moved_path)
         elif self.now != self.folder or self.folder.is_relative_to(self.working):
-            candidates.append(beside)
+            candidates.append(moved_path)
         if path.is_relative_to(self.working):
             candidates.append(Path.cwd() / path.relative_to(self.working))
         return max(filter(_exists, [*candidates, path]), key=count_needed_files, default=path)

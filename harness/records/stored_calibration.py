@@ -124,11 +124,11 @@ def _read_cores(allowed: frozenset[int]) -> Topology:
 def _name_file(allowed: frozenset[int]) -> str:
     cpus = min(len(allowed), cpu_quota() or math.inf)
     slow = find_slow_cpus(allowed)
-    kinds = f" {len(slow)} slow" if slow else ""  # a file without these words has measured the slow cores too
+    details = f" {len(slow)} slow" if slow else ""  # a file without these words has measured the slow cores too
     nodes = {core.node: core.package for core in _read_cores(allowed).cores}  # the processor of each NUMA node
     if len(nodes) > 1:  # cores of one node cannot measure the times between sockets
-        kinds += f" {len(nodes)} nodes {len(set(nodes.values()))} processors"
-    machine = re.sub(r"[^\w.]+", "-", f"{processor()} {cpus:g} cpus{kinds} torch {version('torch')}").lower()
+        details += f" {len(nodes)} nodes {len(set(nodes.values()))} processors"
+    machine = re.sub(r"[^\w.]+", "-", f"{processor()} {cpus:g} cpus{details} torch {version('torch')}").lower()
     return f"{machine}-{FORMAT}.yaml"
 
 

@@ -60,7 +60,7 @@ def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float)
     >>> extrapolate_epochs([(4, 0.5), (5, 0.6), (6, 0.5)], target_loss=0.1)
     """
     log_losses = [math.log(loss) for _, loss in curve]
-    last = curve[-1][0]
+    last_epoch = curve[-1][0]
     if min(log_losses) == max(log_losses):
         return None
     linear_epochs = [epoch for epoch, _ in curve]
@@ -73,8 +73,8 @@ def extrapolate_epochs(curve: Sequence[tuple[float, float]], target_loss: float)
         return None
     crossing = (math.log(target_loss) - line.intercept) / line.slope
     crossing_epoch = crossing if axis is linear_epochs else math.exp(min(crossing, HUGE))
-    needed = RESERVE * max(last, crossing_epoch)
+    needed = RESERVE * max(last_epoch, crossing_epoch)
     noise = 1 - fit**2  # the fraction of the variance that the line does not explain
-    if needed <= last * FURTHEST and needed * noise <= last:  # a noisier curve is extrapolated less far
+    if needed <= last_epoch * FURTHEST and needed * noise <= last_epoch:  # a noisier curve is extrapolated less far
         return needed
     return math.inf if noise <= 1 - STEADY else None

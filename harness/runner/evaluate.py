@@ -132,8 +132,8 @@ def _summarize_execution(
     is_whole = live.trains and execution.failure is None  # the run trains a model, and has not failed
     due_samples = program.budget_samples if program.ending is None else 0  # 0 if another limit may end the run
     stall = live.probes.describe_stall() if is_whole and not summary.get("target/reached") else ""
-    is_cut = is_whole and summary.get("progress/sample", 0) < program.budget_samples
-    lost_patience = describe_lost_patience(setup.settings.patience, live.rows) if is_cut else ""
+    has_ended_early = is_whole and summary.get("progress/sample", 0) < program.budget_samples
+    lost_patience = describe_lost_patience(setup.settings.patience, live.rows) if has_ended_early else ""
     if lost_patience:
         summary[STOPPED] = lost_patience
     if stall or (lost_patience and summary.get("target/reached") is False):

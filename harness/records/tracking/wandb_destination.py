@@ -84,23 +84,23 @@ class Destination:
         if not ids:
             return set()
         markers = [find_marker(folder) for folder in ids]
-        earlier = {marker: marker.read_text("utf-8") for marker in markers if marker.exists()}
+        old_texts = {marker: marker.read_text("utf-8") for marker in markers if marker.exists()}
         # These markers claim that the destination has the run, which it lacks. A failed upload does not restore them.
         disproved = {find_marker(folder) for folder in ids if self._has_got(folder)}
         options = [*options, f"--entity={self.entity}", f"--project={self.project}"]
         progress = Progress(Terminal(stderr=True))
         try:
-            for marker in earlier:  # `wandb sync` would skip a folder that has a marker
+            for marker in old_texts:  # `wandb sync` would skip a folder that has a marker
                 marker.unlink()
             with progress.phase(f"uploading to {self.entity}/{self.project}", len(ids), "runs", "") as show_count:
                 return set(sync_folders(list(ids), options=options, show_count=show_count))
         finally:
             for marker in markers:
                 if marker.exists() and not marker.read_bytes():  # `wandb sync` has just uploaded the folder
-                    marker.write_text(f"{earlier.get(marker, '')}{self._address}\n", "utf-8")
+                    marker.write_text(f"{old_texts.get(marker, '')}{self._address}\n", "utf-8")
                     self.num_sent += 1
-                elif marker in earlier and (marker.exists() or marker not in disproved):  # it was not uploaded
-                    marker.write_text(earlier[marker], "utf-8")
+                elif marker in old_texts and (marker.exists() or marker not in disproved):  # it was not uploaded
+                    marker.write_text(old_texts[marker], "utf-8")
 
 
 def _name_copies(run_id: str) -> list[str]:

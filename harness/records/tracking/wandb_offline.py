@@ -178,10 +178,10 @@ class OfflineRun:
             old_records.append(wandb_log.encode_environment(self._info.working_git))
         records += old_records
         runtime_s = int(rows[-1].get("time/wall_s", 0)) if rows else 0
-        times = {"_runtime": runtime_s, "_wandb": {"runtime": runtime_s}} | ({"_step": len(rows) - 1} if rows else {})
+        extra = {"_runtime": runtime_s, "_wandb": {"runtime": runtime_s}} | ({"_step": len(rows) - 1} if rows else {})
         if (position := find_compared_up_to(rows)) >= 0:
-            times[COMPARED_UP_TO] = position
-        records.append(wandb_log.encode_summary(logged_summary(self._info, summary) | times))
+            extra[COMPARED_UP_TO] = position
+        records.append(wandb_log.encode_summary(logged_summary(self._info, summary) | extra))
         if exit_code is not None:
             records.append(wandb_log.encode_exit(exit_code, runtime_s))
         self._replace(wandb_log.HEADER + wandb_log.frame_records(records, len(wandb_log.HEADER)))

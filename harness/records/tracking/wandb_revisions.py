@@ -86,12 +86,12 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
     """
     online = [revision for revision in revisions if revision.settings.mode == "online"]
     online = [revision for revision in online if not unsent(revision.settings, revision.id)]
-    baselines = write_baselines(revisions)
+    baseline_folders = write_baselines(revisions)
     done: set[str] = set()  # the ids of the runs that the server has taken
     if online:
         # Stop at the first failure, so that the other runs do not wait for the server.
         with suppress(UserError, ImportError):
-            _write_online(online, done, baselines)
+            _write_online(online, done, baseline_folders)
     offline = [revision for revision in revisions if revision.id not in done]
     for revision in offline:
         try:
@@ -99,7 +99,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
         except OSError as error:
             raise UserError(unwritable(Path(revision.settings.directory, "wandb"), error)) from error
     refused = [revision for revision in offline if revision.settings.mode == "online"]
-    if not all(any(folder.glob("*.wandb.synced")) for folder in baselines):  # a baseline was not uploaded
+    if not all(any(folder.glob("*.wandb.synced")) for folder in baseline_folders):  # a baseline was not uploaded
         refused += online
     if refused:
         folder = shlex.quote(os.path.relpath(Path(refused[0].settings.directory, "wandb"), typed_in()))
