@@ -80,8 +80,7 @@ class Command:
         """Return the folder that the command had before the restart, or None."""
         for job in self.jobs:
             for name, restarts in self._read_folders(job).items():
-                folder = Path(os.path.abspath(self.runs_dir / name))
-                if restarts < job.restarts and folder.is_dir():
+                if restarts < job.restarts and (folder := Path(os.path.abspath(self.runs_dir / name))).is_dir():
                     return folder
         return None
 

@@ -42,7 +42,7 @@ def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, A
 def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) -> Mapping[str, Any]:
     """Judge a baseline that a run has stored, as `judge_crossing` does. Its rows have a rate, and its probes do not."""
     rows = list(evaluations[:1])  # the row of the initial model has no rate yet
-    probes = []
+    probes = []  # the additional evaluations that have located the target
     for row in evaluations[1:]:
         if "perf/samples_per_s" in row:
             rows.append(row)
@@ -77,7 +77,7 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
 
 
 def _read_curve(record: Record) -> tuple[list[Row], list[Row]]:
-    """Return a run's history and its probes (additional evaluations); nothing if damaged, as a table needs neither."""
+    """Return the history and the probes of a run; nothing if they are damaged, since a table needs neither."""
     try:
         return [row for row in record.rows() if "progress/sample" in row], record.probes()
     except UserError:

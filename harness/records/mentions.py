@@ -32,7 +32,7 @@ def texts_in(root: object) -> set[str]:
             texts.add(str(value))
         elif isinstance(value, dict | list | tuple | set):
             queue.extend(value.values() if isinstance(value, dict) else value)
-        # An object with a `__dictoffset__` has attributes. Loggers are skipped: they hold the path of the run's log.
+        # An object with a `__dictoffset__` has a `__dict__`. Loggers are skipped: they hold the path of the run's log.
         elif kind.__dictoffset__ and not kind.__module__.startswith("logging"):
             queue.extend(vars(value).values())
     return texts

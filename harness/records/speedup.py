@@ -34,7 +34,7 @@ class Speedup:
     baseline: Trained
 
     def summarize(self) -> Summary:
-        """Return the speedup and the efficiency with intervals; without a time to the target, at a value both reach.
+        """Return the speedup and the efficiency with intervals. If a run missed the target, use a value both reach.
 
         Raises:
             UserError: if the runs had different targets.

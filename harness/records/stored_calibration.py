@@ -64,7 +64,7 @@ def path_in_use() -> Path:
 
 
 def is_usable() -> bool:
-    """Return whether the calibration in use exists. A stored one that is cut short does not count, and is replaced."""
+    """Return whether the calibration in use exists. An incomplete stored one does not count: it can be replaced."""
     file = path_in_use()
     if not file.is_file() or is_fixed():
         return file.is_file()
@@ -151,7 +151,7 @@ def value(name: str, default: Any = None) -> Any:
     if group == "transport":
         return _choose_transport(rest, content)
     is_placeholder = group == SHARED and SHARED not in content  # a run that needs it has it measured first
-    key = rest if group == "gloo" or is_placeholder else name  # gloo's constants have no prefix, and are placeholders
+    key = rest if group == "gloo" or is_placeholder else name  # gloo's have no prefix, and serve as the placeholders
     constant = OmegaConf.select(content, key, default=default)
     if constant is None:
         raise UserError(f"{file} has no {name}: run `{typed('calibrate')}` to make it again")

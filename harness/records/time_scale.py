@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from statistics import median
 from typing import Any
 
-ID = "speedup/baseline_id"  # the key of the baseline that a run is compared with
+ID = "speedup/baseline_id"  # the key for the id of the baseline that a run is compared with
 OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
 TIMING_FACTOR = "speedup/timing_factor"  # the factor for the recorded times of the run's original baseline
 BEST_FACTOR = "speedup/best_timing_factor"  # the same for the baseline that has replaced it

@@ -92,7 +92,7 @@ def describe_defaults(setup: Setup, config: Mapping[str, Any]) -> dict[str, Any]
 
 
 def _list_defaults(component: Any, stated: Any, place: str) -> dict[str, Any]:
-    """Return the defaults of a component and its parts, but no secret that `stated`, its configuration, lacks."""
+    """Return the defaults of a component and of its parts. `stated` is its part of the configuration."""
     if not is_dataclass(type(component)) or not isinstance(stated, Mapping):
         return {}
     places: dict[str, Any] = {}
@@ -101,6 +101,7 @@ def _list_defaults(component: Any, stated: Any, place: str) -> dict[str, Any]:
         with suppress(TypeError):  # there is no default, or JSON cannot express it
             default = _describe_value(_find_default(field))
             is_default = name in stated or default == _describe_value(value)  # otherwise it was derived, or is random
+            # A default that may be a secret is only recorded if the configuration states it anyway.
             if is_default and (default == stated.get(name) or not _may_be_secret(component, field, default)):
                 places.setdefault(place, {})[name] = default
         places |= _list_defaults(value, stated.get(name), f"{place}.{name}")

@@ -61,7 +61,7 @@ def _list_files_of_settings(setup: Setup) -> Iterator[tuple[str, Path]]:
 
 
 def _list_files_of_component(component: Any, place: str) -> Iterator[tuple[str, Path]]:
-    """Yield (setting, path) for the files of a component and its parts. Users' fields may name outputs: skip them."""
+    """Yield (setting, path) for a component's and its parts' files. Skip users' fields, which may name outputs."""
     for field in fields(component):
         value = getattr(component, field.name)
         setting = f"{place}.{field.name}"

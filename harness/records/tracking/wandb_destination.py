@@ -52,7 +52,7 @@ class Destination:
         return [run_id for run_id, folders in runs.items() if deleted.intersection(folders)]
 
     def send_or_replace(self, runs: Folders) -> dict[str, str]:
-        """Upload runs, and return the server's id by each run's own. A deleted run is sent as a copy with a new id."""
+        """Upload runs, and map their ids to those on the server. A deleted run is sent as a copy with a new id."""
         present = self.find_present([copy for run_id in runs for copy in _name_copies(run_id)])
         replaced = [run_id for run_id in runs if present.keys() & _name_copies(run_id)]  # these have a copy already
         deleted = self.send({run_id: runs[run_id] for run_id in runs if run_id not in replaced})

@@ -120,7 +120,7 @@ def _sync_until_blocked(
 def _wait_until_blocked(
     process: subprocess.Popen, folders: Sequence[Path], scratch: Path, check_progress: Callable[[], None]
 ) -> list[Path]:
-    """Poll the command's log until it ends or only deleted runs are being sent, and return their folders."""
+    """Poll the log until the command ends or sends only deleted runs, and return the deleted runs' folders."""
     while True:
         check_progress()
         with suppress(subprocess.TimeoutExpired):

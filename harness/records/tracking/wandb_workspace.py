@@ -198,7 +198,7 @@ class _Panels:
         return titles
 
     def make_bars(self, title: str, keys: Sequence[str], averages_seeds: bool = False) -> BarPlot:
-        """Return bars of some keys of the summaries. W&B groups by only one key, so `LABEL` groups a run's seeds."""
+        """Return bars of some keys of the summaries. W&B groups by only one key, so seeds are grouped by `LABEL`."""
         bars = BarPlot(title=title, metrics=list(keys), max_runs_to_show=self.limit)
         bars.max_bars_to_show = self.limit * len(keys)
         if averages_seeds:
