@@ -2,7 +2,8 @@
 
     f(U, V) = mean over pairs (w, c) of  -log sigmoid(U_w . V_c) - sum over negatives n of log sigmoid(-U_w . V_n)
 
-A sample is a word, one word near it, and its negatives. It touches a few rows of a large model, and so suits Hogwild!.
+U and V have a vector for each word, as a word and as a context. A sample is a word, one word near it, and its
+negatives. It touches a few rows of a large model, and so suits Hogwild!.
 
 We deviate in that windows, dropped words and negatives are drawn once, and not anew in each epoch. So the loss is a
 finite sum, which every algorithm can minimise. Samples come in random order, and the learning rate is constant unless a
@@ -49,7 +50,7 @@ class _Sets:
 
     Args:
         vocabulary: the words, with spaces between them.
-        changes: what simplifying has done to the words, or "".
+        changes: a description of what `problem.simplify_words` has changed in the text, or "".
     """
 
     vocabulary: str
@@ -129,13 +130,13 @@ class Word2Vec(Problem):
         return WordVectors(self.vocabulary_size, self.vector_size, getattr(torch, self.dtype), device, seed)
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
-        """Return the rows of [U; V] that the samples touch, and which of those of V are their context words."""
+        """Return each sample's row numbers in U stacked on V, and which of its rows of V is the context word."""
         return self._sets.train.gather(samples)
 
     @override
     def loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         rows, contexts = self.rows_of(samples)
-        return _compute_loss(model(rows[:, 0], rows[:, 1:] - self.vocabulary_size), contexts)
+        return _compute_loss(model(rows[:, 0], rows[:, 1:] - self.vocabulary_size), contexts)  # V's rows follow U's
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the loss on a fixed subset of each set."""
@@ -176,12 +177,12 @@ class Word2Vec(Problem):
 
     @cached_property
     def _evaluated(self) -> dict[str, tuple[torch.Tensor, torch.Tensor]]:
-        """The pairs of rows that each metric scores, shape (samples * (1 + negatives), 2), and their context words."""
+        """For each metric, the (row of U, row of V) pairs, shape (samples * (1 + negatives), 2), and the `contexts`."""
         sizes = {"train/loss": self.evaluated_samples, "eval/loss": count_tested_samples(self, self.evaluated_samples)}
         evaluated = {}
         for (key, most), samples in zip(sizes.items(), (self._sets.train, self._sets.test), strict=True):
             rows, contexts = samples.gather(subset(len(samples), most, self.seed))
-            pairs = torch.stack(torch.broadcast_tensors(rows[:, :1], rows[:, 1:]), dim=2)
+            pairs = torch.stack(torch.broadcast_tensors(rows[:, :1], rows[:, 1:]), dim=2)  # the word with each other
             evaluated[key] = pairs.view(-1, 2), contexts
         return evaluated
 
@@ -191,7 +192,7 @@ class Word2Vec(Problem):
         rules = (self.simplify_words, self.min_count, self.window, self.negatives, self.subsample, self.seed)
         data = load_or_generate(("word pairs", source, *rules, self.pool_negatives), self._prepare_text)
         return_freed_memory()
-        vocabulary, _, changes = data["strings"].numpy().tobytes().decode().partition("\n")
+        vocabulary, _, changes = data["strings"].numpy().tobytes().decode().partition("\n")  # see `_prepare_text`
         pairs = _wrap_pairs(data, vocabulary.count(" ") + 1)
         split = len(pairs) - max(1, round(self.test_fraction * len(pairs)))
         if split < 1:
@@ -219,7 +220,7 @@ class Word2Vec(Problem):
         return pairs._asdict() | {"strings": strings}
 
     def _generate_text(self) -> Words:
-        """Return generated sentences. A length that cannot fit is refused beforehand."""
+        """Return generated sentences. A text that would not fit into memory is refused first, by a short trial text."""
         tokens = self.synthetic_tokens
         language = (self.synthetic_words, self.synthetic_topics, self.seed)
         if tokens > _TRIAL_TOKENS:
@@ -240,14 +241,14 @@ class Word2Vec(Problem):
 
 
 def _wrap_pairs(data: dict[str, torch.Tensor], vocabulary_size: int) -> ListedPairs | PackedPairs:
-    if "rows" in data:
+    if "rows" in data:  # `draw_pairs` has returned `Pairs`, and not `PackedArrays`
         return ListedPairs(data["rows"], data["contexts"], vocabulary_size)
     offsets = data["offsets"]
     return PackedPairs(data["words"], data["starts"], offsets, data["pool"], vocabulary_size, 0, len(offsets))
 
 
 def _join_vectors(model: nn.Module) -> torch.Tensor:
-    """Return [U; V] as one vector on the CPU. The parameters of a snapshot are views of one, which is not copied."""
+    """Return [U; V] as one vector on the CPU. In a snapshot they are adjacent views of one, which needs no copy."""
     words, contexts = (part.detach().cpu().reshape(-1) for part in model.parameters())
     share_storage = words.untyped_storage().data_ptr() == contexts.untyped_storage().data_ptr()
     if share_storage and contexts.data_ptr() == words.data_ptr() + words.nbytes:
@@ -257,5 +258,5 @@ def _join_vectors(model: nn.Module) -> torch.Tensor:
 
 def _compute_loss(scores: torch.Tensor, contexts: torch.Tensor) -> torch.Tensor:
     """Return the mean loss of scores, shape (batch, 1 + negatives), given the column of each context word."""
-    signs = 1 - 2 * one_hot(contexts.long(), scores.shape[1])
+    signs = 1 - 2 * one_hot(contexts.long(), scores.shape[1])  # -1 for the context word, and 1 for the negatives
     return softplus(signs * scores).sum(1).mean()

@@ -13,11 +13,11 @@ from harness.kernels.packed_skip_gram import GROUP
 
 _POWER = 0.75  # negatives are drawn in proportion to this power of their counts
 _TABLE = 2**22  # the fewest entries of the table from which negatives are drawn
-_AT_ONCE = 2**16  # the samples whose negatives are drawn together
+_AT_ONCE = 2**16  # the number of samples or words that are processed together
 _MOST_SAMPLES = 2**28
-_MOST_LISTED = 2**24  # more samples are packed; as rows, these take 0.6 GB at five negatives
-_MANY_SAMPLES = 2**23  # fewer samples are drawn in about a second
-_ORDER_BYTES = 8  # for each sample: its places in the orders of two epochs
+_MOST_LISTED = 2**24  # beyond this many samples, `PackedArrays` are used; this many rows take 0.6 GB at five negatives
+_MANY_SAMPLES = 2**23  # progress is shown from this number on; fewer samples are drawn in about a second
+_ORDER_BYTES = 8  # for each sample: its index in the shuffled orders of two epochs
 _WORD_BYTES = 40  # for each word, at the peak of generating a text or of drawing its windows
 
 
@@ -58,11 +58,11 @@ class _Windows(NamedTuple):
         """Yield consecutive ranges of samples, with the positions of their words and of their context words."""
         for start in range(0, self.num_samples, _AT_ONCE):
             stop = min(start + _AT_ONCE, self.num_samples)
-            first, last = np.searchsorted(self.bounds, [start, stop - 1], side="right") - 1
-            sizes = np.diff(self.bounds[first : last + 2].clip(start, stop))
+            first, last = np.searchsorted(self.bounds, [start, stop - 1], side="right") - 1  # the words of this range
+            sizes = np.diff(self.bounds[first : last + 2].clip(start, stop))  # each word's samples within the range
             centres = np.repeat(np.arange(first, last + 1), sizes)
             offsets = np.arange(start, stop) - self.bounds[centres] - self.before[centres]  # -before .. after - 1
-            yield slice(start, stop), centres, centres + offsets + (offsets >= 0)
+            yield slice(start, stop), centres, centres + offsets + (offsets >= 0)  # the last term skips the word itself
             report(stop / self.num_samples)
 
 
@@ -70,11 +70,11 @@ def drop_rare_words(text: Words, min_count: int) -> Words:
     """Return a text without the words that occur less often. Its vocabulary begins with the most frequent word."""
     counts = np.bincount(text.numbers[text.numbers != END], minlength=len(text.vocabulary))
     frequent = np.argsort(-counts, kind="stable")[: np.count_nonzero(counts >= min_count)]
-    rare = END - 1
-    places = np.full(len(counts) + 1, rare, np.int32)
-    places[frequent] = np.arange(len(frequent))
-    places[END] = END
-    numbers = places[text.numbers]
+    rare = END - 1  # a mark that is neither a word's number nor the end of a line
+    new_numbers = np.full(len(counts) + 1, rare, np.int32)  # by old number; `END` is -1, and so has the last entry
+    new_numbers[frequent] = np.arange(len(frequent))
+    new_numbers[END] = END
+    numbers = new_numbers[text.numbers]
     return Words(numbers[numbers != rare], [text.vocabulary[number] for number in frequent])
 
 
@@ -99,12 +99,12 @@ def draw_pairs(
         rows = np.empty((windows.num_samples, 2 + negatives), np.int32)
         contexts = np.empty(windows.num_samples, np.uint8)
         for part, centres, neighbours in windows.locate_pairs(report):
-            words = windows.words[neighbours]
+            words = windows.words[neighbours]  # the context words
             others = np.column_stack([words, table[random.integers(len(table), size=(len(words), negatives))]])
             _sort_and_redraw_repeats(others, table, random)
             rows[part, 0] = windows.words[centres]
-            rows[part, 1:] = len(counts) + others
-            contexts[part] = (others == words[:, None]).argmax(1)
+            rows[part, 1:] = len(counts) + others  # the rows of V follow those of U
+            contexts[part] = (others == words[:, None]).argmax(1)  # where sorting has put the context word
         return Pairs(rows, contexts)
 
 
@@ -123,7 +123,7 @@ def check_room(num_words: int, num_samples: int, negatives: int, subject: str, f
         subject: the beginning of the message, up to the number of samples.
     """
     is_packed = may_pack and num_samples > _MOST_LISTED
-    sample_bytes = 3 if is_packed else 4 * (2 + negatives) + 1 + 8  # rows, context and `indptr`
+    sample_bytes = 3 if is_packed else 4 * (2 + negatives) + 1 + 8  # int32 rows, uint8 context, the kernel's `indptr`
     needed = max(num_words * _WORD_BYTES, num_samples * (sample_bytes + _ORDER_BYTES))
     if num_samples > _MOST_SAMPLES or needed > free_bytes():
         limit = f"the limits are {_MOST_SAMPLES:,} pairs and the {free_bytes() / 1e9:.3g} GB that are free"
@@ -143,23 +143,23 @@ def _thin_frequent_words(
 
 def _draw_windows(numbers: np.ndarray, window: int, random: np.random.Generator) -> _Windows:
     """Draw for each word how many words on each side are its context, within its line."""
-    ends = np.concatenate([[-1], np.flatnonzero(numbers == END), [len(numbers)]])
-    before = np.empty(len(numbers), np.int32)
-    sizes = np.empty(len(numbers), np.int32)
+    ends = np.concatenate([[-1], np.flatnonzero(numbers == END), [len(numbers)]])  # line i is between ends i and i + 1
+    before = np.empty(len(numbers), np.int32)  # the number of each word's neighbours that precede it
+    sizes = np.empty(len(numbers), np.int32)  # the number of all its neighbours
     for start in range(0, len(numbers), _AT_ONCE):
         part = slice(start, start + _AT_ONCE)
         is_end = numbers[part] == END
-        places = start + np.arange(len(is_end))
-        sentences = np.searchsorted(ends, start) - 1 + np.cumsum(is_end)
-        reach = np.where(is_end, 0, random.integers(1, window + 1, len(places)))
-        before[part] = np.clip(places - ends[sentences] - 1, 0, reach)
-        sizes[part] = before[part] + np.clip(ends[sentences + 1] - places - 1, 0, reach)
+        positions = start + np.arange(len(is_end))
+        lines = np.searchsorted(ends, start) - 1 + np.cumsum(is_end)  # the line of each position
+        reach = np.where(is_end, 0, random.integers(1, window + 1, len(positions)))
+        before[part] = np.clip(positions - ends[lines] - 1, 0, reach)
+        sizes[part] = before[part] + np.clip(ends[lines + 1] - positions - 1, 0, reach)
     is_paired = sizes > 0
     return _Windows(numbers[is_paired], before[is_paired], np.pad(sizes[is_paired], (1, 0)).cumsum())
 
 
 def _pack_positions(windows: _Windows, window: int, report: Callable[[float], None]) -> tuple[np.ndarray, np.ndarray]:
-    """Return `starts` and `offsets` of `PackedPairs`."""
+    """Return the first text position that each `GROUP` of samples uses, and each sample's positions relative to it."""
     starts = []
     # Every word has a sample, so a group spans at most `GROUP` words and a window on each side.
     offsets = np.empty((windows.num_samples, 2), np.uint8 if GROUP + 2 * window <= 256 else np.int32)
@@ -172,8 +172,8 @@ def _pack_positions(windows: _Windows, window: int, report: Callable[[float], No
 
 
 def _draw_pool(table: np.ndarray, negatives: int, random: np.random.Generator) -> np.ndarray:
-    """Return `pool` of `PackedPairs`. It deals out the whole table, since independent draws would miss rare words."""
-    num_sets = 1 << (len(table) // (negatives + 1)).bit_length()
+    """Return sets of negatives, each with a spare. They cover the table, as independent draws would miss rare words."""
+    num_sets = 1 << (len(table) // (negatives + 1)).bit_length()  # a power of two, as `PackedPairs` needs
     entries = np.linspace(0, len(table), num_sets * (negatives + 1), endpoint=False, dtype=np.int32)
     pool = random.permutation(table[entries]).reshape(num_sets, -1)
     _sort_and_redraw_repeats(pool, table, random)
@@ -181,6 +181,7 @@ def _draw_pool(table: np.ndarray, negatives: int, random: np.random.Generator) -
 
 
 def _tabulate_negatives(counts: np.ndarray) -> np.ndarray:
+    """Return a table in which each word is repeated in proportion to its chance of being drawn as a negative."""
     weights = counts**_POWER
     entries = np.ceil(max(_TABLE, 32 * len(counts)) * weights / weights.sum()).astype(np.int64)
     return np.repeat(np.arange(len(counts), dtype=np.int32), entries)
@@ -189,10 +190,10 @@ def _tabulate_negatives(counts: np.ndarray) -> np.ndarray:
 def _sort_and_redraw_repeats(words: np.ndarray, table: np.ndarray, random: np.random.Generator) -> None:
     """Make each row of words strictly ascending, in place. Repeated words are drawn again."""
     words.sort(axis=1)
-    suspects = np.arange(len(words))
-    checked = words
+    suspects = np.arange(len(words))  # the rows that may still repeat a word
+    checked = words  # the words of these rows
     while len(suspects):
-        rows, columns = np.divmod(np.flatnonzero(checked[:, 1:] == checked[:, :-1]), words.shape[1] - 1)
+        rows, columns = np.divmod(np.flatnonzero(checked[:, 1:] == checked[:, :-1]), words.shape[1] - 1)  # the repeats
         words[suspects[rows], columns] = table[random.integers(len(table), size=len(rows))]
         suspects = suspects[np.unique(rows)]
         checked = words[suspects] = np.sort(words[suspects], axis=1)

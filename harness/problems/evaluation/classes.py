@@ -13,7 +13,7 @@ from harness.environment.torch_private import tree_map
 from harness.problems.evaluation.share import current_share
 
 AT_ONCE = 512  # the batch size of evaluations
-Seen = Callable[[torch.Tensor, torch.Tensor], None]
+Seen = Callable[[torch.Tensor, torch.Tensor], None]  # a callback for each batch's scores and classes; see `measure`
 
 
 def logits_of(outputs: Any) -> torch.Tensor:
@@ -59,7 +59,7 @@ def measure(
         seen: a callback that gets each batch's scores, shape (labels, classes), and its classes.
     """
     device = next(model.parameters()).device
-    share = current_share()
+    share = current_share()  # if workers evaluate together, this process takes only some of the batches
     loss = 0.0
     correct = 0.0
     count = 0.0

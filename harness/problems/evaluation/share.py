@@ -23,7 +23,7 @@ class EvaluationShare:
     batch_size: int = sys.maxsize
     rank: int = 0
     size: int = 1
-    summed: Callable[[Sequence[float]], Sequence[float]] = tuple
+    summed: Callable[[Sequence[float]], Sequence[float]] = tuple  # a single process has nothing to add
 
     def of(self, batches: Iterable[tuple[torch.Tensor, ...]]) -> Iterator[tuple[torch.Tensor, ...]]:
         """Yield this process's batches, cut to its batch size. Samples lie along the first dimension."""

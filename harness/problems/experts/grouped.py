@@ -56,17 +56,17 @@ def through_experts(
             outside the module are skipped.
         expected_rows: with fake tensors, the number of choices that fall on this worker's experts.
     """
-    num_local = len(module.down_proj)
-    experts = chosen.masked_fill((chosen < 0) | (chosen >= num_local), num_local)
+    num_local = len(module.down_proj)  # the number of experts that this module holds
+    experts = chosen.masked_fill((chosen < 0) | (chosen >= num_local), num_local)  # skipped choices are sorted last
     order, counts = sorted_choices(experts, num_local)
     num_rows = int(counts.sum()) if has_values(tokens) else num_local * max(1, round(expected_rows / num_local))
-    order = first_of(order, num_rows)
+    order = first_of(order, num_rows)  # each choice that is not skipped becomes a row; rows are sorted by expert
     sources = order // chosen.shape[1]  # the token of each row
     linear = partial(_multiply_by_experts, module, counts.cumsum(0, dtype=torch.int32))
-    experts = experts.flatten()[order]
+    experts = experts.flatten()[order]  # the expert of each row
     up_name = "gate_up_proj" if module.has_gate else "up_proj"
-    inner = linear(up_name, copied(tokens, sources))
-    factors = copied(weights.flatten(), order)[:, None].to(inner.dtype)
+    inner = linear(up_name, copied(tokens, sources))  # the first matmul, before its bias and activation
+    factors = copied(weights.flatten(), order)[:, None].to(inner.dtype)  # the router's weight of each row
     activate = partial(_activate_and_weight, module, getattr(module, f"{up_name}_bias") if module.has_bias else None)
     if _has_own_gate(module):  # each step of the gate would save a tensor, where a fused kernel saves only its input
         activate = partial(checkpoint, activate, use_reentrant=False, preserve_rng_state=False)
@@ -106,6 +106,7 @@ def _activate_and_weight(
 def _add_bias(
     rows: torch.Tensor, biases: torch.Tensor, experts: torch.Tensor, factors: torch.Tensor | None = None
 ) -> torch.Tensor:
+    """Add to each row its expert's bias, times the row's factor if given. Fake rows fall evenly on the experts."""
     if has_values(rows):
         terms = biases[experts].to(rows.dtype)
         return rows + (terms if factors is None else terms * factors)
@@ -115,7 +116,7 @@ def _add_bias(
 
 
 def _multiply_by_experts(module: Any, ends: torch.Tensor, name: str, rows: torch.Tensor) -> torch.Tensor:
-    """Multiply each expert's rows, which end at `ends`, by its matrix."""
+    """Multiply each expert's rows, which end at `ends`, by that expert's matrix in the module's parameter `name`."""
     if name in getattr(module, "grouped_matmuls", ()):  # float8 has replaced this matmul
         return module.grouped_matmuls[name](rows, ends)
     weight = getattr(module, name)

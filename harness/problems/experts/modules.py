@@ -25,9 +25,9 @@ class RoutedExperts(nn.Module):
     torch.Size([5, 8])
     """
 
-    has_gate = True
+    has_gate = True  # the first layer is `gate_up_proj`, and not `up_proj`
     has_bias = False
-    is_transposed = False
+    is_transposed = False  # each matrix has the shape (outputs, inputs)
 
     def __init__(self, num_experts: int, width: int, hidden: int) -> None:
         super().__init__()

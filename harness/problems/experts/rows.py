@@ -42,10 +42,10 @@ def _copy_or_add_rows(tensor: torch.Tensor, sources: torch.Tensor, num_tokens: i
 class _Moved(torch.autograd.Function):
     @staticmethod
     @override
-    def forward(ctx: Any, given: torch.Tensor, sources: torch.Tensor, num_tokens: int, adds: bool) -> torch.Tensor:
+    def forward(ctx: Any, tensor: torch.Tensor, sources: torch.Tensor, num_tokens: int, adds: bool) -> torch.Tensor:
         ctx.save_for_backward(sources)
-        ctx.backward_move = num_tokens, not adds
-        return _copy_or_add_rows(given, sources, num_tokens, adds)
+        ctx.backward_move = num_tokens, not adds  # the gradient of copying is adding, and the other way round
+        return _copy_or_add_rows(tensor, sources, num_tokens, adds)
 
     @staticmethod
     @override

@@ -7,13 +7,13 @@ from types import FrameType
 
 from harness.errors import TwinclockError, UserError
 
-_NEEDS_VALUES = ("DataDependentOutputException", "DynamicOutputShapeException")  # of torch's fake tensors
-_NOT_THE_MODEL = ("torch.distributed.", "hardware.")  # their errors, such as timeouts, pass unchanged
+_NEEDS_VALUES = ("DataDependentOutputException", "DynamicOutputShapeException")  # errors of torch's fake tensors
+_NOT_THE_MODEL = ("torch.distributed.", "hardware.")  # errors of these packages, such as timeouts, pass unchanged
 
 
 @contextmanager
 def refusing_failures(problem: object) -> Iterator[None]:
-    """Refuse a named model if its code in transformers raises an error within this context."""
+    """Turn an error in transformers' code of the model that `problem.model` names into a `UserError`."""
     try:
         yield
     except TwinclockError:

@@ -13,7 +13,7 @@ from torch import nn
 from harness.environment.patching import patch
 from harness.environment.torch_private import FakeTensor, tree_leaves, tree_map_only
 
-_OF_EVERY_MODULE = frozenset(vars(nn.Module()))
+_OF_EVERY_MODULE = frozenset(vars(nn.Module()))  # the attributes that `nn.Module` itself sets, such as `_parameters`
 
 
 def copy_of(model: nn.Module) -> nn.Module:
@@ -21,8 +21,8 @@ def copy_of(model: nn.Module) -> nn.Module:
     modules = dict.fromkeys(model.modules())
     if not all(_is_plain(module, modules) for module in modules):
         shared = {id(tensor): tensor for module in modules for tensor in _list_direct_tensors(module)}
-        return copy.deepcopy(model, shared)
-    copies: dict[Any, Any] = {module: object.__new__(type(module)) for module in modules}
+        return copy.deepcopy(model, shared)  # `deepcopy` takes the objects in this memo as already copied
+    copies: dict[Any, Any] = {module: object.__new__(type(module)) for module in modules}  # without `__init__`
     for module, new in copies.items():
         state = vars(new)
         for name, value in vars(module).items():
@@ -35,7 +35,7 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
     """Replace the meta tensors of a model by uninitialized ones on a device. Tied tensors stay tied.
 
     Args:
-        held: only the tensors of these modules are replaced; None for all.
+        held: a container of the modules that this worker holds. Only their tensors are replaced; None for all.
     """
     # Each entry holds the old tensor and the new one. That keeps the old one alive, so that its id is not reused.
     replacements: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
@@ -60,6 +60,7 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
 
 
 def _list_direct_tensors(module: nn.Module) -> Iterator[torch.Tensor]:
+    """Yield a module's own parameters and buffers, and the tensors in its other attributes."""
     attributes = [vars(module)[name] for name in vars(module).keys() - _OF_EVERY_MODULE]
     for candidate in (*module._parameters.values(), *module._buffers.values(), *tree_leaves(attributes)):
         if isinstance(candidate, torch.Tensor):
@@ -77,7 +78,7 @@ def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
             if is_outside_module and not (member._modules or list(_list_direct_tensors(member))):
                 continue  # transformers wraps functions in such modules if the Hub has kernels for them
             is_unbound = isinstance(member, type) or (isinstance(member, FunctionType) and not member.__closure__)
-            if callable(member) and not is_unbound:
+            if callable(member) and not is_unbound:  # a module, a method or a closure may refer to the original model
                 return False
     return True
 
@@ -91,8 +92,8 @@ def _list_members(attribute: Any) -> Iterable[Any]:
 def assume_whole_sequences() -> None:
     """Let transformers treat each fake sample as one sequence, so that attention needs no mask.
 
-    Transformers reads the positions to see whether several sequences are packed into a sample, and assumes so if it
-    cannot.
+    Transformers reads the position ids to see whether several sequences are packed into a sample. If the ids have no
+    values, it would assume that they are packed.
     """
     if (masking := sys.modules.get("transformers.masking_utils")) and hasattr(masking, "find_packed_sequence_indices"):
         _patch_masking_once(masking)

@@ -29,17 +29,17 @@ def with_one_layer(built: OnMeta, device: torch.device) -> nn.Module:
     """Return the model with its parameters on a device, where equal layers share the first one's memory."""
     first_of_kind: dict[tuple, torch.Tensor] = {}
 
-    def values(name: str, parameter: nn.Parameter) -> torch.Tensor | None:
+    def choose_values(name: str, parameter: nn.Parameter) -> torch.Tensor | None:
         if not parameter.is_meta:
-            return None
-        kind = re.sub(r"\d+", "", name), parameter.shape, parameter.stride(), parameter.dtype
+            return None  # it has values already
+        kind = re.sub(r"\d+", "", name), parameter.shape, parameter.stride(), parameter.dtype  # without layer numbers
         if (first := first_of_kind.get(kind)) is None:
             first_of_kind[kind] = torch.empty_like(parameter, device=device).copy_(built.initial(name))
             return first_of_kind[kind]
-        return first.new_empty(0).set_(first.untyped_storage()[:], 0, first.shape, first.stride())
+        return first.new_empty(0).set_(first.untyped_storage()[:], 0, first.shape, first.stride())  # the same memory
 
     with torch.no_grad():
-        replace_parameters_(built.model, values)
+        replace_parameters_(built.model, choose_values)
     return built.model
 
 
@@ -59,7 +59,7 @@ def sharing_activations() -> Iterator[None]:
 
 @contextmanager
 def with_fake_tensors(built: OnMeta, device: torch.device) -> Iterator[nn.Module]:
-    """Yield the model with fake parameters. In the block, an operator whose effect would be lost raises an error."""
+    """Yield the model with fake parameters. In the block, writing fake values to a real tensor raises an error."""
     mode = FakeTensorMode(allow_non_fake_inputs=True)
     log = logging.getLogger(FakeTensor.__module__)
     for parameter in built.model.parameters():
@@ -85,11 +85,12 @@ class _BesideRealTensors(DispatchMode):
         if FakeTensor in types and hasattr(func, "_schema"):
             arguments = func._schema.arguments
             values = dict(zip((argument.name for argument in arguments), args, strict=False)) | (kwargs or {})
+            # Batch norm writes to its running statistics, although its schema does not say so.
             written = [values.get(arg.name) for arg in arguments if arg.is_write or arg.name == "running_mean"]
             if any(type(leaf) is torch.Tensor for leaf in tree_leaves(written)):
                 raise RuntimeError(f"{func} writes to a tensor that has values")
             has_dropout = any(argument.name in ("dropout_p", "dropout") for argument in arguments)
-            is_off = has_dropout and not (values.get("dropout_p") or values.get("dropout"))
-            if torch.Tag.nondeterministic_seeded in func.tags and not is_off:
-                torch.rand(1, device="cpu")
+            is_dropout_off = has_dropout and not (values.get("dropout_p") or values.get("dropout"))
+            if torch.Tag.nondeterministic_seeded in func.tags and not is_dropout_off:
+                torch.rand(1, device="cpu")  # advance the generator, as the operator would with real tensors
         return func(*args, **(kwargs or {}))

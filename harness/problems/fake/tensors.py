@@ -22,16 +22,17 @@ from harness.environment.torch_private import (
     in_kernel_invocation_manager,
 )
 
+# The types of arguments that go into a cache key as they are.
 _PLAIN = {int, float, bool, str, type(None), torch.dtype, torch.device, torch.layout, torch.memory_format}
 _PLAIN_VIEWS = {getattr(torch.ops.aten, name).default for name in ("view", "as_strided", "detach", "t")}
 _PLAIN_VIEWS |= {torch.ops.aten.slice.Tensor, torch.ops.aten.transpose.int}
 # These operators return several views.
 _SPLITS = ("aten::split_with_sizes", "aten::split.Tensor", "fsdp::all_gather_copy_in")
-_ITEM = torch.ops.aten._local_scalar_dense.default
+_ITEM = torch.ops.aten._local_scalar_dense.default  # the operator behind `tensor.item()`
 _EACH_SQRT = torch.ops.aten._foreach_sqrt.default
 _FSDP_COPIES = ("split_with_sizes_copy.default", "chunk_cat.default")  # these operators fill existing tensors
 _DEVICE = torch.ops.prim.device.default
-_UNKNOWN: Any = object()
+_UNKNOWN: Any = object()  # marks a call that is not in the cache yet
 _UNSAFE_VIEW = torch.ops.aten._unsafe_view.default
 _VIEW = torch.ops.aten.view.default
 
@@ -48,7 +49,7 @@ def _is_split(operator: Any) -> bool:
 
 
 def _has_no_value(tensor: Any) -> bool:
-    return type(tensor) is FakeTensor and tensor.constant is None
+    return type(tensor) is FakeTensor and tensor.constant is None  # torch tracks the values of some small fake tensors
 
 
 class FakeTensors(DispatchMode, FakeTensorMode):
@@ -78,7 +79,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
 
     def wrapped(self, meta: torch.Tensor, device: torch.device) -> FakeTensor:
         """Return `FakeTensor(self, meta, device)`, without the checks that take most of its time."""
-        if (attributes := self._attributes.get(device)) is None:
+        if (attributes := self._attributes.get(device)) is None:  # a device's first tensor is the template for others
             self._attributes[device] = dict(vars(fake := FakeTensor(self, meta, device)))
             return fake
         fake = torch.Tensor._make_subclass(
@@ -91,7 +92,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
     def dispatch(  # noqa: C901 - independent cases, which stay inline because every operator passes through them
         self, func: Any, types: Sequence[type], args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None
     ) -> Any:
-        """Return an operator's result from the cache, or else from torch."""
+        """Return an operator's result: by a shortcut for frequent operators, else from the cache, else from torch."""
         if func is _DEVICE and type(args[0]) is FakeTensor:  # two of three calls only ask for the device
             return torch.device("meta") if args[0].fake_mode.in_kernel_invocation else args[0].fake_device
         kwargs = kwargs or {}
@@ -113,11 +114,10 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             with in_kernel_invocation_manager(self):
                 views = func(*args, **kwargs)
             return type(views)(view if view is whole else self.wrapped(view, whole.fake_device) for view in views)
-        # A constant, such as an optimizer's step count.
-        if func is _ITEM and getattr(args[0], "constant", None) is not None:
+        if func is _ITEM and getattr(args[0], "constant", None) is not None:  # such as an optimizer's step count
             with torch._C._DisableTorchDispatch():
                 return args[0].constant.item()
-        if func is _EACH_SQRT:
+        if func is _EACH_SQRT:  # as one `sqrt` for each tensor
             return [self.dispatch(torch.ops.aten.sqrt.default, types, (tensor,)) for tensor in args[0]]
         defaults = torch.get_default_dtype(), torch._C._get_default_device(), torch.is_inference_mode_enabled()
         key_parts = [id(func), *defaults]
@@ -160,7 +160,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
         return True
 
     def _find_cache_entry(self, func: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Return torch's cache entry for a call just made; None if there is none, or if it is not a plain one."""
+        """Return torch's cache entry for a call just made; None if there is none, or `_build_output` cannot use it."""
         try:
             key = self._cache_key(_CacheKeyState(None), func, args, kwargs)
         except _BypassDispatchCache:

@@ -51,8 +51,8 @@ class Measurement:
         self._metrics: dict[str, Any] = {}
         for name, metric in metrics.items():
             self._metrics[name] = _copy_and_reset(name, metric) if _is_accumulating(metric) else metric
-        self._batches: list[tuple[Any, Any]] = []
-        self._bytes = 0
+        self._batches: list[tuple[Any, Any]] = []  # the outputs and targets since the last `_update`
+        self._bytes = 0  # their size
 
     def add(self, outputs: Any, targets: Any) -> None:
         """Add a batch. For a classifier, pass scores of shape (labels, classes) and the labels that are not ignored."""
@@ -60,7 +60,7 @@ class Measurement:
             return
         self._batches.append(tree_map(self._keep_on_cpu, (outputs, targets)))
         if self._bytes > KEPT_BYTES // 8 and all(map(_is_accumulating, self._metrics.values())):
-            self._update()
+            self._update()  # this frees the batches, which no plain function needs later
         if self._bytes > KEPT_BYTES:
             fix = "lower problem.evaluated_samples, or use metrics of torchmetrics, which keep no outputs"
             raise UserError(f"problem.metrics would need more than {KEPT_BYTES / 1e9:.1f} GB of outputs: {fix}")
@@ -83,7 +83,7 @@ class Measurement:
         return value.detach().to("cpu", torch.float32 if value.is_floating_point() and value.itemsize == 2 else None)
 
     def _update(self) -> tuple[Any, Any]:
-        """Pass the batches so far to torchmetrics as one, since it guesses per call whether the inputs are logits."""
+        """Join the batches so far, pass them to the torchmetrics objects, and return the joined outputs and targets."""
         if not self._batches:
             return None, None
         with reported("problem.metrics cannot join the outputs of batches", "give all samples one shape"):
@@ -91,14 +91,14 @@ class Measurement:
         self._batches = []
         self._bytes = 0
         for name, metric in self._metrics.items():
-            if _is_accumulating(metric):
+            if _is_accumulating(metric):  # in one call, since torchmetrics guesses per call whether it gets logits
                 with reported(f"problem.metrics.{name} fails", "correct its arguments, such as task and num_classes"):
                     metric.update(*_convert_for_torchmetrics(type(metric).__name__, outputs, targets))
         return outputs, targets
 
 
 def _is_accumulating(metric: Any) -> bool:
-    return all(hasattr(metric, name) for name in ("update", "compute", "reset"))
+    return all(hasattr(metric, name) for name in ("update", "compute", "reset"))  # as the objects of torchmetrics have
 
 
 def _copy_and_reset(name: str, metric: Any) -> Any:
@@ -114,7 +114,7 @@ def _copy_and_reset(name: str, metric: Any) -> Any:
 def _convert_for_torchmetrics(class_name: str, outputs: Any, targets: Any) -> tuple[Any, Any]:
     """Return the arguments for a torchmetrics class. Binary metrics take one probability per sample."""
     if class_name == "Perplexity":
-        return outputs[None], targets[None]
+        return outputs[None], targets[None]  # as a batch of one sequence
     if class_name.startswith("Binary") and _has_classes(outputs, targets):
         return outputs.softmax(1)[:, 1], targets
     if class_name.startswith("Multiclass") and targets.is_floating_point() and targets.shape == outputs.shape:
@@ -124,7 +124,7 @@ def _convert_for_torchmetrics(class_name: str, outputs: Any, targets: Any) -> tu
 
 def _call_metric(metric: Callable, outputs: Any, targets: Any) -> Any:
     """Call a metric function. A scikit-learn function takes the labels first, and then classes or probabilities."""
-    function = getattr(metric, "func", metric)
+    function = getattr(metric, "func", metric)  # look inside a `partial`
     module = getattr(function, "__module__", None) or ""
     if not module.startswith("sklearn."):
         return metric(outputs, targets)

@@ -19,7 +19,7 @@ from harness.state.seeded_imports import seed_import
 from twinclock_imports.users_modules import NameClash
 
 Target = dict[str, Any] | str | None  # a mapping with `_target_` and arguments, or only the dotted name
-_LIBRARIES = (*LIBRARIES, f"{Path(__file__).parents[2]}/")
+_LIBRARIES = (*LIBRARIES, f"{Path(__file__).parents[2]}/")  # how the paths of files that are not the user's begin
 
 
 def imported(target: Target, field: str) -> dict[str, Any]:
@@ -40,10 +40,11 @@ def make(node: dict[str, Any], field: str) -> Any:
 
 
 def make_object(node: dict[str, Any], field: str) -> Any:
-    """Return an instance of a class, a factory's result, a function with keyword arguments bound, or a named object."""
+    """Return the object that a mapping names. A class is called, as is a function that gets all its arguments."""
     target = _locate(node["_target_"])
     if node.keys() == {"_target_"} and (not callable(target) or hasattr(type(target), "compute")):
         return target  # an object of a module, such as a metric; one of torchmetrics is callable too
+    # Any other function only gets the mapping's arguments bound, by Hydra's `_partial_`.
     return make({"_partial_": not (inspect.isclass(target) or _is_complete(target, node)), **node}, field)
 
 
@@ -56,7 +57,7 @@ def make_function(node: dict[str, Any], field: str) -> Callable:
 
 @contextmanager
 def reported(what: str, fix: str) -> Iterator[None]:
-    """Report an error as one sentence, with the last line of the user's own code in its traceback."""
+    """Turn an error into the `UserError` "what (the error, at the last line of the user's own code): fix"."""
     try:
         yield
     except TwinclockError:
@@ -65,7 +66,7 @@ def reported(what: str, fix: str) -> Iterator[None]:
         writes.note_failure(error)
         cause: BaseException = error
         while cause.__cause__ and (isinstance(cause, InstantiationException | ImportError) or not str(cause).strip()):
-            cause = cause.__cause__
+            cause = cause.__cause__  # look behind Hydra's wrappers, and behind errors without a message
         if isinstance(cause, NameClash):
             raise UserError(f"{what}: {cause}") from error
         frames = traceback.extract_tb(cause.__traceback__)
@@ -94,4 +95,4 @@ def _is_complete(function: Callable, node: dict[str, Any]) -> bool:
         signature.bind(*node.get("_args_", ()), **{key: node[key] for key in node if not key.startswith("_")})
     except (TypeError, ValueError):
         return False
-    return all(parameter.kind != parameter.VAR_POSITIONAL for parameter in signature.parameters.values())
+    return all(parameter.kind != parameter.VAR_POSITIONAL for parameter in signature.parameters.values())  # no `*args`

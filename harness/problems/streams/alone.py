@@ -1,4 +1,4 @@
-"""Runs a stream's code with the rank that it is to see: 0 of 1 to yield all samples, or that of a share."""
+"""Runs a stream's code under a pretended rank: rank 0 of 1, so that it yields all samples, or the rank of a share."""
 
 import os
 import re
@@ -27,8 +27,8 @@ class OneRank(dist.ProcessGroup):
         super().__init__(rank, size)  # type: ignore[call-arg]
         self._rank = rank
         self._size = size
-        self.variables = {"RANK": str(rank), "WORLD_SIZE": str(size)}
-        self.gave_rank = self.gave_size = False
+        self.variables = {"RANK": str(rank), "WORLD_SIZE": str(size)}  # the environment that torchrun would set
+        self.gave_rank = self.gave_size = False  # whether `rank()` and `size()` have been called
 
     @override
     def rank(self) -> int:
@@ -44,7 +44,7 @@ class OneRank(dist.ProcessGroup):
         """Stand in for a collective."""
 
     def _exchange(self, *arguments: Any, **options: Any) -> None:
-        if self._size > 1:
+        if self._size > 1:  # in a group of one, a broadcast or an all-reduce changes nothing
             raise RuntimeError("the shares of a divided stream cannot communicate")
 
     barrier = _skip_collective  # type: ignore[assignment]
@@ -87,9 +87,10 @@ def alone(group: OneRank) -> Iterator[None]:
     with (
         LOCK,
         _replace_default_group(group),
+        # override only the variables that are set already
         _set_environment({name: value for name, value in group.variables.items() if name.encode() in os.environb}),
         _disable_current_modes(),
-        unwatched(),
+        unwatched(),  # a model that the dataset builds must stay out of the run's snapshots
         torch.enable_grad(),
         torch.autocast("cpu", enabled=False),
     ):
@@ -99,7 +100,7 @@ def alone(group: OneRank) -> Iterator[None]:
 @contextmanager
 def _replace_default_group(group: OneRank) -> Iterator[None]:
     """Replace the default group for this thread only, since another thread of the rank may be communicating."""
-    owner: Any = type(dist.GroupMember)
+    owner: Any = type(dist.GroupMember)  # `GroupMember.WORLD` is a property of this metaclass
     original = vars(owner)["WORLD"]
     thread = threading.get_ident()
     by_thread = property(lambda cls: group if threading.get_ident() == thread else original.fget(cls), original.fset)
@@ -109,7 +110,7 @@ def _replace_default_group(group: OneRank) -> Iterator[None]:
 
 @contextmanager
 def _set_environment(variables: Mapping[str, str]) -> Iterator[None]:
-    """Set variables for a block. This reads `os.environb`, since `division` watches who reads `os.environ`."""
+    """Set variables for a block. Old values come from `os.environb`, since `division` records reads of `os.environ`."""
     previous = {name: os.environb.get(name) for name in map(str.encode, variables)}
     os.environ.update(variables)
     try:

@@ -16,7 +16,7 @@ from harness.problems.streams.samples import Fingerprint
 from harness.problems.streams.sketch import Sketch
 from harness.state.random_streams import GeneratorStates, forked_generators
 
-_END = object()
+_END = object()  # returned in place of a sample when a pass over the dataset has ended
 _AHEAD_S = 0.005  # the longest time that a cursor reads ahead of the requested samples
 
 
@@ -27,7 +27,7 @@ class Cursor:
         make: returns the dataset.
         field: the setting that names the dataset.
         seed: the seed of the global generators.
-        first: the fingerprints that the first samples are compared with.
+        first: the fingerprints of the first samples of an earlier reading, which this reading should repeat.
         sets_variables: whether `RANK` and `WORLD_SIZE` are set even outside of torchrun.
 
     Attributes:
@@ -51,15 +51,15 @@ class Cursor:
         self._make = make
         self._field = field
         self._first = first
-        self._window: deque[Any] = deque()
+        self._window: deque[Any] = deque()  # the last samples that were read, up to `position`
         self._iterator: Iterator[Any] | None = None
-        self._passes = count()
+        self._passes = count()  # numbers the passes over the dataset, from 0
         self.position = 0
         self.group = OneRank()
         self.pass_samples: int | None = None
         self.differs_at: int | None = None
         self.sketch = Sketch(WHOLE)
-        self._failure: UserError | None = None
+        self._failure: UserError | None = None  # an error from reading ahead, raised once its sample is needed
         with forked_generators(seed):
             self._generators = GeneratorStates.now()
         with self._activate():
@@ -83,7 +83,7 @@ class Cursor:
         return samples
 
     def first_pass(self, most: int) -> list[Any]:
-        """Return up to `most` first samples of a new cursor. A shorter dataset is not read a second time."""
+        """Return up to `most` first samples of a new cursor; fewer if the first pass ends before."""
         with self._activate():
             samples = [self._next()]
             while len(samples) < most and (sample := self._read_within_pass()) is not _END:
@@ -99,7 +99,7 @@ class Cursor:
 
     def _read_ahead(self, window_size: int) -> None:
         """Read ahead for a moment, since entering `_activate` takes longer than reading a batch of small samples."""
-        stop = self.position + window_size // 4
+        stop = self.position + window_size // 4  # most of the window keeps the samples that were already requested
         stop_s = time.perf_counter() + _AHEAD_S
         try:
             while self.position < stop and time.perf_counter() < stop_s:
@@ -125,9 +125,10 @@ class Cursor:
             if hasattr(self.dataset, "set_epoch"):
                 self.dataset.set_epoch(number)
             self._iterator = iter(self.dataset)
-        return self._read_within_pass()
+        return self._read_within_pass()  # the first sample of the pass
 
     def _read_within_pass(self) -> Any:
+        """Return the next sample, after comparing and sketching it; `_END` if no pass is under way or it has ended."""
         if self._iterator is None:
             return _END
         try:

@@ -11,19 +11,19 @@ from typing import Any, Self
 
 
 def is_cut(stage: Any) -> bool:
-    """Return whether a stage is a filter by index, or a `take` or `skip` that the user has not made for one rank."""
+    """Return whether a stage is a filter by index, or a `take` or `skip` of a stream that was not yet split by rank."""
     is_filter = hasattr(stage, "mask_column_name") and getattr(stage, "with_indices", False)
     return is_filter or getattr(stage, "split_when_sharding", False)
 
 
 def fix_cuts(stage: Any) -> Any:
-    """Return a copy of the last stage of a stream, in which every cut always selects the same rows."""
+    """Return a copy of a stream's chain of stages, given its last one, in which every cut selects fixed rows."""
     if is_cut(stage):
         return _FixedRows(stage)
     stage = copy.copy(stage)
-    if hasattr(stage, "ex_iterable"):
+    if hasattr(stage, "ex_iterable"):  # the stage that this one reads from
         stage.ex_iterable = fix_cuts(stage.ex_iterable)
-    if hasattr(stage, "ex_iterables"):
+    if hasattr(stage, "ex_iterables"):  # several sources, as when streams are interleaved
         stage.ex_iterables = [fix_cuts(source) for source in stage.ex_iterables]
     return stage
 
@@ -49,7 +49,7 @@ class _FixedRows:
         return self
 
     def shard_data_sources(self, num_shards: int, index: int, contiguous: bool = True) -> Self:
-        return self
+        return self  # a single file cannot be divided
 
     def split_shard_indices_by_worker(self, num_shards: int, index: int, contiguous: bool = True) -> list[int]:
-        return [0] if index == 0 else []
+        return [0] if index == 0 else []  # only the first loader gets the file

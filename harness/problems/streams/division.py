@@ -1,7 +1,7 @@
 """Finds out how a stream divides itself, by reading its first samples as different ranks and loaders.
 
-Two readers that get the same first samples are taken to get the same stream. A stream that differs at every reading
-cannot be compared, so it is trusted if it asks which reader it is. After the run, `overlap` checks both assumptions.
+Two readers with the same first samples are assumed to get the same stream. A stream that differs at every reading is
+assumed to divide itself if it asks for its rank or its loader's id. After the run, `overlap` checks both assumptions.
 """
 
 import os
@@ -30,13 +30,13 @@ REPETITIONS = 3  # an unseeded shuffle of a few files often begins with the same
 
 
 class _DryRun(NamedTuple):
-    """A part after its first samples, their fingerprints, and what the dataset has shown of itself."""
+    """A `Part` that has read its first samples, and what its dataset did meanwhile."""
 
     part: Part
-    first: list[Fingerprint]
-    asks_for_rank: bool
-    has_state: bool
-    draws: bool
+    first: list[Fingerprint]  # the fingerprints of these samples
+    asks_for_rank: bool  # whether the dataset has read its rank, from the process group or the variable RANK
+    has_state: bool  # whether it can save its position
+    draws: bool  # whether it has drawn from the global generators after its first sample
 
     def matches(self, other: "_DryRun") -> bool:
         return len(self.first) == len(other.first) and all(map(Fingerprint.matches, self.first, other.first))
@@ -48,10 +48,10 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
     Raises:
         UserError: if different workers would get the same samples, or the ranks of a replica different ones.
     """
-    division = Division("rank", shares, min(loaders, 1))
+    division = Division("rank", shares, min(loaders, 1))  # a first guess, which the dry runs below correct
     dry_run = _try_part(source, division, 0, 0)
     unseeded = f"{source.field} differs each time that it is made"
-    if workers > shares:
+    if workers > shares:  # several ranks split one model, and read the same share
         repetitions = (_try_part(source, division, 0, 0) for _ in range(REPETITIONS))
         if not is_repeatable or not all(map(dry_run.matches, repetitions)):
             raise UserError(f"{unseeded}, and the ranks that split a model need equal samples: {GIVE_A_SEED}")
@@ -75,7 +75,7 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
 
 
 def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
-    """Return the first way in which the first and the last share begin with different samples."""
+    """Return the first `Division.way` with which the first and the last share begin with different samples."""
     has_library = isinstance(dry_run.part.dataset, SeededWebDataset) or is_of_datasets(dry_run.part.dataset)
     ways: list[Way] = ["rank", "library", "worker_info"] if has_library else ["rank", "worker_info"]
     for way in ways:
@@ -97,7 +97,7 @@ def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
 
 
 def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
-    """Return the way for a stream that differs at every reading, by what it asks for."""
+    """Return `Division.way` for a stream that differs at every reading, by whether it asks for its rank or loader."""
     if isinstance(dry_run.part.dataset, SeededWebDataset):
         return "library"
     if dry_run.asks_for_rank:
@@ -111,6 +111,7 @@ def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
 
 
 def _divides_among_loaders(source: Source, division: Division, is_repeatable: bool) -> bool:
+    """Return whether the dataset asks for its loader's id and, if it is repeatable, gives two loaders other samples."""
     first = _try_part(source, division, 0, 0)
     assert first.part.info is not None
     return first.part.info.gave_id and not (is_repeatable and first.matches(_try_part(source, division, 0, 1)))
@@ -126,11 +127,12 @@ def _choose_resuming(dry_run: _DryRun, is_repeatable: bool) -> Resuming:
 
 
 def _try_part(source: Source, division: Division, share: int, loader: int) -> _DryRun:
+    """Read the first samples that one loader of one share would get."""
     with _watch_environment() as variables:
         part = Part(source, division, share, loader)
         if part.info is not None:
-            part.info.seed = source.seed  # the same samples with other augmentation are no division
-        samples = part.read(1).samples
+            part.info.seed = source.seed  # with a seed per loader, random augmentation would look like a division
+        samples = part.read(1).samples  # this begins the pass, so an iterator exists, and any first shuffle is done
         has_state = part.has_state
         generators = part.generators
         if samples:

@@ -14,11 +14,11 @@ from torch.utils.data import get_worker_info
 from harness.environment.patching import patch
 from harness.problems.streams.cuts import fix_cuts, is_cut
 
-_PREPARE = "_prepare_ex_iterable_for_iteration"
+_PREPARE = "_prepare_ex_iterable_for_iteration"  # the method by which a stream of `datasets` sets up a pass
 
 
 def is_of_datasets(dataset: Any) -> bool:
-    """Return whether a dataset is a stream of Hugging Face's `datasets`."""
+    """Return whether a dataset is a stream of Hugging Face's `datasets`; False if that library was never imported."""
     return isinstance(dataset, getattr(sys.modules.get("datasets"), "IterableDataset", ()))
 
 
@@ -43,7 +43,7 @@ def count_undivided_files(dataset: Any) -> int:
     """Return the number of files of a stream of `datasets` that is split by rows, not by files; else 0."""
     for rows in _find_streams(dataset):
         is_split = getattr(getattr(rows, "_distributed", None), "world_size", 1) > 1
-        if is_split and rows.num_shards == rows._ex_iterable.num_shards:
+        if is_split and rows.num_shards == rows._ex_iterable.num_shards:  # a split by files would leave it fewer
             return rows.num_shards
     return 0
 
@@ -61,11 +61,11 @@ def has_cut(dataset: Any) -> bool:
 def has_slice(dataset: Any) -> bool:
     """Return whether a wrapped WebDataset selects samples by their position."""
     stages = dataset.stages if isinstance(dataset, SeededWebDataset) else []
-    return any(getattr(stage, "f", None) is islice for stage in stages)
+    return any(getattr(stage, "f", None) is islice for stage in stages)  # `f` is the function that a stage applies
 
 
 def _list_stages(dataset: Any) -> Iterator[Any]:
-    """Yield all stages of the streams of `datasets` that a dataset is, or has as attributes."""
+    """Yield all stages (the source, and each `map`, `shuffle` and so on) of the streams that `_find_streams` finds."""
     stages: list[Any] = [getattr(rows, "_ex_iterable", None) for rows in _find_streams(dataset)]
     while stages:
         stage = stages.pop()
@@ -74,7 +74,7 @@ def _list_stages(dataset: Any) -> Iterator[Any]:
 
 
 def _find_streams(dataset: Any) -> list[Any]:
-    """Return the streams of `datasets` that a dataset is, or has as attributes."""
+    """Return the streams of `datasets` among the dataset itself and its attributes."""
     attributes = getattr(dataset, "__dict__", {}).values()
     return list(filter(is_of_datasets, (dataset, *attributes)))
 
@@ -82,8 +82,8 @@ def _find_streams(dataset: Any) -> list[Any]:
 def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractContextManager[Any]:
     """Return a context in which every stream of `datasets` keeps its held-out rows apart, and can resume in a loader.
 
-    `cuts` explains the first correction. The second is needed because `datasets` 5.2 loads a loader's state twice: into
-    the stream of all loaders, which fails if that has other stages, and then into the loader's own.
+    `cuts.py` explains the first correction. The second skips a load: `datasets` 5.2 loads a loader's state first into
+    the whole stream, which fails if that has other stages, and only then into the loader's own stream.
 
     Args:
         fixes_cuts: returns whether the first correction applies to a pass that begins.
@@ -97,7 +97,7 @@ def correct_datasets(fixes_cuts: Callable[[], bool] = lambda: True) -> AbstractC
         with ExitStack() as changes:
             if fixes_cuts() and has_cut(rows):
                 changes.enter_context(patch(rows, "_ex_iterable", fix_cuts(rows._ex_iterable)))
-                if getattr(rows._distributed, "strategy", None) == "shards":
+                if getattr(rows._distributed, "strategy", None) == "shards":  # this refuses fewer files than ranks
                     changes.enter_context(patch(rows._distributed, "strategy", "auto"))
             if get_worker_info() is not None and not (arguments or options):  # `iter(batch_size)` loads only once
                 changes.enter_context(patch(rows, "_starting_state_dict", None))
@@ -146,9 +146,10 @@ class SeededWebDataset:
             self._dataset.set_epoch(epoch)
 
     def _prepare_stage(self, stage: Any, number: int) -> Any:
+        """Return the stage that takes the place of the pipeline's stage `number` in this epoch's pass."""
         library = sys.modules["webdataset"]
         if stage is library.single_node_only:
-            return library.split_by_node if self._splits else iter
+            return library.split_by_node if self._splits else iter  # as a stage, `iter` passes everything on
         if stage is library.compat.check_empty:  # a loader may have no shard, if its worker has some
             return iter
         if isinstance(stage, library.ResampledShards | library.detshuffle):
@@ -170,6 +171,6 @@ def _lacks_seed(stage: Any) -> bool:
     library = sys.modules["webdataset"]
     if isinstance(stage, library.ResampledShards):
         return not stage.deterministic
-    if not isinstance(stage, library.filters.FilterFunction) or stage.f is not library.shuffle().f:
+    if not isinstance(stage, library.filters.FilterFunction) or stage.f is not library.shuffle().f:  # not a shuffle
         return False
-    return len(stage.args) < 3 and stage.kw.get("rng") is None and stage.kw.get("seed") is None
+    return len(stage.args) < 3 and stage.kw.get("rng") is None and stage.kw.get("seed") is None  # args[2] is `rng`

@@ -31,7 +31,7 @@ from harness.state.stateful import plain
 
 Way = Literal["rank", "library", "worker_info"]
 Resuming = Literal["state", "pass", "start", "anew"]
-_END = object()
+_END = object()  # returned in place of a sample when a pass over the dataset has ended
 
 
 @dataclass(frozen=True)
@@ -94,7 +94,7 @@ class Part:
         self._share = share
         self._name = f"share {share} of {source.field}"
         loaders = max(1, division.loaders)
-        number = share * loaders + loader
+        number = share * loaders + loader  # this loader's index among those of all shares
         self.group = OneRank(share, division.shares)
         self.info = LoaderInfo(loader, loaders, source.seed + number) if division.loaders else None
         if division.way == "worker_info":
@@ -103,9 +103,9 @@ class Part:
         self._iterator: Iterator[Any] | None = None  # None between passes
         self._pass = 0
         self._count = 0  # the number of samples that this pass has yielded
-        self._saved: dict[str, Any] = {"count": 0}  # the last states of the dataset and its iterator
-        self._is_loaded = False
-        self._fixes_cuts = True  # False for the rest of a pass that an earlier version has saved
+        self._saved: dict[str, Any] = {"count": 0}  # the last states of the dataset and its iterator, and their count
+        self._is_loaded = False  # whether this pass began with the dataset's `load_state_dict`
+        self._fixes_cuts = True  # False for the rest of a pass that was saved by a version without `cuts.py`
         with forked_generators(source.seed):
             self.dataset = self._make_dataset()
             self.generators = GeneratorStates.now()
@@ -125,7 +125,7 @@ class Part:
         samples: list[Any] = []
         with self._activate():
             while len(samples) < size:
-                if with_state and len(samples) == size - 1 and self._count:
+                if with_state and len(samples) == size - 1 and self._count:  # one sample early: see the top of the file
                     self._save_position()
                 sample = self._take_sample()
                 if sample is _END:
@@ -137,19 +137,19 @@ class Part:
         return Chunk(samples, len(samples) < size, state if with_state else None)
 
     def resume(self, state: Mapping[str, Any]) -> None:
-        """Bring a new part to the state of a chunk."""
+        """Bring a new part to the position of a `Chunk.state`, by the method that `Division.resuming` names."""
         resuming = self._division.resuming
         if resuming == "anew":
-            self._pass = state["pass"] + (state["count"] > 0)
+            self._pass = state["pass"] + (state["count"] > 0)  # skip the rest of a pass that has begun
             return
         with self._activate(resumes=True):
-            while resuming == "start" and self._pass < state["pass"]:
+            while resuming == "start" and self._pass < state["pass"]:  # read all earlier passes again
                 self._take_sample()
             self._pass = state["pass"]
             self._saved = state["saved"]
-            self._count = self._saved["count"]
+            self._count = self._saved["count"]  # 0 unless the dataset or its iterator has saved a state
             self._begin_pass(copy.deepcopy(self._saved))
-            while self._count < state["count"]:
+            while self._count < state["count"]:  # read from there up to the checkpoint's position
                 if self._take_sample() is not _END:
                     continue
                 if resuming != "state":
@@ -196,7 +196,7 @@ class Part:
 
     def _begin_pass(self, saved: Mapping[str, Any]) -> Iterator[Any]:
         """Return a new iterator over the dataset, at the saved position if there is one."""
-        if self._pass:
+        if self._pass:  # the first pass goes on with the generators that the dataset was made with
             seed_generators(zlib.crc32(f"{self._source.seed} {self._pass}".encode()))
         if hasattr(self.dataset, "set_epoch"):
             self.dataset.set_epoch(self._pass)
@@ -211,7 +211,7 @@ class Part:
         return iterator
 
     def _save_position(self) -> None:
-        if self._division.resuming != "state":
+        if self._division.resuming != "state":  # the other methods need no state of the dataset
             return
         self._saved = {"count": self._count, "fixes_cuts": self._fixes_cuts}
         holders: dict[str, Any] = {"dataset": self.dataset, "iterator": self._iterator}

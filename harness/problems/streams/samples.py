@@ -67,14 +67,15 @@ def copied(sample: Any) -> Any:
 
 
 def _list_arrays(value: Any) -> Iterator[np.ndarray]:
+    """Yield the contents of a sample as NumPy arrays."""
     if isinstance(value, torch.Tensor):
         dense = value.detach().to_dense()
-        yield (dense.float() if dense.dtype == torch.bfloat16 else dense).numpy(force=True)
+        yield (dense.float() if dense.dtype == torch.bfloat16 else dense).numpy(force=True)  # NumPy has no bfloat16
     elif isinstance(value, Mapping | list | tuple):
         for part in value.values() if isinstance(value, Mapping) else value:
             yield from _list_arrays(part)
     elif isinstance(value, Number | str | bytes) or hasattr(value, "__array_interface__"):  # as PIL images have
         array = np.asarray(value)
-        yield array if array.dtype.kind != "O" else np.zeros(array.shape, bool)
+        yield array if array.dtype.kind != "O" else np.zeros(array.shape, bool)  # of objects, only the shape counts
     else:  # an object, such as a graph
         yield from _list_arrays(find_tensors(value))

@@ -1,8 +1,8 @@
 """One worker's share of a divided stream, read by position.
 
-The parts take turns with a batch each, and one that has ended waits for the others, as the workers of a `DataLoader`
-do. When all have ended, the share begins its next pass. It does not wait for other shares, so no rank runs out of
-batches while the others are in a collective.
+A share has one *part* for each loader. The parts take turns to give a batch, and one that has ended waits for the
+others, as the workers of a `DataLoader` do. When all have ended, the share begins its next pass. It does not wait for
+other shares, so no rank runs out of batches while the others are in a collective.
 """
 
 import math
@@ -32,13 +32,13 @@ class StreamShare:
         field: the setting that names the dataset.
         index: the number of this share.
         batch_size: the number of samples in a chunk.
-        kept: the number of samples to keep, if that is more than a few batches.
+        kept: the number of last samples that can be read again; four batches are kept in any case.
         saves: whether the run has checkpoints.
         epoch_samples: the number of samples in an epoch of all shares together; None if it is unknown.
 
     Attributes:
         pass_samples: the number of samples in the first pass; None until the second one has begun.
-        sketches: the hashes of each part's samples in the first pass and epoch, in which none should come twice.
+        sketches: the hashes of each part's samples in the first pass and epoch, where no sample should come twice.
     """
 
     def __init__(
@@ -59,16 +59,16 @@ class StreamShare:
         self._batch_size = batch_size
         self._kept = max(kept, 4 * batch_size)
         self._saves = saves
-        self._window: deque[Any] = deque()
+        self._window: deque[Any] = deque()  # the last samples, up to `_position`
         self._position = 0  # the number of samples that the parts have given
         self._asked = 0  # one beyond the last position that was asked for
-        self._pass_start = 0
-        self._turns = deque(range(len(parts)))  # the parts that have not ended this pass
-        self._states: list[dict[str, Any] | None] = [None] * len(parts)
+        self._pass_start = 0  # the position at which the current pass began
+        self._turns = deque(range(len(parts)))  # the parts that have not ended this pass; the first is read next
+        self._states: list[dict[str, Any] | None] = [None] * len(parts)  # each part's state after its last chunk
         self.pass_samples: int | None = None
-        self._sketched_samples = epoch_samples / division.shares if epoch_samples else math.inf
+        self._sketched_samples = epoch_samples / division.shares if epoch_samples else math.inf  # this share's epoch
         self.sketches = [Sketch(f"{index} {loader}", self._kept // len(parts)) for loader in range(len(parts))]
-        self._before_chunk = self._describe_position()
+        self._before_chunk = self._describe_position()  # the share's state before its last chunk was read
 
     def read(self, positions: Sequence[int]) -> list[Any]:
         """Return the samples at these positions, which count over all passes."""
@@ -83,10 +83,10 @@ class StreamShare:
         self._asked = max(self._asked, last + 1)
         while self._position <= last:
             self._take_chunk()
-        return [self._window[position - self._position] for position in positions]
+        return [self._window[position - self._position] for position in positions]  # negative indices, from the end
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the last state from which all samples that were not asked for can still be read."""
+        """Return the current state, or the state before the last chunk if some of that chunk was not yet asked for."""
         return self._describe_position() if self._asked >= self._position else self._before_chunk
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:

@@ -18,7 +18,7 @@ from harness.problems.streams.overlap import Hashes
 from harness.problems.streams.samples import Fingerprint
 
 _FIRST_STRIDE = 32
-_MOST_HASHES = 4096
+_MOST_HASHES = 4096  # at this number, every other hash is dropped, and the stride doubles
 _DROPPED_BITS = 12  # the last bits of a float32, which a hash ignores
 
 
@@ -26,7 +26,7 @@ class Sketch:
     """The hashes of one reader's samples, in bounded memory.
 
     Args:
-        reader: a name, which is the same for readers that must get the same samples. It decides which are hashed.
+        reader: a name, shared by readers that must get the same samples. It seeds the choice of the hashed positions.
         kept: the number of last samples that are all hashed at the end.
     """
 
@@ -34,10 +34,10 @@ class Sketch:
         self.reader = reader
         self._random = random.Random(reader)
         self._last = deque[Any](maxlen=kept)
-        self._hashes: dict[int, int] = {}
-        self._stride = _FIRST_STRIDE
-        self._count = 0
-        self._next = self._random.randrange(self._stride)
+        self._hashes: dict[int, int] = {}  # by position
+        self._stride = _FIRST_STRIDE  # the mean distance between hashed positions
+        self._count = 0  # the number of samples so far
+        self._next = self._random.randrange(self._stride)  # the next position to hash
 
     def add(self, samples: Sequence[Any]) -> None:
         """Note the reader's next samples."""
@@ -52,7 +52,7 @@ class Sketch:
             self._next += self._random.randrange(1, 2 * self._stride)
 
     def finish(self) -> Hashes:
-        """Hash the last samples, and return all hashes."""
+        """Hash the last samples, and return all hashes, each with the number of samples that it stands for."""
         hashes = {position: (sample_hash, self._stride) for position, sample_hash in self._hashes.items()}
         for position, sample_hash in enumerate(hash_samples(self._last), self._count - len(self._last)):
             hashes[position] = sample_hash, 1

@@ -81,24 +81,24 @@ class Stream:
         self.field = field
         self._seed = seed
         self._head_samples = head_samples
-        self._first: list[Fingerprint] = []
+        self._first: list[Fingerprint] = []  # the first samples of the first reading, which later ones should repeat
         self._cursors: list[Cursor] = []  # the most recently used cursor comes last
         self.source = Source(make_divided or make, field, seed)
         self.shares: dict[int, StreamShare] = {}
         self.must_repeat = False
-        self._divisions: dict[tuple[int, int, int], Division] = {}
-        self._has_differed = False
-        self._sets_variables = False
-        cursor = self._read_first_samples(epoch_samples)
-        self._was_seeded = isinstance(cursor.dataset, SeededWebDataset)
+        self._divisions: dict[tuple[int, int, int], Division] = {}  # the results of `divide`, by its arguments
+        self._has_differed = False  # whether any reading has not matched `_first`
+        self._sets_variables = False  # whether the dataset needs torchrun's variables RANK and WORLD_SIZE
+        cursor = self._read_first_samples(epoch_samples)  # this sets `length`, `_first` and `_sets_variables`
+        self._was_seeded = isinstance(cursor.dataset, SeededWebDataset)  # whether we had to add a missing seed
         self.pass_samples = cursor.pass_samples
         self.may_be_a_shard = cursor.group.gave_rank and not cursor.group.gave_size
         has_library = is_of_datasets(cursor.dataset) or is_webdataset(cursor.dataset)
-        self._repetitions = 0 if make_divided else REPETITIONS  # our own datasets do not shuffle
+        self._repetitions = 0 if make_divided else REPETITIONS  # for `is_repeatable`; our own datasets do not shuffle
         asks_for_rank = cursor.group.gave_rank or self._sets_variables
         self.may_divide = bool(make_divided) or has_library or asks_for_rank
         sample_bytes = 1 + sum(fingerprint.num_bytes for fingerprint in self._first) // len(self._first)
-        self._kept = min(_WINDOW_SAMPLES, _WINDOW_BYTES // sample_bytes)
+        self._kept = min(_WINDOW_SAMPLES, _WINDOW_BYTES // sample_bytes)  # the number of samples in a cursor's window
 
     def __getstate__(self) -> dict[str, Any]:
         return {name: value for name, value in vars(self).items() if name != "_head"} | {"_cursors": [], "shares": {}}
@@ -110,10 +110,10 @@ class Stream:
         return self.__getitems__([position])[0]
 
     def __getitems__(self, positions: Sequence[int]) -> list[Any]:
-        if len(positions) and positions[0] >= SHARE_INDICES:
+        if len(positions) and positions[0] >= SHARE_INDICES:  # positions in a rank's share of the divided stream
             share = self.shares[positions[0] // SHARE_INDICES - 1]
             return share.read([position % SHARE_INDICES for position in positions])
-        head = vars(self).get("_head", ())
+        head = vars(self).get("_head", ())  # use the head only if it has been read already
         samples = {position: head[position] for position in positions if position < len(head)}
         if missing := sorted(set(positions) - samples.keys()):
             with LOCK:
@@ -148,7 +148,7 @@ class Stream:
     @cached_property
     def is_repeatable(self) -> bool:
         """Whether further copies of the dataset have yielded the same first samples."""
-        if len(self._head) < len(self._first):
+        if len(self._head) < len(self._first):  # reading the head compares it, but it may be too short
             self.skip_to(len(self._first))
         for _ in range(self._repetitions):
             cursor = self._open_cursor()
@@ -162,7 +162,7 @@ class Stream:
         return self._was_seeded or not self.is_repeatable
 
     def divide(self, workers: int, shares: int, loaders: int) -> Division:
-        """Return the result of `find_division`, which is kept."""
+        """Return how to divide the stream, as `find_division` finds out. The result is cached."""
         key = workers, shares, loaders
         if key not in self._divisions:
             self._divisions[key] = find_division(self.source, self.is_repeatable, *key)
@@ -192,7 +192,7 @@ class Stream:
     def _read_first_samples(self, epoch_samples: int | None) -> Cursor:
         """Note the length and the first samples, and return their cursor.
 
-        Only a dataset that fails without torchrun's variables gets them, since others may take them as a sign of it.
+        RANK and WORLD_SIZE are set only for a dataset that fails without them: others may infer that torchrun runs.
         """
         try:
             cursor = self._open_cursor()
@@ -223,7 +223,7 @@ class Stream:
             furthest = max(usable, key=lambda cursor: cursor.position)
             self._cursors.remove(furthest)
             return furthest
-        del self._cursors[: -threading.active_count()]
+        del self._cursors[: -threading.active_count()]  # keep one cursor per thread, the most recently used ones
         return self._open_cursor()
 
     def _open_cursor(self) -> Cursor:

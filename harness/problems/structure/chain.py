@@ -19,7 +19,7 @@ from torch import nn
 
 from harness.problems.structure.decoders import Rescaling, decoder_names
 
-Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]  # the positional and the keyword arguments of a call
 
 
 class Decoder(NamedTuple):
@@ -67,7 +67,7 @@ def decoder_of(model: Any) -> Decoder | None:
     if names is None or (base := model.get_submodule(names.base)) is not model.base_model:
         return None
     embeddings, *blocks, norm, head = map(model.get_submodule, names.in_order)
-    if hasattr(base, "wpe") and hasattr(base, "drop"):
+    if hasattr(base, "wpe") and hasattr(base, "drop"):  # GPT-2's position embeddings and dropout
         embeddings = LearnedPositions(embeddings, base.wpe, base.drop)
     rescaling = Rescaling(getattr(model, "config", None))
     last = nn.Sequential(norm, head)
@@ -127,7 +127,7 @@ def block_arguments(model: nn.Module, blocks: nn.ModuleList, shape: tuple[int, .
     modes = {module: module.training for module in model.modules()}
     instance_forwards = {block: vars(block)["forward"] for block in blocks if "forward" in vars(block)}
     for block in blocks:
-        block.forward = partial(record, block)
+        block.forward = partial(record, block)  # this and the modes are restored after the pass
     model.eval()  # so that it draws no random numbers
     with suppress(_Recorded), torch.no_grad():
         model(torch.zeros(1, *shape, dtype=torch.int64, device=next(model.parameters()).device), use_cache=False)

@@ -28,8 +28,8 @@ class DecoderNames(NamedTuple):
 
 def decoder_names(model: nn.Module) -> DecoderNames | None:
     """Return the parts of a decoder, also inside peft's wrapper or beside a vision tower; None for other models."""
-    head = ""
-    for name, module in model.named_modules() if hasattr(model, "base_model") else ():
+    head = ""  # the head belongs to an outer module, which the loop visits before the parent of the other parts
+    for name, module in model.named_modules() if hasattr(model, "base_model") else ():  # only Hugging Face's models
         head = head or _find_child_name(name, module, _HEADS)
         embedding, blocks, norm = (_find_child_name(name, module, keys) for keys in (_EMBEDDINGS, _BLOCKS, _NORMS))
         if head and embedding and blocks and norm:
@@ -49,6 +49,7 @@ def list_layer_values(config: Any, key: str) -> list[Any]:
 
 
 def _find_child_name(name: str, module: nn.Module, keys: tuple[str, ...]) -> str:
+    """Return the full name of the first of `keys` that is a child of the module called `name`; "" if none is."""
     return next((f"{name}.{key}".lstrip(".") for key in keys if key in module._modules), "")
 
 
@@ -70,7 +71,7 @@ class Rescaling(nn.Module):
         return self.factor is None and self.divisor is None and self.cap is None
 
     def forward(self, logits: torch.Tensor) -> torch.Tensor:
-        """Rescale logits of shape (batch, context, vocabulary). A chunked head's losses pass unchanged."""
+        """Rescale logits of shape (batch, context, vocabulary). The 2-D losses of `chunked_head.py` pass unchanged."""
         return logits if logits.dim() == 2 else self.rescaled(logits)
 
     def rescaled(self, logits: torch.Tensor) -> torch.Tensor:

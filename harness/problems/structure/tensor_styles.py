@@ -35,6 +35,7 @@ from harness.problems.structure.decoders import decoder_names, list_layer_values
 STYLES = "column", "column_qkv", "column_gate_up", "row", "partial", "sequence", "latent", "column_of_latent"
 COLUMN, COLUMN_QKV, COLUMN_GATE_UP, ROW, PARTIAL, SEQUENCE, LATENT, COLUMN_OF_LATENT = STYLES
 
+# Our styles, by their names in the plans of transformers.
 _OF_TRANSFORMERS = {"colwise": COLUMN, "rowwise": ROW, "replicated_with_grad_allreduce": PARTIAL}
 _GPT2 = {"h.*.attn.c_attn": COLUMN_QKV, "h.*.attn.c_proj": ROW, "h.*.mlp.c_fc": COLUMN, "h.*.mlp.c_proj": ROW}
 _GATE_UP = {"layers.*.mlp.gate_up_proj": COLUMN_GATE_UP, "layers.*.mlp.down_proj": ROW}
@@ -61,13 +62,13 @@ def transformers_plan(model: nn.Module) -> dict[str, str]:
     if base is None:
         return {}
     model_plan = base.config.base_model_tp_plan or {}
-    plan = {key: _OF_TRANSFORMERS.get(style, "") for key, style in model_plan.items() if "*" in key}
+    plan = {key: _OF_TRANSFORMERS.get(style, "") for key, style in model_plan.items() if "*" in key}  # only the blocks
     plan |= _FUSED.get(base.config.model_type, {})
     if model_plan.get("layers.*.self_attn.kv_a_proj_with_mqa") == "mla_kv_a_proj":
         plan |= {f"layers.*.self_attn.{key}": style for key, style in _MLA.items()}
     modules = dict(base.named_modules())
     present = {f"{name}.{key}".lstrip("."): style for key, style in plan.items() if matching(modules, key)}
-    return present if all(plan.values()) else {}
+    return present if all(plan.values()) else {}  # "" stands for a style that we lack
 
 
 def decoder_plan(model: nn.Module) -> dict[str, str]:
@@ -84,9 +85,9 @@ def decoder_plan(model: nn.Module) -> dict[str, str]:
     if all(_allows_sequence_parallelism(name, modules[name], styles) for name in names.blocks):
         # GPT-2 reshapes the final norm's output to the shape of the input ids.
         is_reshaped = names.norm.endswith("ln_f")
-        mixtures = tuple(f"{name.rpartition('.')[0]}." for name in experts_in(model))  # shared experts are not split
+        moe_prefixes = tuple(f"{name.rpartition('.')[0]}." for name in experts_in(model))  # the layers with experts
         for key in list(plan):
-            if all(name.startswith(mixtures) for name in matching(modules, key)):
+            if all(name.startswith(moe_prefixes) for name in matching(modules, key)):  # shared experts are not split
                 del plan[key]
         plan |= dict.fromkeys(names.blocks, SEQUENCE)
         if splits_vocabulary and not is_reshaped:
@@ -109,7 +110,7 @@ def is_attention(module: nn.Module) -> bool:
 def _allows_sequence_parallelism(name: str, block: nn.Module, styles: Mapping[str, str]) -> bool:
     """Return whether a block is known to mix positions only between a column-parallel and a row-parallel layer."""
 
-    def is_known(path: str, child: nn.Module) -> bool:
+    def is_safe(path: str, child: nn.Module) -> bool:
         layers = [f"{path}.{key}" for key, layer in child.named_children() if _has_weights(layer)]
         if any(map(are_experts, child.children())):  # the router and any shared expert treat each token independently
             return _is_of_transformers(child)
@@ -117,11 +118,11 @@ def _allows_sequence_parallelism(name: str, block: nn.Module, styles: Mapping[st
         are_all_planned = all(layer in styles or layer.endswith(before_column) for layer in layers)
         is_split = ROW in map(styles.get, layers) and are_all_planned
         if is_split and (is_attention(child) or type(child).__name__.endswith("MLP")):
-            return not _has_weights(child, recurse=False)
+            return not _has_weights(child, recurse=False)  # the plan would not cover weights outside of its layers
         return "Norm" in type(child).__name__ or not _has_weights(child)
 
     is_plain = _is_of_transformers(block) and not _has_weights(block, recurse=False)
-    return is_plain and all(is_known(f"{name}.{key}", child) for key, child in block.named_children())
+    return is_plain and all(is_safe(f"{name}.{key}", child) for key, child in block.named_children())
 
 
 def _has_weights(module: nn.Module, recurse: bool = True) -> bool:
@@ -142,6 +143,7 @@ def transformers_heads(model: nn.Module) -> dict[str, int]:
 
 
 def _find_base_model(model: nn.Module) -> tuple[str, Any]:
+    """Return the name and the module of a Hugging Face model's body, which has no head; ("", None) if there is none."""
     names = decoder_names(model)
     if names and hasattr(base := model.get_submodule(names.base), "config"):
         return names.base, base

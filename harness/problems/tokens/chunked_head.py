@@ -2,8 +2,8 @@
 
 The loss is computed inside the layer's call, so the layer's weights are available under FSDP and in a pipeline stage.
 
-Activation checkpointing then leaves out the block of that layer. Evaluation still computes the logits of whole samples.
-Without autocast, the gradient of 16-bit weights is rounded after each chunk.
+Activation checkpointing does not recompute the block that contains this layer. Evaluation still computes the logits of
+whole samples. Without autocast, the gradient of 16-bit weights is rounded after each chunk of tokens (`losses.py`).
 """
 
 from collections.abc import Callable, Iterator
@@ -55,7 +55,7 @@ def mark_head_(problem: Problem, model: nn.Module) -> None:
 
 
 def postpone_gradients_(model: nn.Module) -> None:
-    """Let an output layer compute its gradients in the backward pass, where many forward passes would hold theirs."""
+    """Let the output layer compute its gradients in the backward pass, so that pending micro-batches hold none."""
     vars(output_layer(model))[LATE] = True
 
 
@@ -65,13 +65,13 @@ def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Itera
     head = output_layer(model)
     head_losses = list[Tensor]()
     with ExitStack() as undo:
-        earlier = vars(head).get("forward")
+        earlier = vars(head).get("forward")  # other code may have replaced this layer's `forward` already
         restore = partial(delattr, head, "forward") if earlier is None else partial(setattr, head, "forward", earlier)
         undo.callback(restore)
         head.forward = partial(_compute_head_losses, head, targets, chunks)
         if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale the losses as if they were logits
             undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: head_losses.append(losses)))
-            undo.enter_context(model.register_forward_hook(lambda *_: head_losses.pop()))
+            undo.enter_context(model.register_forward_hook(lambda *_: head_losses.pop()))  # this replaces its output
         yield
 
 
@@ -96,6 +96,7 @@ def check_head(problem: Problem, rescaling: Rescaling, setting: str) -> None:
         raise UserError(f"{setting} needs an output layer that is a plain nn.Linear, got {type(head).__name__}: {fix}")
     if problem.is_fake or not problem.runs_user_code:
         return
+    # Let the output layer return known values, and see whether the model's logits are exactly these, rescaled.
     with dry_run_model(problem, needs_values=True) as model, torch.no_grad():
         inputs = problem.gather(first_samples(problem))[0]
         results = torch.linspace(-64, 64, 9, dtype=head.weight.dtype, device=inputs.device).repeat(*inputs.shape, 1)

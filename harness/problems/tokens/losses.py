@@ -63,8 +63,8 @@ def of_hidden(
 
 
 def mean_of(losses: Tensor, targets: Tensor) -> Tensor:
-    """Return the mean loss of the tokens that are not ignored, by a torch loss whose labels the harness can count."""
-    return nll_loss(-losses.reshape(-1, 1), targets.flatten().clamp(max=0), ignore_index=IGNORED)
+    """Return the mean loss of the tokens that are not ignored. The harness can count the labels of torch's losses."""
+    return nll_loss(-losses.reshape(-1, 1), targets.flatten().clamp(max=0), ignore_index=IGNORED)  # one class, number 0
 
 
 def _locate_targets(targets: Tensor, split: FeatureSplit | None) -> Tensor:
@@ -109,19 +109,19 @@ def _compute_logit_gradient(logits: Tensor, columns: Tensor, top: Tensor, grad_s
 
 
 class _OfLogits(torch.autograd.Function):
-    """Computes `_compute_sums`, and saves no exponentials. `own` has the result of `_locate_targets`."""
+    """Computes `_compute_sums`, and saves no exponentials. `columns` is the result of `_locate_targets`."""
 
     @staticmethod
     @override
-    def forward(ctx: Any, logits: Tensor, own: Tensor, top: Tensor) -> Tensor:
-        ctx.save_for_backward(logits, own, top)
-        return _compute_sums(logits, own, top)
+    def forward(ctx: Any, logits: Tensor, columns: Tensor, top: Tensor) -> Tensor:
+        ctx.save_for_backward(logits, columns, top)
+        return _compute_sums(logits, columns, top)
 
     @staticmethod
     @override
-    def backward(ctx: Any, of_sums: Tensor) -> tuple[Tensor, None, None]:
+    def backward(ctx: Any, grad_sums: Tensor) -> tuple[Tensor, None, None]:
         logits, columns, top = ctx.saved_tensors
-        return _compute_logit_gradient(logits, columns, top, of_sums), None, None
+        return _compute_logit_gradient(logits, columns, top, grad_sums), None, None
 
 
 def _combine_ranks(
@@ -188,11 +188,11 @@ class _OfHidden(torch.autograd.Function):
         split: FeatureSplit | None,
         chunks: Chunks,
     ) -> Tensor:
-        needed = [is_needed and chunks.early_gradients for is_needed in ctx.needs_input_grad[:3]]
+        needed = [is_needed and chunks.early_gradients for is_needed in ctx.needs_input_grad[:3]]  # in this pass
         head = _Head(hidden, weight, bias, chunks, needed)
         columns = _locate_targets(targets, split)
         wide_dtype = _widen_dtype(hidden)
-        counted = (targets != IGNORED).to(wide_dtype)
+        counted = (targets != IGNORED).to(wide_dtype)  # 1 for each token that counts in the loss, else 0
         parts = []
         for rows in head.chunks:
             logits = head.compute_logits(rows)
@@ -205,7 +205,7 @@ class _OfHidden(torch.autograd.Function):
             parts.append((top, sum_exp, target_logit))
             del logits  # free the logits before the next chunk's are computed
         top, sum_exp, target_logit = map(torch.cat, zip(*parts, strict=True))
-        if not any(needed):
+        if not any(needed):  # the ranks combine their sums once, for all chunks
             top, sum_exp, target_logit = _combine_ranks(top, sum_exp, target_logit, split)
         ctx.chunks = chunks
         ctx.gradients = head.gradients if any(needed) else None
@@ -214,16 +214,16 @@ class _OfHidden(torch.autograd.Function):
 
     @staticmethod
     @override
-    def backward(ctx: Any, of_losses: Tensor) -> tuple[Tensor | None, ...]:
+    def backward(ctx: Any, grad_losses: Tensor) -> tuple[Tensor | None, ...]:
         hidden, weight, bias, columns, top, sum_exp, count = ctx.saved_tensors
         gradients = ctx.gradients
         ctx.gradients = None  # they are scaled in place, so a second backward pass computes them again
         if gradients is not None:  # the forward pass has computed them for a gradient of 1 at each counted token
-            factor = of_losses.sum() / count
+            factor = grad_losses.sum() / count  # the true gradient, which is equal for all counted tokens
             return *(None if gradient is None else gradient.mul_(factor) for gradient in gradients), None, None, None
         head = _Head(hidden, weight, bias, ctx.chunks, ctx.needs_input_grad[:3])
         for rows in head.chunks:
             head.add_gradients(
-                rows, head.compute_logits(rows), columns[rows], top[rows], sum_exp[rows], of_losses[rows]
+                rows, head.compute_logits(rows), columns[rows], top[rows], sum_exp[rows], grad_losses[rows]
             )
         return *head.gradients, None, None, None

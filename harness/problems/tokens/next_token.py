@@ -26,8 +26,7 @@ class NextToken(Layered):
     """Cross entropy of the next token, from logits of shape (batch, context, vocabulary).
 
     Args:
-        loss_chunk_tokens: the number of tokens whose logits exist at a time in training; None for all. See
-            `losses.py`.
+        loss_chunk_tokens: the number of tokens whose logits exist at a time in training (`losses.py`); None for all.
         float32_logits: whether the loss converts logits of 16 bits to float32.
     """
 
@@ -46,7 +45,7 @@ class NextToken(Layered):
     def objective(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
         """Return the mean cross entropy over all tokens. It sums over the vocabulary in float32 at least."""
         logits = getattr(outputs, "logits", outputs)
-        if self.has_chunked_loss and logits.shape == targets.shape:
+        if self.has_chunked_loss and logits.shape == targets.shape:  # the output layer has returned each token's loss
             return mean_of(logits, targets)
         if not self.float32_logits and logits.itemsize < 4:
             return mean_of(of_logits(logits, targets, None, in_float32=False), targets)
@@ -147,7 +146,7 @@ class LanguageModel(NextToken):
 
     @override
     def deepened(self, layers: int) -> str:
-        return f"problem.layers={layers - 2}"
+        return f"problem.layers={layers - 2}"  # the embedding and the head are layers too
 
     @override
     def tensor_plan(self) -> Mapping[str, str]:

@@ -179,7 +179,7 @@ def transformer(sizes: Sizes, dtype: torch.dtype, device: torch.device, seed: in
     generator = torch.Generator().manual_seed(seed)
     for path, weight in list(model.named_parameters()):
         owner, _, name = path.rpartition(".")
-        values = torch.ones(weight.shape, dtype=dtype)
+        values = torch.ones(weight.shape, dtype=dtype)  # the weights of norms stay 1
         if weight.dim() == 2:
             values.normal_(std=_choose_deviation(owner, weight, sizes.layers), generator=generator)
         setattr(model.get_submodule(owner), name, nn.Parameter(values.to(device)))
@@ -188,7 +188,7 @@ def transformer(sizes: Sizes, dtype: torch.dtype, device: torch.device, seed: in
 
 def _choose_deviation(owner: str, weight: torch.Tensor, layers: int) -> float:
     """Return the standard deviation of a module's initial weights, by its name."""
-    if owner == "0":
+    if owner == "0":  # the embedding, which comes first in the `nn.Sequential`
         return _EMBEDDED
     is_residual = owner.endswith(("attention.output", "feed_forward.down"))
     return (weight.shape[1] * (2 * layers if is_residual else 1)) ** -0.5

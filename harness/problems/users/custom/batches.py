@@ -71,7 +71,7 @@ class Batches:
         require(kind is Stream or len(self.dataset) > 0, self.field, "must have at least one sample", 0)
 
     def read(self, indices: list[int]) -> tuple[tuple, dict[str, Any], Any]:
-        """Return the model's positional arguments, its keyword arguments, and the target; all leaves are rows."""
+        """Return the model's positional and keyword arguments, and the target. Leaves are tensors or `ObjectRow`s."""
         reseed_(self._generators)
         if not self.columns:
             return self._read(indices)
@@ -103,11 +103,11 @@ class Batches:
         size = len(self.dataset)
         if isinstance(self.dataset, Stream):  # a stream's generators decide its order, which is the same on all ranks
             owners = [self.collate_fn]
-            probed = [[0, 1 % size]] * _PROBED
+            probed = [[0, 1 % size]] * _PROBED  # the indices of some batches of two
         else:
             owners = [self.dataset, self.collate_fn]
             starts = [number * (size - 1) // _PROBED for number in range(_PROBED)]
-            probed = [[start, (start + 1) % size] for start in starts]
+            probed = [[start, (start + 1) % size] for start in starts]  # such batches, spread over the dataset
         with forked_generators(0):
             return generators_in_use(owners, lambda: list(map(self._read, probed)))
 
@@ -146,7 +146,7 @@ class Batches:
         """Narrow a failing batch down to one sample, two samples or all of them, and return that part's error."""
         singles = [[index] for index in indices]
         pairs = [[indices[0], index] for index in indices[1:]]
-        # Every sample fails alone: all are bad, or `collate_fn` needs several.
+        # If every sample fails alone, `collate_fn` may need several, so no single one is blamed.
         if len(indices) > 1 and all(map(self._try_collating, singles)):
             singles = []
         for part in (*singles, *pairs, indices):
@@ -175,7 +175,7 @@ class Batches:
         return ((), inputs, target) if by_name else (tuple(inputs.values()), {}, target)
 
     def _split(self, sample: Any) -> tuple[dict, Any]:
-        """Return the inputs, by key or position, and the target of a sample or a batch."""
+        """Return the inputs, by key or position, and the target of a sample or a batch; () if it needs no target."""
         if isinstance(sample, Mapping):
             parts = dict(sample)
         elif is_batch_object(sample):
@@ -191,10 +191,10 @@ class Batches:
         has_inputs = parts.keys() >= set(inputs)
         lacks_named_target = self.target is not None and target not in parts
         if self.has_own_loss and has_inputs and not lacks_named_target:  # the model takes the target too
-            taken = [*inputs, target]
+            passed_keys = [*inputs, target]
             if not self.inputs:  # keep the order of the sample
-                taken = [key for key in parts if key in taken]
-            return {key: parts[key] for key in taken if key in parts}, parts.get(target, ())
+                passed_keys = [key for key in parts if key in passed_keys]
+            return {key: parts[key] for key in passed_keys if key in parts}, parts.get(target, ())
         if target not in parts or not inputs or not has_inputs:
             field, value = ("problem.inputs", inputs) if target in parts else ("problem.target", target)
             require(False, field, f"must name a part of a sample ({', '.join(map(str, parts))})", value)
@@ -212,13 +212,13 @@ class Batches:
         rule = f"must name an attribute of the {type(batch).__name__} that is a batch"
         require(parts.keys() >= set(self.inputs), "problem.inputs", rule, self.inputs)
         require(target in parts or (self.has_own_loss and self.target is None), "problem.target", rule, target)
-        if not self.inputs:
+        if not self.inputs:  # the model takes the object as a whole
             return {0: batch}, parts.get(target, ())
-        taken = [*self.inputs, target] if self.has_own_loss and target in parts else self.inputs
-        return {name: parts[name] for name in taken}, parts.get(target, ())
+        passed_names = [*self.inputs, target] if self.has_own_loss and target in parts else self.inputs
+        return {name: parts[name] for name in passed_names}, parts.get(target, ())
 
     def _convert_leaf(self, value: Any) -> Any:
-        """Return a leaf of a batch as a row: a tensor, or an `ObjectRow`."""
+        """Return a leaf of a batch as a tensor of the right dtype, or wrap an object in an `ObjectRow`."""
         if isinstance(value, np.ndarray):
             value = torch.from_numpy(value.copy())
         if not isinstance(value, torch.Tensor):
@@ -237,7 +237,7 @@ def _describe_samples(indices: list[int]) -> str:
     >>> _describe_samples([37]), _describe_samples([3, 37]), _describe_samples([*range(20)])
     ('sample 37', 'samples 3 and 37', 'samples 0, 1, 2, 3, 4, 5, 6, 7 and 12 more')
     """
-    indices = [index % SHARE_INDICES for index in indices]
+    indices = [index % SHARE_INDICES for index in indices]  # of a divided stream, the positions within the share
     *first, last = indices if len(indices) <= _LISTED else [*indices[:_LISTED], f"{len(indices) - _LISTED} more"]
     return f"samples {', '.join(map(str, first))} and {last}" if first else f"sample {last}"
 

@@ -18,13 +18,13 @@ from harness.state.random_streams import forked_generators
 # Methods of `nn.Module` that, unlike `to`, keep complex weights.
 CASTS = {"bfloat16": "bfloat16", "float32": "float", "float64": "double"}
 Kind = tuple[str, str]  # the class of a module, and the name of a buffer in it
-_KEPT = ("kept buffers",)
+_KEPT = ("kept buffers",)  # the key under which a `Caster` stores the kinds of buffers that keep their dtype
 
 
 class _Buffer(NamedTuple):
     module: nn.Module
     name: str
-    original: torch.Tensor
+    original: torch.Tensor  # the buffer before any cast
 
     @property
     def kind(self) -> Kind:
@@ -44,7 +44,7 @@ class Caster:
 
     @property
     def _kept(self) -> tuple[Kind, ...] | None:
-        return self._results.get(_KEPT)
+        return self._results.get(_KEPT)  # None until `decide` has run
 
     def cast_(self, model: nn.Module) -> nn.Module:
         """Cast the model to the dtype. Before `decide`, all of its floating-point buffers are cast too."""
@@ -74,9 +74,9 @@ class Caster:
             whether the model has completed a pass with the chosen dtypes.
         """
         buffers = self._list_keepable_buffers(model)
-        prepare_(getattr(model, CASTS[self._dtype])())
+        prepare_(getattr(model, CASTS[self._dtype])())  # such as `model.bfloat16()`, which casts in place
 
-        def works(uncast: Collection[Kind]) -> bool:
+        def trains_with(uncast: Collection[Kind]) -> bool:
             for buffer in buffers:
                 dtype = buffer.original.dtype if buffer.kind in uncast else getattr(torch, self._dtype)
                 device = next(model.parameters()).device
@@ -85,13 +85,13 @@ class Caster:
 
         kinds = dict.fromkeys(buffer.kind for buffer in buffers)
         uncast = set[Kind]()
-        if works(kinds):  # try all buffers at once, and else one kind after another
+        if trains_with(kinds):  # try to keep all buffers at once, and else one kind after another
             uncast.update(kinds)
         for kind in kinds:
-            if kind not in uncast and works({*uncast, kind}):
+            if kind not in uncast and trains_with({*uncast, kind}):
                 uncast.add(kind)
         self._results[_KEPT] = tuple(sorted(uncast))
-        return bool(uncast) or works(uncast)
+        return bool(uncast) or trains_with(uncast)  # if no buffer is kept, no pass has succeeded so far
 
     def _list_keepable_buffers(self, model: nn.Module) -> list[_Buffer]:
         """Return the buffers that a cast would round; if the parameters need no cast, all that a cast would change."""

@@ -31,7 +31,7 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
         with act_as_reader(OneRank(), None) if lacks_variables(error) else alone(OneRank()):
             dataset = make(node, field)
         if lacks_variables(error) and not is_stream(dataset):
-            raise
+            raise  # only a stream may rely on the pretended variables
     if is_stream(dataset):
         return Stream(partial(make, node, field), field, seed, head_samples, epoch_samples)
     require(epoch_samples is None, "problem.epoch_samples", f"must be null, since {field} is no stream", epoch_samples)
@@ -64,7 +64,7 @@ def _read_listed_targets(dataset: Any, column: int) -> torch.Tensor:
 
 def tokens_in(batch: tuple) -> int:
     """Return the number of tokens in a batch's first input of integer sequences; 0 if there is no such input."""
-    inputs = tree_leaves(batch[:2])
+    inputs = tree_leaves(batch[:2])  # the positional and the keyword arguments that `Batches.read` returns
     return next((tensor.numel() for tensor in inputs if tensor.dtype == torch.int64 and tensor.dim() == 2), 0)
 
 
@@ -81,7 +81,7 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
         return math.ceil(tokens / (pair_tokens // 2))
     if not isinstance(batches.dataset, Stream):
         return None
-    size = 2
+    size = 2  # the number of samples that are collated together for counting
     with suppress(UserError):  # a collate_fn may need pairs, whose padding then counts
         size = 1 if tokens_in(batches.read([0])) else 2
     samples = chain.from_iterable(batches.dataset.batches(_AT_ONCE))

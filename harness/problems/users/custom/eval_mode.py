@@ -30,14 +30,14 @@ class _Pass(NamedTuple):
     """The result of computing the loss of a batch.
 
     Args:
-        form: the shapes of the model's outputs.
-        unpacked_ndims: the dimensions of the outputs that the loss has iterated over, or has indexed with a number.
+        form: a description of the shapes of the model's outputs; "" if they were not seen.
+        unpacked_ndims: the `ndim` of each output that the loss has iterated over, or has indexed with a number.
     """
 
     form: str
     is_finite: bool
     unpacked_ndims: set[int]
-    broadcasts: bool
+    broadcasts: bool  # whether torch has warned that the outputs and the targets differ in shape
     error: Exception | None
 
 
@@ -55,7 +55,7 @@ class EvalMode(NamedTuple):
 
 @cached_on_problem
 def try_eval_mode(problem: Problem) -> EvalMode:
-    """Return the result of a dry run in both modes."""
+    """Find out how a problem can be evaluated, by a dry run in train mode and one in eval mode."""
     if problem.is_fake:
         return EvalMode()
     _ = problem.loss_terms  # its dry runs must not run inside this one
@@ -64,7 +64,7 @@ def try_eval_mode(problem: Problem) -> EvalMode:
         model.eval()
         with torch.no_grad(), use_eval_mode():
             evaluated = _take_pass(problem, model)
-        if not evaluated.is_finite:
+        if not evaluated.is_finite:  # try again with only the model in eval mode
             with torch.no_grad(), use_eval_mode(loss_trains=True):
                 again = _take_pass(problem, model)
             if again.is_finite:
@@ -74,6 +74,7 @@ def try_eval_mode(problem: Problem) -> EvalMode:
 
 
 def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
+    """Return why the pass in eval mode is wrong or has failed, given the pass in train mode; "" if it is sound."""
     if trained.error is not None:  # the mode is not the cause
         return ""
     if evaluated.form not in ("", trained.form):
@@ -83,7 +84,7 @@ def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
             return f"{forms}, so its loss cannot be evaluated: {_FIX}"
     if evaluated.error is None:
         return ""
-    try:
+    try:  # raise the error again, only to get the message that `reported` makes of it
         with reported("the model or its loss fails in eval mode", "let both work when self.training is false"):
             raise evaluated.error
     except UserError as error:
@@ -127,7 +128,7 @@ class _OutputWatcher(TorchFunctionMode):
     @override
     def __torch_function__(self, func: Callable, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         name = getattr(func, "__name__", "")
-        is_iterated = name == "unbind" and args[1:] == (0,)
+        is_iterated = name == "unbind" and args[1:] == (0,)  # iterating over a tensor calls `unbind(0)`
         if is_iterated or (name == "__getitem__" and isinstance(args[1], int)):
             self.unpacked_ndims.update(output.ndim for output in self._outputs if output is args[0])
         return func(*args, **(kwargs or {}))

@@ -36,8 +36,9 @@ def evaluate_set(problem: "Supervised", model: nn.Module, name: str, metrics: Ma
         return problem._compute_batch(model, *tree_map(lambda row: unwrap_row(row.to(device)), batch))
 
     parts = list(samples.split(max(_choose_batch_size(problem), 1 + problem.traits.fails_on_one)))
-    if len(parts[-1]) < problem.traits.min_batch_size:
+    if len(parts[-1]) < problem.traits.min_batch_size:  # join a last batch that is too small to the one before it
         parts[-2:] = [torch.cat(parts[-2:])]
+    # A *mixed* loss has both a mean and a sum over samples. Only resumed runs of old releases pool it over all batches.
     terms = replace(problem.loss_terms, is_mixed=False) if problem._pools_mixed_loss else problem.loss_terms
     with problem._use_eval_mode():
         return measure(compute, parts, terms, metrics, batches.field)
@@ -52,7 +53,7 @@ def list_test_set_notes(problem: "Supervised") -> list[str]:
     most = problem.evaluated_samples
     notes = []
     if size and problem.has_test_target:
-        is_cut = isinstance(dataset, Stream) and size == most
+        is_cut = isinstance(dataset, Stream) and size == most  # `len` counts only a stream's first samples
         notes += note_untested_samples(problem, most, None if is_cut else size)
     elif size > most:
         warning = f"eval/* are measured on {most:,} of the {size:,} samples of problem.test_dataset"
@@ -65,11 +66,11 @@ def list_test_set_notes(problem: "Supervised") -> list[str]:
 def _choose_batch_size(problem: "Supervised") -> int:
     """Return `minibatch_size`, or more for a small model whose loss does not depend on the batch size."""
     size = problem.minibatch_size
-    if problem.loss_terms.is_mixed and not problem._pools_mixed_loss:
+    if problem.loss_terms.is_mixed and not problem._pools_mixed_loss:  # its value depends on the batch size
         return problem.mixed_loss_batch_size or size
-    if problem.loss_terms.difference:
+    if problem.loss_terms.difference:  # a dry run has shown that two halves of a batch do not add up to the whole
         return size
     if problem._batches_may_grow and not problem.loss_terms.is_untested:
         names = ("dataset", "test_dataset") if problem.test_dataset else ("dataset",)
-        size = max(size, EVALUATION_BYTES // max(try_first_batch(problem, name) for name in names))
+        size = max(size, EVALUATION_BYTES // max(try_first_batch(problem, name) for name in names))  # bytes per sample
     return min(size, current_share().batch_size)

@@ -27,21 +27,21 @@ def measure(
         field: the setting that names the dataset.
     """
     measurement = Measurement(metrics)
-    last = list[Any]()  # the outputs and the targets of the last batch
+    last_batch = list[Any]()  # its outputs and its targets, which `compute_loss` leaves for `count_batch`
     num_correct = 0
     num_labels = 0
 
     def compute_loss(batch: Tensor) -> Tensor:
-        loss, *last[:] = compute(batch)
+        loss, *last_batch[:] = compute(batch)
         return loss
 
-    def count_batch(watcher: Reductions) -> None:
+    def count_batch(watcher: Reductions) -> None:  # `whole_loss` calls this after each batch's first `compute_loss`
         nonlocal num_correct, num_labels
-        if classified := _extract_classification(last[0], last[1], watcher.labelled):
+        if classified := _extract_classification(last_batch[0], last_batch[1], watcher.labelled):
             scores, labels = classified
             num_correct += int((scores.argmax(1) == labels).sum())
             num_labels += len(labels)
-        measurement.add(*(classified or last))
+        measurement.add(*(classified or last_batch))  # a classifier's metrics get only the labels that count
 
     if (loss := whole_loss(terms, batches, compute_loss, count_batch)) is None:
         fix = "correct its labels, or raise problem.evaluated_samples"
@@ -53,8 +53,8 @@ def measure(
 def _extract_classification(outputs: Any, targets: Any, losses: list[Labelled]) -> tuple[Tensor, Tensor] | None:
     """Return the scores, shape (labels, classes), and the labels that are not ignored; None if there are no classes.
 
-    The scores of tokens or pixels are taken from the loss function's arguments, since the model may have shifted them
-    against the targets.
+    `losses` has the arguments of each cross entropy or NLL loss that was called. The scores of tokens or pixels are
+    taken from there, since the model may have shifted them against the targets.
     """
     if not (isinstance(outputs, Tensor) and isinstance(targets, Tensor)) or targets.is_floating_point():
         return None

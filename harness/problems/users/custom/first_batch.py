@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 
 @cached_on_problem
 def try_first_batch(problem: "Supervised", name: str) -> int:
-    """Refuse a model, a dataset and a loss that do not fit together.
+    """Refuse a model, a loss and a dataset that do not fit together. `name` is "dataset" or "test_dataset".
 
     Returns:
-        The bytes of a sample and of the tensors that its forward pass allocates, if batches may grow.
+        The bytes of one sample and of the tensors that its forward pass allocates; 0 unless batches may grow.
     """
-    with unwatched():
+    with unwatched():  # a model that the dataset builds must stay out of the run's snapshots
         batches = problem._batches(name)
     allocations = Allocations()
     with (
@@ -50,7 +50,7 @@ def try_first_batch(problem: "Supervised", name: str) -> int:
     if not (isinstance(loss, torch.Tensor) and loss.dim() == 0 and loss.requires_grad):
         rule = "must return the loss of a batch, as a scalar that depends on a trainable parameter"
         raise UserError(f"problem.loss {rule}, got {describe_shapes(loss)}")
-    return allocations.num_bytes // 2
+    return allocations.num_bytes // 2  # the batch had two samples
 
 
 def has_broadcast(warned: Iterable[warnings.WarningMessage]) -> bool:

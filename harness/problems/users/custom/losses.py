@@ -1,4 +1,4 @@
-"""Chooses the copy of the user's loss that a call gets (harness/state/loss_state.py)."""
+"""Keeps copies of a user's loss with state (harness/state/loss_state.py): for each rank, evaluations, and dry runs."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -35,7 +35,7 @@ def use_eval_mode(loss_trains: bool = False) -> Iterator[None]:
 
 
 class Losses:
-    """The copies of `problem.loss` on one device. They are made anew, since a deep copy would keep the first's hooks.
+    """The copies of `problem.loss` on one device. Each is built anew: a deep copy would keep the original's hooks.
 
     Attributes:
         first: the copy for dry runs, or for all calls if the loss has no state.
@@ -49,15 +49,15 @@ class Losses:
         self._frozen: dict[str, torch.Tensor] = {}  # the initial values of the parameters, whose memory copies share
         with _disable_current_modes() if is_fake else nullcontext():
             self.first = self._build_copy()
-        self._is_shared = is_fake or not may_have_state(self.first)
-        self._evaluated: Callable | None = None  # a copy of its own, since evaluations run in another thread
+        self._is_shared = is_fake or not may_have_state(self.first)  # whether all calls use `first`
+        self._evaluated: Callable | None = None  # the copy for evaluations, which run in another thread
 
     def build_for_rank(self) -> RankLoss | None:
         """Return a new copy for a rank to train with; None if all ranks can share one."""
         return None if self._is_shared else RankLoss(self._build_copy(), self._setting, self._device)
 
     def find_shared_object(self) -> Callable | None:
-        """Return the loss if the setting names an object with state, or a function that always returns the same."""
+        """Return the loss if it has state and the setting always gives that same object, so that ranks share it."""
         if isinstance(self.first, partial):
             return self.first.func if may_have_state(self.first.func) else None
         return self.first if not self._is_shared and self._get_evaluated() is self.first else None
@@ -73,7 +73,7 @@ class Losses:
     def _use_copy(self) -> Iterator[Callable]:
         """Yield the copy of the calling rank, else that of evaluations, else the one for dry runs."""
         rank_loss = get_rank_loss()
-        loss_trains = _evaluation_mode.get()
+        loss_trains = _evaluation_mode.get()  # None outside of `use_eval_mode`
         if rank_loss is not None and rank_loss.setting == self._setting and rank_loss.device.type == self._device.type:
             yield rank_loss.function
         elif loss_trains is not None:

@@ -22,7 +22,7 @@ from harness.state.deferred.model import OnMeta, bytes_of, deferred
 from harness.state.deferred.recording import NotRecorded
 from harness.state.random_streams import forked_generators
 
-Pass = Callable[[nn.Module], Any]
+Pass = Callable[[nn.Module], Any]  # passes a batch through a model
 
 
 def build_on_cpu(
@@ -33,7 +33,7 @@ def build_on_cpu(
     loss: Pass | None = None,
     problem: Problem | None = None,
 ) -> nn.Module:
-    """Return a new model.
+    """Return a new model on the CPU, made from the setting `node` and cast to the dtype.
 
     Args:
         forward: passes a batch through the model, if lazy layers need that to get their shapes.
@@ -42,7 +42,7 @@ def build_on_cpu(
     """
     model = _instantiate_model(node, problem)
     caster = caster or Caster(dtype)
-    if loss and caster.is_undecided(model):
+    if loss and caster.is_undecided(model):  # find out on throw-away models which buffers can keep their dtype
         is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
         with _disable_current_modes(), forked_generators():
             has_run = not is_large and caster.decide(_instantiate_model(node, problem).cpu(), loss)
@@ -82,7 +82,7 @@ def build_on_meta(
 def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callable:
     """Return the loss function, with its tensors, such as class weights, moved to a device and a dtype."""
     loss = make_function(node, "problem.loss")
-    keywords = getattr(loss, "keywords", {})
+    keywords = getattr(loss, "keywords", {})  # the bound arguments, if the loss is a `partial`
     for key, value in keywords.items():
         if isinstance(value, torch.Tensor):
             keywords[key] = value.to(device, getattr(torch, dtype) if value.is_floating_point() else None)
@@ -96,11 +96,12 @@ def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callab
 
 
 def _decide_on_run_device(problem: Problem, node: dict[str, Any], caster: Caster, loss: Pass) -> None:
+    """Call `caster.decide` on the run's device, with a stand-in whose equal layers share their memory."""
     device = torch.device(problem._run_device)
     try:
-        built = deferred(lambda: _instantiate_model(node, problem).cpu(), hollow_from(problem))
+        built = deferred(lambda: _instantiate_model(node, problem).cpu(), hollow_from(problem))  # without large values
     except (UserError, NotRecorded):
-        built = OnMeta(_instantiate_model(node, problem).cpu(), None)
+        built = OnMeta(_instantiate_model(node, problem).cpu(), None)  # with all its values
     with dry_run_on(problem, device), sharing_activations():
         built.move_others_(device)
         caster.decide(built.model, loss, lambda _: with_one_layer(built, device))

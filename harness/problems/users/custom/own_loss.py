@@ -1,7 +1,7 @@
 """`problem.loss=model`: the model gets the targets too, and returns its own loss, as Hugging Face models do.
 
-It gets them by name if samples are mappings, and otherwise after the inputs. `label` becomes `labels`, as in
-transformers. The model returns a scalar, a tuple with a scalar, or an output with `loss`. Many models of transformers
+The model gets the targets by name if samples are mappings, and otherwise after the inputs. `label` becomes `labels`, as
+in transformers. The model returns a scalar, a tuple with a scalar, or an output with `loss`. Many transformers models
 compute their loss in float32, so splits of a float64 model agree only up to float32's rounding.
 """
 

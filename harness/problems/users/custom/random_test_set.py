@@ -33,7 +33,7 @@ def _is_random(read: Callable[[], Any]) -> bool:
         with forked_generators(seed):
             generators = GeneratorStates.now()
             fingerprints.add(tuple(map(_fingerprint_rows, find_tensors(read()))))
-            if len(fingerprints) > 1 or (seed > 0 and not generators.have_advanced()):
+            if len(fingerprints) > 1 or (seed > 0 and not generators.have_advanced()):  # random, or it draws nothing
                 break
     return len(fingerprints) > 1
 

@@ -1,4 +1,4 @@
-"""Finds the user of each sample of `problem=custom`: `problem.user` names a part of a sample, or a function of it."""
+"""Finds the *user* who owns each sample in federated learning. `problem.user` names a sample's part, or a function."""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -54,7 +54,7 @@ def find_user_part(user: Target | int, dataset: Any, taken: Sequence[int | str |
     with reported("sample 0 of problem.dataset cannot be read", "correct the dataset or its files"):
         sample = dataset[0]
     part = _find_part(user, sample)
-    if part is None and "." in str(user):
+    if part is None and "." in str(user):  # the dotted name of a function
         return None
     if part is None:
         rule = f"must name a part of a sample ({_list_parts(sample)}), or a function as module.name"
@@ -69,7 +69,7 @@ def _find_part(user: int | str, sample: Any) -> UserPart | None:
         return UserPart(user) if user in sample else None
     if not isinstance(sample, tuple | list):
         return UserPart(user) if is_batch_object(sample) and hasattr(sample, str(user)) else None
-    names = getattr(sample, "_fields", ())
+    names = getattr(sample, "_fields", ())  # those of a named tuple
     position = names.index(user) if user in names else user
     if isinstance(position, int) and -len(sample) <= position < len(sample):
         return UserPart(position % len(sample), len(sample))
@@ -96,7 +96,7 @@ def list_users(dataset: Any, find_user: Callable[[Any], Any] | UserPart) -> list
 def check_last_part(dataset: Any, find_user: Callable[[Any], Any], collate_fn: Callable | None) -> None:
     """Refuse samples such as (x, label, user), whose last part would be the target although it gives the user.
 
-    Of two parts the last is the only possible target, and a user may well follow from the label.
+    Samples of two parts pass: their last part is the only possible target, and the user may well follow from the label.
     """
     samples = []
     with reported(f"{_FIELD} has failed", "let it return a sample's user"):
@@ -109,7 +109,7 @@ def check_last_part(dataset: Any, find_user: Callable[[Any], Any], collate_fn: C
         with reported("the values do not form a batch", "correct the data, or problem.collate_fn"):
             batch = collate_fn(samples[:2])
         if not isinstance(batch, tuple | list) or len(batch) != len(first):
-            return
+            return  # `collate_fn` rearranges the parts, so another one may be the target
     last = len(first) - 1
     raise UserError(
         f"{_FIELD} reads part {last} of a sample, which would also be the target: set {_FIELD}={last}, so that this "
@@ -123,7 +123,7 @@ def _reads_last_part(samples: Sequence[Any], find_user: Callable[[Any], Any]) ->
     user = name_user(find_user(first))
     if all(name_user(find_user(sample)) == name_user(sample[-1]) for sample in samples):
         return True
-    rebuild = getattr(first, "_make", type(first))
+    rebuild = getattr(first, "_make", type(first))  # makes a sample of the same type from a list of parts
     for sample in samples:
         with suppress(Exception):  # the function need not work on a mix of two samples
             if name_user(find_user(rebuild([*first[:-1], sample[-1]]))) != user:

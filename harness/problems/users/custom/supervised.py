@@ -48,7 +48,7 @@ from harness.state.loss_state import RankLoss
 from harness.state.random_streams import forked_generators
 
 _PROBED = 64  # the number of samples whose shapes are compared
-_QUICK_LOAD_S = 2.0
+_QUICK_LOAD_S = 2.0  # the limit of `_loads_quickly`
 
 
 class _PerProcess(dict):
@@ -62,7 +62,8 @@ class _PerProcess(dict):
 class Supervised(Layered):
     """`loss(model(inputs), target)`, or the model's own loss. Samples are read whenever a batch needs them.
 
-    conf/problem/custom.yaml describes the settings.
+    conf/problem/custom.yaml describes the settings. A batch's *rows* are its tensors as a flat list: the inputs, then
+    the targets. `_nest_rows` restores the nesting that the model and the loss expect.
     """
 
     dtypes: ClassVar[tuple[str, ...]] = ("bfloat16", "float32", "float64")
@@ -132,7 +133,7 @@ class Supervised(Layered):
         def loss(model: nn.Module) -> torch.Tensor:
             return self.loss(model, on_dry_run_device(self._pick_first(2)))
 
-        with suppress(UserError, SystemExit):  # imports keep their order, but `result.model` must work without data
+        with suppress(UserError, SystemExit):  # import in the order of `import_code`; `result.model` may lack the data
             imported(self.dataset, "problem.dataset")
         arguments = imported(self.model, "problem.model"), self.dtype, self._shape_lazy_layers_, self._caster, loss
         with forked_generators(seed):  # seed again, since the first import may have drawn random numbers
@@ -163,7 +164,7 @@ class Supervised(Layered):
     @override
     def for_loaders(self) -> Self:
         unread = copy.copy(self) if self._made else self  # a dataset may open a connection when it is first read
-        unread.__dict__["_made"] = _PerProcess()
+        unread.__dict__["_made"] = _PerProcess()  # so the loaders get a newly opened dataset
         unread._batches()
         return unread
 
@@ -228,7 +229,7 @@ class Supervised(Layered):
         samples = super().samples_to_inspect()
         user = self._batches().user
         is_user_last = user is not None and user.key == (user.num_parts or 0) - 1
-        extremes = extreme_targets(self._batches().dataset, -2 if is_user_last else -1)
+        extremes = extreme_targets(self._batches().dataset, -2 if is_user_last else -1)  # rare labels, such as -100
         if len(samples) == self.num_samples:
             return samples
         return torch.tensor(list(dict.fromkeys(torch.cat([samples[:4], extremes, samples[4:]]).tolist())))
@@ -265,7 +266,7 @@ class Supervised(Layered):
     @cached_property
     @override
     def labels(self) -> torch.Tensor | None:
-        if self._first_row[-1].shape != (2,):
+        if self._first_row[-1].shape != (2,):  # the targets of two samples are not one label each
             return None
         listed: Any = getattr(self._batches().dataset, "targets", ())  # torchvision's datasets have this attribute
         if len(listed) == self.num_samples and not isinstance(listed[0], str):
@@ -288,7 +289,7 @@ class Supervised(Layered):
 
     @property
     def _has_user(self) -> bool:
-        return self.user == 0 or bool(self.user)
+        return self.user == 0 or bool(self.user)  # 0 is a position in a sample
 
     def _make_user_function(self) -> Callable:
         assert not isinstance(self.user, int)
@@ -311,7 +312,7 @@ class Supervised(Layered):
         """Return the part that `problem.user` names. The training set decides, since a test set may lack it."""
         if name != "dataset":
             return self._batches().user
-        results = get_dry_run_results(self)  # so that a dataset for loader processes stays unread
+        results = get_dry_run_results(self)  # cached there, so that the dataset of `for_loaders` is not read again
         if ("user part",) not in results:
             results["user part",] = find_user_part(self.user, dataset, [*self.inputs, self.target])
         return results["user part",]
@@ -385,6 +386,7 @@ class Supervised(Layered):
 
     @cached_property
     def _made(self) -> _PerProcess:
+        """This process's objects: `Batches` by dataset name, `Losses` by device, "metrics" and "structure"."""
         return _PerProcess()
 
     @property
@@ -397,6 +399,7 @@ class Supervised(Layered):
 
     @cached_property
     def _first_row(self) -> tuple[torch.Tensor, ...]:
+        """The rows of a batch of the first two samples."""
         with forked_generators(self.seed):  # augmentation must not draw from a rank's random stream here
             return self.gather(self._pick_first(2))
 
@@ -408,9 +411,9 @@ class Supervised(Layered):
             batches = [self._pick_first(4)]  # a second size tells the batch dimension from others
             with suppress(UserError):  # a collate_fn may need pairs, but in a pair its padding hides a short sample
                 single = [(row.dim(), row.shape[:1]) for row in self.gather(probed[:1])]
-                if single == [(row.dim(), (1,)) for row in self._first_row]:
+                if single == [(row.dim(), (1,)) for row in self._first_row]:  # a batch of one keeps its dimensions
                     batches += probed.split(1)
-            for samples in (*batches, *torch.stack([probed, probed.roll(1)], 1)):
+            for samples in (*batches, *torch.stack([probed, probed.roll(1)], 1)):  # then pairs of probed samples
                 shapes = [(len(samples), *row.shape[1:]) for row in self._first_row]
                 if [row.shape for row in self.gather(samples)] != shapes:
                     return False

@@ -40,7 +40,7 @@ FAKE_SAMPLES = 2**16  # the size of an epoch with problem.fake=true, if no data 
 
 
 class _Epoch(NamedTuple):
-    """The samples in an epoch of a prediction, and the reason if they are not those of the named data."""
+    """The number of samples in an epoch with `problem.fake=true`. `why_unknown` is set if it is only a placeholder."""
 
     num_samples: int
     why_unknown: str = ""
@@ -180,7 +180,7 @@ class CausalLM(NextToken):
     @cached_property
     @override
     def loss_terms(self) -> LossTerms:
-        return super().loss_terms if self.own_loss or type(self) is not CausalLM else LossTerms()
+        return super().loss_terms if self.own_loss or type(self) is not CausalLM else LossTerms()  # ours is a mean
 
     @property
     @override
@@ -189,7 +189,7 @@ class CausalLM(NextToken):
 
     @override
     def tensor_plan(self) -> Mapping[str, str]:
-        is_plain = self.has_objective_of_part and not self.has_own_loss  # a user's own loss may read all logits
+        is_plain = self.has_objective_of_part and not self.has_own_loss  # whether the loss takes a split vocabulary
         return decoder_plan(shapes_of(self)) if is_plain and not self._has_old_shards else super().tensor_plan()
 
     @override
@@ -222,7 +222,7 @@ class CausalLM(NextToken):
         """Return the mean loss per token, over evenly spaced samples of each set."""
         measurement = Measurement(build_metrics(self.metrics))
         has_test = bool(self._corpus.test.num_samples)
-        on_train_batch = None if has_test else measurement.add
+        on_train_batch = None if has_test else measurement.add  # the user's metrics use the test set if there is one
         loss, _ = self._measure(model, self._corpus.train, self.evaluated_samples, on_train_batch)
         scores = {"train/loss": loss}
         if has_test:
@@ -266,15 +266,15 @@ class CausalLM(NextToken):
             lacks = f"lacks {len(missing)} weights, such as {missing[0]}"
             notes.append(f"problem.model={self.model} {lacks}: they start at random")
         size = self._corpus.test.num_samples
-        is_cut = self.training_stream is not None and not self.test_path and size == self.evaluated_samples
-        return notes + note_untested_samples(self, self.evaluated_samples, None if is_cut else size)
+        is_test_stream_cut = self.training_stream is not None and not self.test_path and size == self.evaluated_samples
+        return notes + note_untested_samples(self, self.evaluated_samples, None if is_test_stream_cut else size)
 
     def _measure(self, model: nn.Module, windows: Windows, most: int, on_batch: Seen | None) -> tuple[float, float]:
         batches = evenly(windows.num_samples, most).split(self.minibatch_size)
         return measure(model, (self._read_windows(windows, batch) for batch in batches), on_batch)
 
     def _read_windows(self, windows: Windows, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
-        ids = np.empty((len(samples), self.context + 1), np.int64)
+        ids = np.empty((len(samples), self.context + 1), np.int64)  # the inputs and the targets are shifted by one
         for row, sample in zip(ids, samples.tolist(), strict=True):
             start = windows.start + sample * self.context
             row[:] = windows.tokens.read(start, start + len(row))

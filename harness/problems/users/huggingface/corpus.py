@@ -3,7 +3,7 @@
 Text is tokenized once, piece by piece, into a file in the user's cache.
 
 That file has 4 bytes a token. With `problem.max_samples`, tokenizing ends once there are enough training and held-out
-tokens, and the held-out ones are the last of these. A set is still downloaded whole.
+tokens, and the held-out ones are the last of these. A dataset from the Hub is still downloaded whole.
 """
 
 import glob
@@ -63,17 +63,17 @@ def load_corpus(problem: "CausalLM") -> Corpus:
     if problem.test_path:
         test = reader.files(problem.test_path, "problem.test_path")
     else:
-        test = reader.dataset(problem.test_split) if problem.test_split else train
-    end = len(train) - (round(problem.test_fraction * len(train)) if test is train else 0)
-    start = end if test is train else 0
-    num_train, num_test = (max(0, length - 1) // problem.context for length in (end, len(test) - start))
+        test = reader.dataset(problem.test_split) if problem.test_split else train  # `train`: its end is held out
+    end = len(train) - (round(problem.test_fraction * len(train)) if test is train else 0)  # of the training tokens
+    start = end if test is train else 0  # of the test tokens
+    num_train, num_test = (max(0, length - 1) // problem.context for length in (end, len(test) - start))  # samples
     needs_test = problem.test_fraction or test is not train
     if not num_train or (needs_test and not num_test):
         raise UserError(
             f"problem.context={problem.context} is too long for {end:,} training tokens and {len(test) - start:,} test "
             "tokens: lower it, or take a longer text"
         )
-    # Only a prefix was tokenized, so the held-out tokens are not the text's last.
+    # If only a prefix was tokenized, the held-out tokens are not the text's last, so the version notes their start.
     if test is train and most is not None and len(train) >= most:
         reader.stamps.append(f"held out from {start}")
     used = min(num_train, problem.max_samples or num_train)
@@ -89,8 +89,8 @@ def _count_needed_tokens(problem: "CausalLM") -> int | None:
     if problem.max_samples is None:
         return None
     held_out = 0.0 if problem.test_path or problem.test_split else problem.test_fraction
-    shares = [(problem.max_samples, 1 - held_out), (problem.evaluated_samples, held_out)]
-    needed = [math.ceil((count * problem.context + 2) / share) for count, share in shares if share]
+    parts = [(problem.max_samples, 1 - held_out), (problem.evaluated_samples, held_out)]  # (samples, fraction of text)
+    needed = [math.ceil((count * problem.context + 2) / fraction) for count, fraction in parts if fraction]
     return max(_ALWAYS_TOKENIZED, *needed)
 
 
@@ -111,7 +111,7 @@ def between_words(parts: Iterable[str]) -> Iterator[str]:
 
 
 class Reader:
-    """Turns sources into tokens, and collects their stamps."""
+    """Turns files and datasets into tokens, and collects their *stamps*: texts that change when the tokens do."""
 
     def __init__(self, problem: "CausalLM") -> None:
         self._problem = problem
@@ -130,7 +130,7 @@ class Reader:
         shards = []
         for path in paths:
             shards.append(self._open_file(path.absolute(), most))
-            most = most and max(0, most - shards[-1].num_tokens)
+            most = most and max(0, most - shards[-1].num_tokens)  # what is left for the next files; None stays None
         return Tokens(shards)
 
     def dataset(self, split: str, most: int | None = None) -> Tokens:
@@ -150,12 +150,13 @@ class Reader:
         return Tokens([self._load_cached_shard(source, parts, most)])
 
     def _open_file(self, path: Path, most: int | None) -> Shard:
+        """Return the tokens of one file. A text is tokenized into the cache, and a file of tokens is read as it is."""
         if path.suffix not in (".bin", ".npy"):
             parts = (partial(self._encode_one, part) for part in between_words(pieces(path)))
             return self._load_cached_shard([stamp(path)], chain([self._beginning], parts), most)
         shard = open_shard(path, self._problem.token_bits)
         self.stamps.append(stamp(path))
-        if not shard.header_bytes and (bits := 8 * shard.dtype.itemsize) > 16:
+        if not shard.header_bytes and (bits := 8 * shard.dtype.itemsize) > 16:  # the file does not state this size
             self.stamps.append(str(bits))
             if self._problem.token_bits is None:
                 self.guessed.setdefault(bits, path)
@@ -223,7 +224,7 @@ def load_split(name: str, config: str | None, split: str, revision: str | None, 
     if (path / "dataset_dict.json").is_file():
         return datasets.load_from_disk(name)[split]
     if (path / "state.json").is_file():
-        return {"train": datasets.load_from_disk(name)}[split]
+        return {"train": datasets.load_from_disk(name)}[split]  # a single saved split counts as "train"
     for suffix in path.suffixes:
         if suffix in _BUILDERS:
             return datasets.load_dataset(_BUILDERS[suffix], data_files=name, split=split, streaming=streaming)

@@ -12,13 +12,14 @@ from harness.problems.structure.decoders import list_layer_configs
 from harness.problems.users.huggingface.fused_attention import FUSED
 
 _RECURRENT = "Mamba|DeltaNet|(Linear|Lightning)Attention|Rwkv|Rglru|LSTM"  # matched against modules' class names
-_ROUTED = "Experts|MoE$|Moe$|Mo[eE]Block|Router"
+_ROUTED = "Experts|MoE$|Moe$|Mo[eE]Block|Router"  # likewise, for mixtures of experts
+# The names that configs have for the number of experts that a token goes through.
 _CHOICES = ("num_experts_per_tok", "top_k_experts", "moe_topk", "moe_k", "num_experts_per_token", "top_k")
 
 
 def check_dense(model: nn.Module, name: str) -> None:
     """Refuse a model whose step cannot be predicted from its shapes."""
-    unpriced = {_RECURRENT: "recurrent layers, whose kernels have no cost model"}
+    unpriced = {_RECURRENT: "recurrent layers, whose kernels have no cost model"}  # class name pattern -> complaint
     if not experts_in(model):
         unpriced[_ROUTED] = "experts with code of their own, whose tokens cannot be routed evenly"
     for class_name in dict.fromkeys(type(module).__name__ for module in model.modules()):
@@ -68,7 +69,7 @@ def _count_attention_flops(config: Any, context: int) -> int:
     """Return the flops of one query's scores and of its sum of values, in both passes of all layers."""
     kinds = getattr(config, "layer_types", None) or ["sliding_attention"] * config.num_hidden_layers
     flops = 0
-    for kind, layer in zip(kinds[: config.num_hidden_layers], cycle(list_layer_configs(config))):
+    for kind, layer in zip(kinds[: config.num_hidden_layers], cycle(list_layer_configs(config))):  # may be one for all
         skips_keys = kind == "sliding_attention" and config._attn_implementation == FUSED
         window = getattr(layer, "sliding_window", None) if skips_keys else None
         flops += 6 * layer.num_attention_heads * _sum_head_sizes(layer) * min(context, window or context)

@@ -25,7 +25,7 @@ def fuse_attention_(model: Any, context: int) -> None:
     has_cap = bool(list_layer_values(config, "attn_logit_softcapping"))
     has_window = any(0 < window < context for window in list_layer_values(config, "sliding_window"))
     needs_kernel = has_sinks or has_cap or has_window
-    # A model that takes no kernel of transformers computes with its mask, as DeepSeek-V4 does.
+    # A model that supports none of transformers' kernels, such as DeepSeek-V4, needs its mask and is left alone.
     takes_kernels = model._supports_flash_attn or model._supports_sdpa or model._supports_flex_attn
     if takes_kernels and needs_kernel:
         library("transformers").AttentionInterface.register(FUSED, _compute_attention)
@@ -64,7 +64,7 @@ def _compute_attention(
         # No sequences are packed, so the two arguments for their offsets are None.
         arguments = *(heads.transpose(1, 2) for heads in (query, key, value)), None, None, length, length, dropout
         window = {"window_size_left": sliding_window, "window_size_right": 0}
-        output = torch.ops.aten._flash_attention_forward(*arguments, True, False, **window)[0]
+        output = torch.ops.aten._flash_attention_forward(*arguments, True, False, **window)[0]  # causal, no debug mask
         output = output if output.shape[-1] == size else output[..., :size]
     else:
         options: dict[str, Any] = {"is_causal": mask is None, "enable_gqa": query.shape[1] != key.shape[1]}

@@ -114,6 +114,7 @@ class ModelSource:
 
     @cached_property
     def _given_config(self) -> Any:
+        """The model's own configuration with the changes of `problem.config`, before `config` adjusts it."""
         self._check_sizes()
         problem = self._problem
         auto = library("transformers").AutoConfig
@@ -124,7 +125,7 @@ class ModelSource:
             changes = {"attn_implementation": None, "experts_implementation": None, **problem.config}
             config, unused = auto.from_pretrained(name, return_unused_kwargs=True, **options, **changes)
             config.get_text_config()  # this raises an error for a model with several, such as MusicGen
-        for key in problem.config.keys() & unused.keys():
+        for key in problem.config.keys() & unused.keys():  # one unknown key is enough to refuse
             raise UserError(f"problem.config.{key} is not a setting of {problem.model}: use a key of its config.json")
         check_model_config(config.to_dict(), problem.model)
         return config
@@ -212,7 +213,7 @@ class ModelSource:
         with loading("problem.lora_modules", problem.lora_modules, fix), _hide_peft_warnings():
             peft.inject_adapter_in_model(config, model)
         has_real_weights = problem.pretrained and not problem.fake
-        is_as_named = has_real_weights and not (problem.config or self._adapter_file)
+        is_as_named = has_real_weights and not (problem.config or self._adapter_file)  # the name gives this same base
         config.base_model_name_or_path = self._name if is_as_named and not self.missing_weights else None
         config.revision = problem.revision
         for adapter in (parameter for parameter in model.parameters() if parameter.requires_grad):
@@ -253,7 +254,7 @@ def _hide_peft_warnings() -> Iterator[None]:
 def _stamp_model(name: str, revision: str | None, file: str) -> str:
     if (path := Path(name)).exists():
         return joined(map(stamp, sorted(path.iterdir()) if path.is_dir() else [path]))
-    return Path(library("huggingface_hub").try_to_load_from_cache(name, file, revision=revision)).parent.name
+    return Path(library("huggingface_hub").try_to_load_from_cache(name, file, revision=revision)).parent.name  # commit
 
 
 def _check_causal(config: Any, problem: "CausalLM") -> None:
@@ -270,5 +271,5 @@ def _check_causal(config: Any, problem: "CausalLM") -> None:
     if getattr(text, "output_router_logits", False) and not problem.own_loss:
         fix = "set problem.own_loss=true, or +problem.config.output_router_logits=false to train without it"
         raise UserError(f"{setting} asks for an auxiliary loss of its routers, which the cross entropy lacks: {fix}")
-    most = max(0, getattr(text, "max_position_embeddings", None) or 0) or problem.context
+    most = max(0, getattr(text, "max_position_embeddings", None) or 0) or problem.context  # no limit unless positive
     require(problem.context <= most, "problem.context", f"must be <= {most} for {setting}", problem.context)

@@ -45,7 +45,7 @@ class StreamedTokens:
 def training_stream(problem: "CausalLM") -> Stream:
     """Return the training samples. Without a test set, the first `evaluated_samples` of the split are held out."""
     start = problem.evaluated_samples if _holds_out(problem) else 0
-    stop = problem.max_samples and start + problem.max_samples
+    stop = problem.max_samples and start + problem.max_samples  # None without `max_samples`
     return _open_stream(problem, problem.split, start, stop, problem.epoch_samples or problem.max_samples)
 
 
@@ -75,7 +75,7 @@ def packed(documents: Iterable[list[int]], context: int) -> Iterator[np.ndarray]
     """
     tokens = chain.from_iterable(documents)
     window = list(islice(tokens, 1))
-    while len(window := [*window[-1:], *islice(tokens, context)]) > context:
+    while len(window := [*window[-1:], *islice(tokens, context)]) > context:  # neighbouring windows share one token
         yield np.array(window)
 
 
@@ -116,13 +116,13 @@ class _Packed:
 
 
 class _PackedShare(_Packed):
-    """The windows of the documents that `datasets` gives to one rank and loader, which tokenizes only these.
+    """The windows of the documents that `datasets` gives to one rank and loader. Other documents are not tokenized.
 
-    Any reader may meet a document that has a part in the `held_out` first windows, so all skip those by their text.
+    The first `held_out` windows are the test set. Any reader may meet their documents, and skips them by their text.
     """
 
-    _loaded_rows: Any  # `datasets` returns a loaded state only once it has yielded a row
-    _tokens: np.ndarray
+    _loaded_rows: Any  # a loaded state of `_own_rows`, kept here since `datasets` returns it only after yielding a row
+    _tokens: np.ndarray  # the tokens that were read, from the start of the next window on
 
     def __init__(self, problem: "CausalLM", split: str, held_out: int) -> None:
         rule = "must be null for a stream with data=sharded, whose shares have no common first samples"
@@ -151,7 +151,7 @@ class _PackedShare(_Packed):
         self._begin_pass()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return the position among the documents, and the tokens that are left of those before it."""
+        """Return the position among the documents, and the tokens that were read but not yet yielded."""
         if not len(self._tokens):
             return {}
         return {"rows": self._loaded_rows or self._own_rows.state_dict(), "tokens": self._tokens.tobytes()}

@@ -28,7 +28,7 @@ def load_tokenizer(problem: "CausalLM") -> Any:
     except UserError:
         if problem.tokenizer or (base := problem._source.adapted) is None:
             raise
-        return _load_named_tokenizer(problem, field, base, None)
+        return _load_named_tokenizer(problem, field, base, None)  # a model of only adapters uses its base's tokenizer
 
 
 def _load_named_tokenizer(problem: "CausalLM", field: str, name: str, revision: str | None) -> Any:

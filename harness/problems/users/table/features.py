@@ -44,7 +44,7 @@ class Encoded(NamedTuple):
         num_outputs: the number of classes; 1 for regression.
         scale: the standard deviation by which regression labels were divided.
         notices: notes for the user about how the file was read.
-        choices: see `Reading`.
+        choices: the decisions that were made in reading the files, which become part of the data's version.
         mean: the mean that was subtracted from regression labels.
         users: the users of the training rows.
         all_users: the distinct users of all rows of the training file, even of the held-out ones.
@@ -81,7 +81,7 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     reading = read(problem, files)
     columns = reading.columns
     labels = reading.labels
-    first_rows = len(reading.files[0].lines)
+    first_rows = len(reading.files[0].lines)  # the number of rows of the training file; those of a test file follow
     if _is_numeric(labels):
         has_label = ~np.isnan(labels)
     else:
@@ -90,9 +90,9 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     users = _find_users(problem, reading.files[0], train)
     train = users.rows
     rows = np.concatenate([train, test])
-    count = len(train)
+    count = len(train)  # from here on, the first `count` rows are for training
     targets, num_outputs, scale = _encode_targets(problem, labels[rows], count)
-    unseen = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
+    label_notices = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
 
     # Leave out the columns that identify rows, and encode the others.
     text_columns = {
@@ -121,7 +121,7 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     if doubtful:
         reason = "since they also have text, several units or few values"
         notices.append(f"columns with numbers are read as categories, {reason}: {listed(doubtful)}")
-    notices += [*reading.notices, *unseen, *users.notices]
+    notices += [*reading.notices, *label_notices, *users.notices]
     notices += [] if _is_numeric(labels) else _warn_of_similar_classes(labels[rows])
     if not has_label.all():
         notices.append(f"rows without a label are left out: {(~has_label).sum():,} of {len(has_label):,}")
@@ -171,7 +171,7 @@ def _find_users(problem: "Table", table: Columns, train: np.ndarray) -> _Users:
     names = list(map(name_user, spellings))
     users = np.array(names, TEXT)[index]
     is_missing = users == ""
-    choices = ["users as numbers"] if len(set(names)) < len(names) else []
+    choices = ["users as numbers"] if len(set(names)) < len(names) else []  # several spellings name the same user
     if not is_missing.any():
         return _Users(train, users, choices=choices)
     if is_missing.all():
@@ -206,7 +206,7 @@ def _encode_targets(problem: "Table", labels: np.ndarray, count: int) -> tuple[t
 
 
 def _is_quantity(labels: np.ndarray) -> bool:
-    return _is_numeric(labels) and bool(len(np.unique(labels)) > _MOST_CLASSES or (labels % 1).any())
+    return _is_numeric(labels) and bool(len(np.unique(labels)) > _MOST_CLASSES or (labels % 1).any())  # not classes
 
 
 def _check_test_labels(
@@ -218,6 +218,7 @@ def _check_test_labels(
     if not len(test):
         raise UserError(f"{test_table.path} has no row with a label: name a test file with labels, or none")
     classes = set(labels[train].tolist())
+    # The test file's labels alone may have turned the task into a regression.
     would_have_classes = problem.task == "auto" and not _is_quantity(labels[train]) and 2 * len(classes) <= len(train)
     unseen = [row for row, label in zip(test, labels[test].tolist(), strict=True) if label not in classes]
     if not unseen or not (has_classes or would_have_classes):
@@ -248,8 +249,8 @@ def _warn_of_similar_classes(labels: np.ndarray) -> list[str]:
 
 def _encode_features(columns: list[np.ndarray], count: int, dtype: str) -> torch.Tensor:
     """Return the features: standardised numbers, flags for missing numbers, and one-hot categories."""
-    dense = []
-    codes = []
+    dense = []  # the features of numeric columns
+    codes = []  # for each one-hot feature: the category number of every row, and the number that it stands for
     for values in columns:
         if _is_numeric(values):
             dense.append(_standardise(values, count))

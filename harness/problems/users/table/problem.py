@@ -85,7 +85,7 @@ class Table(MLP):
         device = next(model.parameters()).device
         scores = dict[str, float]()
         encoded = self._encoded
-        sets = {"train": encoded.train} | ({"eval": encoded.test} if len(encoded.test[1]) else {})
+        sets = {"train": encoded.train} | ({"eval": encoded.test} if len(encoded.test[1]) else {})  # (features, labels)
         for name, (features, labels) in sets.items():
             most = count_tested_samples(self, self.evaluated_samples) if name == "eval" else self.evaluated_samples
             rows = subset(len(labels), most, self.seed)
@@ -93,7 +93,7 @@ class Table(MLP):
             targets = labels[rows].cpu()
             scores[f"{name}/loss"] = float(self.objective(outputs, targets))
         # The other metrics are those of the last set, which is the test set if there is one.
-        if targets.is_floating_point():
+        if targets.is_floating_point():  # a regression: go back from standardised labels to their own unit
             outputs, targets = (values * encoded.scale + encoded.mean for values in (outputs[:, 0], targets))
             scores |= {"eval/rmse": encoded.scale * scores["eval/loss"] ** 0.5} if name == "eval" else {}
         elif name == "eval":

@@ -25,7 +25,7 @@ class Reading(NamedTuple):
         columns: the values of each feature column, as float64 or text; `labels` likewise.
         files: the cells of each file, for messages.
         categorical: the columns that the user has declared to be categories.
-        choices: the decisions that were made in reading the files, beyond taking numbers and names as written.
+        choices: the decisions that were made in reading, such as stripping a unit. They enter the data's version.
     """
 
     columns: dict[str, np.ndarray]
@@ -51,11 +51,11 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     names = [name for name, cells in table.cells.items() if name == label or (name not in ignored and any(cells != ""))]
     numbers, styles, units = _parse_numbers(table, [name for name in names if name not in categorical], problem.decimal)
     if label not in numbers and label not in categorical and _is_mostly_numbers(table.cells[label]):
-        numeric_columns(table, [label], problem.decimal, required=True)  # a mistyped number must not become a class
+        numeric_columns(table, [label], problem.decimal, required=True)  # refuse a mistyped number, which is no class
     columns = {name: numbers.get(name, table.cells[name]) for name in names}
     tests = [_read_test_file(problem, file, table, label, names) for file in files[1:]]
     for test in tests:
-        # another separator means that another program has saved the file
+        # Reuse the training file's decimal separators, unless another column separator shows another program's file.
         known_styles = styles if test.separator == table.separator else ()
         test_numbers, _ = numeric_columns(_strip_units(test, units), numbers, problem.decimal, True, known_styles)
         test_columns = test.cells | test_numbers
@@ -98,6 +98,7 @@ def _find_unit(cells: np.ndarray) -> str | None:
 
 
 def _is_mostly_numbers(cells: np.ndarray) -> bool:
+    """Return whether more cells are numbers, with a decimal point or comma, than text. `number` gives inf for text."""
     values = np.array([[number(cell, style) for style in ("point", "comma")] for cell in cells.tolist()])
     return bool(np.isfinite(values).any(axis=1).sum() > np.isinf(values).all(axis=1).sum())
 
