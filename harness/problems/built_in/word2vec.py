@@ -196,10 +196,8 @@ class Word2Vec(Problem):
         pairs = _wrap_pairs(data, vocabulary.count(" ") + 1)
         split = len(pairs) - max(1, round(self.test_fraction * len(pairs)))
         if split < 1:
-            fix = "take a longer text, or set problem.subsample=0"
-            raise UserError(
-                f"problem.test_fraction={self.test_fraction} leaves none of {len(pairs)} pairs of words: {fix}"
-            )
+            fault = f"problem.test_fraction={self.test_fraction} leaves none of {len(pairs)} pairs of words"
+            raise UserError(f"{fault}: take a longer text, or set problem.subsample=0")
         return _Sets(vocabulary, changes, *pairs.split(split))
 
     def _stamp_file(self) -> str:

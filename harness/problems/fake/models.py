@@ -39,7 +39,8 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
     """
     # Each entry holds the old tensor and the new one. That keeps the old one alive, so that its id is not reused.
     replacements: dict[int, tuple[torch.Tensor, torch.Tensor]] = {}
-    for module in (model if held is None else held).modules():
+    local_modules = list((model if held is None else held).modules())
+    for module in local_modules:
         for tensor in _list_direct_tensors(module):
             if tensor.is_meta and id(tensor) not in replacements:
                 new = torch.empty_strided(tensor.shape, tensor.stride(), dtype=tensor.dtype, device=device)
@@ -49,11 +50,11 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
     def get_replacement(tensor: Any) -> Any:
         return replacements.get(id(tensor), (None, tensor))[1]
 
-    local_modules = set((model if held is None else held).modules())
     for module in {*model.modules(), *local_modules}:
         for slots in (module._parameters, module._buffers):
             slots.update({name: get_replacement(tensor) for name, tensor in slots.items()})
-        for name in vars(module).keys() - _OF_EVERY_MODULE if module in local_modules else ():
+    for module in local_modules:  # tensors that are plain attributes
+        for name in vars(module).keys() - _OF_EVERY_MODULE:
             if any(isinstance(leaf, torch.Tensor) for leaf in tree_leaves(vars(module)[name])):
                 vars(module)[name] = tree_map_only(torch.Tensor, get_replacement, vars(module)[name])
     return model

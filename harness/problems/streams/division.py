@@ -90,10 +90,9 @@ def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
             raise UserError(describe_empty_share(source.field, division.shares - 1, division.shares))
         if not first.matches(last):
             return way
-    raise UserError(
-        f"{source.field} does not divide itself, so with data=sharded all workers would train on the same samples: "
-        "use data=partitioned, or let it choose its files by torch.distributed.get_rank() and get_world_size()"
-    )
+    effect = "with data=sharded all workers would train on the same samples"
+    fix = "use data=partitioned, or let it choose its files by torch.distributed.get_rank() and get_world_size()"
+    raise UserError(f"{source.field} does not divide itself, so {effect}: {fix}")
 
 
 def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
@@ -104,10 +103,9 @@ def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
         return "rank"
     if _divides_among_loaders(source, replace(division, way="worker_info"), is_repeatable=False):
         return "worker_info"
-    raise UserError(
-        f"{source.field} differs each time that it is made and does not divide itself, so workers would repeat each "
-        f"other's samples: let it choose its files by torch.distributed.get_rank(), or {GIVE_A_SEED}"
-    )
+    fault = f"{source.field} differs each time that it is made and does not divide itself"
+    fix = f"let it choose its files by torch.distributed.get_rank(), or {GIVE_A_SEED}"
+    raise UserError(f"{fault}, so workers would repeat each other's samples: {fix}")
 
 
 def _divides_among_loaders(source: Source, division: Division, is_repeatable: bool) -> bool:

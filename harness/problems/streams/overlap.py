@@ -59,6 +59,7 @@ def estimate_overlap(sketches: Mapping[str, Hashes]) -> float:
     # A duplicate is `odds` times as likely to go to another reader as to the reader of its original. So duplicates
     # explain about odds * num_repeated shared hashes. The margins 4 and 3 limit false alarms to about 1 run in 10,000.
     odds = len(sketches) - 1
-    if num_shared <= 4 * odds * (num_repeated + 3) or shared_samples < _LEAST_OVERLAP * all_samples:
+    most_by_chance = 4 * odds * (num_repeated + 3)
+    if num_shared <= most_by_chance or shared_samples < _LEAST_OVERLAP * all_samples:
         return 0.0
     return min(1.0, shared_samples / all_samples)

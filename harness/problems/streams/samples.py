@@ -51,7 +51,8 @@ class Fingerprint:
 
     def matches(self, other: "Fingerprint") -> bool:
         """Return whether two samples are equal but for rounding."""
-        return self.digest == other.digest and np.allclose(self.floats, other.floats, _ROUNDING, _ROUNDING / 100, True)
+        is_alike = self.digest == other.digest
+        return is_alike and np.allclose(self.floats, other.floats, rtol=_ROUNDING, atol=_ROUNDING / 100, equal_nan=True)
 
 
 def copied(sample: Any) -> Any:
@@ -67,7 +68,6 @@ def copied(sample: Any) -> Any:
 
 
 def _list_arrays(value: Any) -> Iterator[np.ndarray]:
-    """Yield the contents of a sample as NumPy arrays."""
     if isinstance(value, torch.Tensor):
         dense = value.detach().to_dense()
         yield (dense.float() if dense.dtype == torch.bfloat16 else dense).numpy(force=True)  # NumPy has no bfloat16

@@ -75,10 +75,9 @@ class StreamShare:
         first = min(positions)
         last = max(positions)
         if first < self._position - len(self._window):
-            raise UserError(
-                f"the algorithm goes back {self._position - first:,} samples in its share of {self._field}, of which "
-                f"a worker keeps {self._kept:,}: read the batches in their order, or use data=partitioned"
-            )
+            fault = f"the algorithm goes back {self._position - first:,} samples in its share of {self._field}"
+            fix = "read the batches in their order, or use data=partitioned"
+            raise UserError(f"{fault}, of which a worker keeps {self._kept:,}: {fix}")
         self._kept = max(self._kept, 2 * (last + 1 - first) + self._batch_size)
         self._asked = max(self._asked, last + 1)
         while self._position <= last:
@@ -92,10 +91,9 @@ class StreamShare:
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Restore what `state_dict` has returned."""
         if state["reader"] != self._name_reader():
-            raise UserError(
-                f"the checkpoint has read {self._field} as {state['reader']}, which {self._name_reader()} cannot "
-                "continue: resume it as it was saved, or start a new run from it with weights.load"
-            )
+            fault = f"the checkpoint has read {self._field} as {state['reader']}"
+            fix = "resume it as it was saved, or start a new run from it with weights.load"
+            raise UserError(f"{fault}, which {self._name_reader()} cannot continue: {fix}")
         self._position = self._asked = state["position"]
         self._pass_start = state["pass_start"]
         self._turns = deque(state["turns"])

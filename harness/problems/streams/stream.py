@@ -227,13 +227,10 @@ class Stream:
         return self._open_cursor()
 
     def _open_cursor(self) -> Cursor:
-        return Cursor(
-            lambda: seed_webdataset(self._make(), self._seed),
-            self.field,
-            self._seed,
-            self._first,
-            sets_variables=self._sets_variables,
-        )
+        def make_seeded() -> Any:
+            return seed_webdataset(self._make(), self._seed)
+
+        return Cursor(make_seeded, self.field, self._seed, self._first, sets_variables=self._sets_variables)
 
 
 def _ask_for_length(cursor: Cursor) -> int | None:

@@ -35,7 +35,8 @@ def evaluate_set(problem: "Supervised", model: nn.Module, name: str, metrics: Ma
         batch = outside_of_loss(batches.read, part.tolist())
         return problem._compute_batch(model, *tree_map(lambda row: unwrap_row(row.to(device)), batch))
 
-    parts = list(samples.split(max(_choose_batch_size(problem), 1 + problem.traits.fails_on_one)))
+    batch_size = max(_choose_batch_size(problem), 2 if problem.traits.fails_on_one else 1)
+    parts = list(samples.split(batch_size))
     if len(parts[-1]) < problem.traits.min_batch_size:  # join a last batch that is too small to the one before it
         parts[-2:] = [torch.cat(parts[-2:])]
     # A *mixed* loss has both a mean and a sum over samples. Only resumed runs of old releases pool it over all batches.

@@ -19,7 +19,6 @@ OWN = "model"
 
 def own_loss(model: nn.Module, args: tuple, kwargs: dict[str, Any]) -> tuple[torch.Tensor, Any]:
     """Return the loss that a model computes, and its other outputs."""
-    # Rename `label` to `labels`, as transformers does.
     if "label" in kwargs and "label" not in inspect.signature(model.forward).parameters:
         kwargs = {"labels" if key == "label" else key: value for key, value in kwargs.items()}
     outputs = model(*args, **kwargs)

@@ -111,10 +111,9 @@ def check_last_part(dataset: Any, find_user: Callable[[Any], Any], collate_fn: C
         if not isinstance(batch, tuple | list) or len(batch) != len(first):
             return  # `collate_fn` rearranges the parts, so another one may be the target
     last = len(first) - 1
-    raise UserError(
-        f"{_FIELD} reads part {last} of a sample, which would also be the target: set {_FIELD}={last}, so that this "
-        "part is neither input nor target, or name the target with problem.target and the inputs with problem.inputs"
-    )
+    fix = f"set {_FIELD}={last}, so that this part is neither input nor target"
+    other_fix = "name the target with problem.target and the inputs with problem.inputs"
+    raise UserError(f"{_FIELD} reads part {last} of a sample, which would also be the target: {fix}, or {other_fix}")
 
 
 def _reads_last_part(samples: Sequence[Any], find_user: Callable[[Any], Any]) -> bool:

@@ -258,9 +258,8 @@ class Supervised(Layered):
     def layout(self, samples: torch.Tensor) -> Layout:
         refuse_objects(self._first_row)
         if not self._has_one_shape:
-            raise Unfit(
-                "batches of problem.dataset differ in shape: pad all samples to one size, batch dimension first"
-            )
+            fix = "pad all samples to one size, batch dimension first"
+            raise Unfit(f"batches of problem.dataset differ in shape: {fix}")
         return super().layout(samples)
 
     @cached_property

@@ -281,10 +281,9 @@ class CausalLM(NextToken):
         if ids.min(initial=0) < 0:
             raise UserError(f"the data have the token id {ids.min()}: write token files without padding or masks")
         if ids.max(initial=0) >= self._vocabulary:
-            raise UserError(
-                f"the data have the token id {ids.max()}, and problem.model={self.model} has only {self._vocabulary} "
-                "tokens: use the model's own tokenizer, or a fresh model with a larger +problem.config.vocab_size"
-            )
+            limit = f"problem.model={self.model} has only {self._vocabulary} tokens"
+            fix = "use the model's own tokenizer, or a fresh model with a larger +problem.config.vocab_size"
+            raise UserError(f"the data have the token id {ids.max()}, and {limit}: {fix}")
         return tuple(torch.from_numpy(part.copy()).to(samples.device) for part in (ids[:, :-1], ids[:, 1:]))
 
     @cached_property

@@ -69,10 +69,8 @@ def load_corpus(problem: "CausalLM") -> Corpus:
     num_train, num_test = (max(0, length - 1) // problem.context for length in (end, len(test) - start))  # samples
     needs_test = problem.test_fraction or test is not train
     if not num_train or (needs_test and not num_test):
-        raise UserError(
-            f"problem.context={problem.context} is too long for {end:,} training tokens and {len(test) - start:,} test "
-            "tokens: lower it, or take a longer text"
-        )
+        sizes = f"{end:,} training tokens and {len(test) - start:,} test tokens"
+        raise UserError(f"problem.context={problem.context} is too long for {sizes}: lower it, or take a longer text")
     # If only a prefix was tokenized, the held-out tokens are not the text's last, so the version notes their start.
     if test is train and most is not None and len(train) >= most:
         reader.stamps.append(f"held out from {start}")

@@ -13,7 +13,6 @@ from harness.problems.users.huggingface.fused_attention import FUSED
 
 _RECURRENT = "Mamba|DeltaNet|(Linear|Lightning)Attention|Rwkv|Rglru|LSTM"  # matched against modules' class names
 _ROUTED = "Experts|MoE$|Moe$|Mo[eE]Block|Router"  # likewise, for mixtures of experts
-# The names that configs have for the number of experts that a token goes through.
 _CHOICES = ("num_experts_per_tok", "top_k_experts", "moe_topk", "moe_k", "num_experts_per_token", "top_k")
 
 
@@ -53,7 +52,7 @@ def _is_router(module: Any) -> bool:
 def _count_chosen_experts(layer: nn.Module, config: Any) -> int:
     """Return the number of experts that a token goes through in a layer."""
     candidates = [getattr(module, "top_k", None) for module in layer.modules()]
-    candidates += [getattr(config, key, None) for key in _CHOICES]
+    candidates += [getattr(config, key, None) for key in _CHOICES]  # each family has its own name for this setting
     return next(count for count in candidates if isinstance(count, int))
 
 

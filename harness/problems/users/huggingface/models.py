@@ -53,10 +53,9 @@ class ModelSource:
         """The model's configuration with the changes of `problem.config`, and with the KV cache turned off."""
         config = copy.deepcopy(self._given_config)
         config.use_cache = config.get_text_config().use_cache = False
-        # This entry of the config describes only the weight files.
         if self._problem.fake or not self._problem.pretrained:
             for part in (config, config.get_text_config()):
-                vars(part).pop("quantization_config", None)
+                vars(part).pop("quantization_config", None)  # it describes only the weight files, which are not read
         _check_causal(config, self._problem)
         return config
 

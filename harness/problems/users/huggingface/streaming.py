@@ -103,10 +103,9 @@ class _Packed:
                 yield window
         if is_empty:
             held_out = f" beyond the {self._start} that are held out" if self._start > 0 else ""
-            raise UserError(
-                f"the split {self._split} of problem.dataset={problem.dataset} has no sample of problem.context="
-                f"{problem.context} tokens{held_out}: lower it, or take a longer text"
-            )
+            split = f"the split {self._split} of problem.dataset={problem.dataset}"
+            fix = "lower it, or take a longer text"
+            raise UserError(f"{split} has no sample of problem.context={problem.context} tokens{held_out}: {fix}")
 
     def _check_column(self, first: dict[str, Any]) -> None:
         """Refuse a column that has no text in the first row. A stream may not know its columns earlier."""

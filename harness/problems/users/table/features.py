@@ -95,9 +95,8 @@ def encode(problem: "Table", files: Sequence[Path]) -> Encoded:
     label_notices = _check_test_labels(problem, reading, train, test, num_outputs > 1) if problem.test_path else []
 
     # Leave out the columns that identify rows, and encode the others.
-    text_columns = {
-        name: values for name, values in columns.items() if not _is_numeric(values) and name not in reading.categorical
-    }
+    undeclared = {name: values for name, values in columns.items() if name not in reading.categorical}
+    text_columns = {name: values for name, values in undeclared.items() if not _is_numeric(values)}
     ids = dict.fromkeys(name for name, values in text_columns.items() if _is_id(values[train]))
     remaining = {name: values for name, values in columns.items() if name not in ids}
     numbering = [] if problem.keep_row_numbers else _find_row_numbers(remaining, first_rows, num_outputs > 1)
