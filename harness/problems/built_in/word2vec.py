@@ -182,7 +182,7 @@ class Word2Vec(Problem):
         evaluated = {}
         for (key, most), samples in zip(sizes.items(), (self._sets.train, self._sets.test), strict=True):
             rows, contexts = samples.gather(subset(len(samples), most, self.seed))
-            pairs = torch.stack(torch.broadcast_tensors(rows[:, :1], rows[:, 1:]), dim=2)  # the word with each other
+            pairs = torch.stack(torch.broadcast_tensors(rows[:, :1], rows[:, 1:]), dim=2)  # (word, other word)
             evaluated[key] = pairs.view(-1, 2), contexts
         return evaluated
 

@@ -109,7 +109,7 @@ def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
 
 
 def _divides_among_loaders(source: Source, division: Division, is_repeatable: bool) -> bool:
-    """Return whether the dataset asks for its loader's id and, if it is repeatable, gives two loaders other samples."""
+    """Return whether the dataset asks for its loader's id and, if repeatable, gives two loaders different samples."""
     first = _try_part(source, division, 0, 0)
     assert first.part.info is not None
     return first.part.info.gave_id and not (is_repeatable and first.matches(_try_part(source, division, 0, 1)))

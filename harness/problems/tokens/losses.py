@@ -188,7 +188,7 @@ class _OfHidden(torch.autograd.Function):
         split: FeatureSplit | None,
         chunks: Chunks,
     ) -> Tensor:
-        needed = [is_needed and chunks.early_gradients for is_needed in ctx.needs_input_grad[:3]]  # in this pass
+        needed = [is_needed and chunks.early_gradients for is_needed in ctx.needs_input_grad[:3]]  # early gradients
         head = _Head(hidden, weight, bias, chunks, needed)
         columns = _locate_targets(targets, split)
         wide_dtype = _widen_dtype(hidden)

@@ -39,7 +39,7 @@ def evaluate_set(problem: "Supervised", model: nn.Module, name: str, metrics: Ma
     parts = list(samples.split(batch_size))
     if len(parts[-1]) < problem.traits.min_batch_size:  # join a last batch that is too small to the one before it
         parts[-2:] = [torch.cat(parts[-2:])]
-    # A *mixed* loss has both a mean and a sum over samples. Only resumed runs of old releases pool it over all batches.
+    # A *mixed* loss has both a mean and a sum over samples. Only resumed work of old releases pools it in one batch.
     terms = replace(problem.loss_terms, is_mixed=False) if problem._pools_mixed_loss else problem.loss_terms
     with problem._use_eval_mode():
         return measure(compute, parts, terms, metrics, batches.field)

@@ -1,4 +1,4 @@
-"""Keeps copies of a user's loss with state (harness/state/loss_state.py): for each rank, evaluations, and dry runs."""
+"""Keeps a copy of the user's loss for each rank, for evaluations and for dry runs (harness/state/loss_state.py)."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext

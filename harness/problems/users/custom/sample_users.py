@@ -1,4 +1,4 @@
-"""Finds the *user* who owns each sample in federated learning. `problem.user` names a sample's part, or a function."""
+"""Finds the *user* who owns each sample of `problem=custom`. `problem.user` names a sample's part, or a function."""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

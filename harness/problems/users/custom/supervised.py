@@ -133,7 +133,7 @@ class Supervised(Layered):
         def loss(model: nn.Module) -> torch.Tensor:
             return self.loss(model, on_dry_run_device(self._pick_first(2)))
 
-        with suppress(UserError, SystemExit):  # import in the order of `import_code`; `result.model` may lack the data
+        with suppress(UserError, SystemExit):  # keep `import_code`'s order; `result.model` must work without data
             imported(self.dataset, "problem.dataset")
         arguments = imported(self.model, "problem.model"), self.dtype, self._shape_lazy_layers_, self._caster, loss
         with forked_generators(seed):  # seed again, since the first import may have drawn random numbers

@@ -189,7 +189,7 @@ class CausalLM(NextToken):
 
     @override
     def tensor_plan(self) -> Mapping[str, str]:
-        is_plain = self.has_objective_of_part and not self.has_own_loss  # whether the loss takes a split vocabulary
+        is_plain = self.has_objective_of_part and not self.has_own_loss  # a user's own loss may read all logits
         return decoder_plan(shapes_of(self)) if is_plain and not self._has_old_shards else super().tensor_plan()
 
     @override

@@ -66,9 +66,9 @@ def _sum_head_sizes(config: Any) -> int:
 
 def _count_attention_flops(config: Any, context: int) -> int:
     """Return the flops of one query's scores and of its sum of values, in both passes of all layers."""
-    kinds = getattr(config, "layer_types", None) or ["sliding_attention"] * config.num_hidden_layers
+    kinds = getattr(config, "layer_types", None) or ["sliding_attention"] * config.num_hidden_layers  # per layer
     flops = 0
-    for kind, layer in zip(kinds[: config.num_hidden_layers], cycle(list_layer_configs(config))):  # may be one for all
+    for kind, layer in zip(kinds[: config.num_hidden_layers], cycle(list_layer_configs(config))):
         skips_keys = kind == "sliding_attention" and config._attn_implementation == FUSED
         window = getattr(layer, "sliding_window", None) if skips_keys else None
         flops += 6 * layer.num_attention_heads * _sum_head_sizes(layer) * min(context, window or context)

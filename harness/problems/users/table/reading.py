@@ -51,11 +51,11 @@ def read(problem: "Table", files: Sequence[Path]) -> Reading:
     names = [name for name, cells in table.cells.items() if name == label or (name not in ignored and any(cells != ""))]
     numbers, styles, units = _parse_numbers(table, [name for name in names if name not in categorical], problem.decimal)
     if label not in numbers and label not in categorical and _is_mostly_numbers(table.cells[label]):
-        numeric_columns(table, [label], problem.decimal, required=True)  # refuse a mistyped number, which is no class
+        numeric_columns(table, [label], problem.decimal, required=True)  # refuse a mistyped number as a class
     columns = {name: numbers.get(name, table.cells[name]) for name in names}
     tests = [_read_test_file(problem, file, table, label, names) for file in files[1:]]
     for test in tests:
-        # Reuse the training file's decimal separators, unless another column separator shows another program's file.
+        # A file with another column separator was saved by another program, so its decimal separator may differ too.
         known_styles = styles if test.separator == table.separator else ()
         test_numbers, _ = numeric_columns(_strip_units(test, units), numbers, problem.decimal, True, known_styles)
         test_columns = test.cells | test_numbers
