@@ -123,8 +123,8 @@ def _size_launcher(setup: Setup, settings: Sequence[str]) -> list[str]:
 def _suggest_sequential_run(setup: Setup, is_faster_alone: bool) -> list[str]:
     """Return the overrides that repeat the baseline, or else the run with one worker if that was faster."""
     one_worker = _suggest_one_worker(setup)
-    is_usual = setup.settings.baseline in FOUND and setup.algorithm.compared_with == "sgd"
-    if one_worker and is_usual and (sgd := _switch_algorithm(make_baseline(setup), "sgd")):
+    has_sgd_baseline = setup.settings.baseline in FOUND and setup.algorithm.compared_with == "sgd"
+    if one_worker and has_sgd_baseline and (sgd := _switch_algorithm(make_baseline(setup), "sgd")):
         if setup.settings.evaluate_on == "workers":  # the threads of a native kernel cannot evaluate
             one_worker.append("evaluate_on=auto")
         return sgd + one_worker + (["data=partitioned"] if setup.data.servers() else [])
@@ -137,10 +137,10 @@ def _suggest_one_worker(setup: Setup) -> list[str]:
         replace(setup.hardware.without_stragglers(), num_workers=1).check()
     except UserError:
         return []
-    healthy = [*_empty_mappings(setup, FAULTS), *_remove_delay("faults", setup)]
+    no_faults = [*_empty_mappings(setup, FAULTS), *_remove_delay("faults", setup)]
     if setup.settings.faults.availability is not None:
-        healthy.append("faults.availability=null")
-    return ["hardware.num_workers=1", *healthy]
+        no_faults.append("faults.availability=null")
+    return ["hardware.num_workers=1", *no_faults]
 
 
 def _empty_mappings(setup: Setup, names: Sequence[str]) -> list[str]:
@@ -212,8 +212,10 @@ def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
     settings = setup.algorithm.known_settings
     samples = setup.algorithm.batch_size // settings.accumulate
     compute_s = samples * setup.num_workers * run["perf/compute_frac"] / run["perf/samples_per_s"]
-    most = min(4 * setup.num_workers, samples // MICRO_BATCH_SAMPLES, int(compute_s / MICRO_BATCH_S))
-    count = max((number for number in range(2 * settings.micro_batches, most + 1) if samples % number == 0), default=0)
+    max_count = min(4 * setup.num_workers, samples // MICRO_BATCH_SAMPLES, int(compute_s / MICRO_BATCH_S))
+    count = max(
+        (number for number in range(2 * settings.micro_batches, max_count + 1) if samples % number == 0), default=0
+    )
     return _change_settings(setup, micro_batches=count) if count else []
 
 

@@ -119,9 +119,11 @@ def is_slower(run: Summary, other: Summary) -> bool:
 
 def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> list[Cause]:
     """Return the causes of a slow run, the most costly first."""
-    lost = run.get("perf/disturbed_frac", 0.0)
-    disturbance = Cause(_estimate_gain(lost), "disturbance", f"other programs took {lost:.0%} of a worker's time")
-    if lost >= SWAMPED:
+    disturbed_frac = run.get("perf/disturbed_frac", 0.0)
+    disturbance = Cause(
+        _estimate_gain(disturbed_frac), "disturbance", f"other programs took {disturbed_frac:.0%} of a worker's time"
+    )
+    if disturbed_frac >= SWAMPED:
         return [disturbance, *_describe_epochs(run, baseline)]
     if run.get("speedup/throughput_over") == "target":
         # The run with one worker has no target, so its first steps are taken to be as slow as the baseline's.
@@ -186,9 +188,9 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
     if shares.data:
         sentence = f"workers spent {shares.data:.0%} of their time waiting for data"
         yield Cause(_estimate_gain(weight * shares.data), "data", sentence)
-    slower = f"even one worker computes {written(overhead, 2)}x as long per sample as the baseline"
+    overhead_sentence = f"even one worker computes {written(overhead, 2)}x as long per sample as the baseline"
     if overhead > 1 + spread and "speedup/baseline_age_s" not in run:  # an old time may have had another speed
-        yield Cause(_estimate_gain(weight * shares.work * (1 - 1 / overhead)), "overhead", slower)
+        yield Cause(_estimate_gain(weight * shares.work * (1 - 1 / overhead)), "overhead", overhead_sentence)
     cost = _estimate_gain(weight * shares.work * (1 - 1 / contention))
     if "oversubscribed" in run["run/tags"] or (setup.hardware.known_settings.cores or inf) < setup.num_workers:
         yield Cause(cost, "oversubscription", _FEW_CORES)
@@ -201,16 +203,20 @@ def _charge_interruptions_(shares: _Shares, run: Summary) -> list[Cause]:
     """Return the costs of checkpoints and faults, and take their time out of `shares`."""
     if "goodput/frac" not in run:
         return []
-    saving = run["goodput/save_s"] / run["time/run_s"]
-    lost = 1 - run["goodput/frac"] - saving
+    save_frac = run["goodput/save_s"] / run["time/run_s"]
+    fault_frac = 1 - run["goodput/frac"] - save_frac
     # The workers' fractions leave out what faults have cost. A save is idle time or, for real, partly work.
-    shares.comm *= 1 - lost
-    shares.data *= 1 - lost
-    shares.idle = max(0.0, shares.idle * (1 - lost) - saving)
+    shares.comm *= 1 - fault_frac
+    shares.data *= 1 - fault_frac
+    shares.idle = max(0.0, shares.idle * (1 - fault_frac) - save_frac)
     shares.work = max(0.0, run["goodput/frac"] - shares.comm - shares.data - shares.idle)
     return [
-        Cause(_estimate_gain(saving), "checkpoints", f"saving checkpoints took {saving:.0%} of the time"),
-        Cause(_estimate_gain(lost), "faults", f"restarts and the work that they repeated took {lost:.0%} of the time"),
+        Cause(_estimate_gain(save_frac), "checkpoints", f"saving checkpoints took {save_frac:.0%} of the time"),
+        Cause(
+            _estimate_gain(fault_frac),
+            "faults",
+            f"restarts and the work that they repeated took {fault_frac:.0%} of the time",
+        ),
     ]
 
 
@@ -258,11 +264,11 @@ def _describe_busy_servers(run: Summary) -> str:
 
 
 def _describe_epochs(run: Summary, baseline: Summary) -> Iterator[Cause]:
-    if needed := baseline.get("stat/epochs_to_target"):
+    if baseline_epochs := baseline.get("stat/epochs_to_target"):
         epochs = run.get("stat/epochs_to_target", run["progress/epoch"])
         took = f"{'' if run['target/reached'] else 'more than '}{epochs:.3g} epochs"
-        sentence = f"the target needed {took}, against {needed:.3g} for the baseline"
-        yield Cause(epochs / needed, "epochs", sentence)
+        sentence = f"the target needed {took}, against {baseline_epochs:.3g} for the baseline"
+        yield Cause(epochs / baseline_epochs, "epochs", sentence)
 
 
 def _compare_work(run: Summary, other: Summary) -> float:

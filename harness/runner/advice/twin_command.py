@@ -76,17 +76,17 @@ def _advise_on_calibration(setup: Setup) -> str:
     folders = setup.invocation.config_dirs
     folder = shlex.quote(shown(Path(folders[0])) if folders else "my_study")
     command = f"srun -N 2 -n 2 {typed('calibrate')} cluster --name lab --output {folder}"
-    later = "" if folders else ", and then run with --config-dir my_study"
-    return f"needs a model of this cluster, so calibrate it once under srun or torchrun{later}: {command}"
+    next_step = "" if folders else ", and then run with --config-dir my_study"
+    return f"needs a model of this cluster, so calibrate it once under srun or torchrun{next_step}: {command}"
 
 
 def _list_repeated_arguments(setup: Setup) -> list[str]:
     """Return the real run's arguments without its hardware, its place in a sweep and what names a real run."""
-    names_run = setup.settings.baseline not in (*FOUND, "tuned", "none")
+    baseline_is_run_id = setup.settings.baseline not in (*FOUND, "tuned", "none")
     folders = {folder: shown(Path(folder)) for folder in setup.invocation.config_dirs}
     arguments = []
     for word in setup.invocation.arguments:
-        is_left_out = LEFT_OUT.match(word) or (names_run and word.startswith("baseline="))
+        is_left_out = LEFT_OUT.match(word) or (baseline_is_run_id and word.startswith("baseline="))
         if not (is_override(word) and is_left_out):
             arguments.append(folders.get(word, word))
     return arguments

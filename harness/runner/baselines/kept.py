@@ -46,20 +46,22 @@ class KeptBaselines:
         self._setup = setup
         self._folder = folder if setup.settings.baseline != "none" else None
         stored = _read_baselines(self._folder / FILE) if self._folder else {}
-        trained = bool(self._folder and CheckpointFolder(self._folder).latest())
-        self.is_resumed = bool(stored) or trained
-        self.predates = trained and not stored
+        has_checkpoint = bool(self._folder and CheckpointFolder(self._folder).latest())
+        self.is_resumed = bool(stored) or has_checkpoint
+        self.predates = has_checkpoint and not stored
 
         # Find the settings that this resume or an earlier one has changed.
         mode = setup.settings.baseline
-        now = _hash_settings(setup) if self._folder else {}
-        self._content = stored or {"asked": mode, "settings": now, "changed": [], "begun": {}, "runs": {}}
-        before = self._content["settings"]
-        for group in now.keys() & {"algorithm", "hardware"}:
-            if before.get(group) == digest(class_path(getattr(setup, group))):
-                before[group] = now[group]  # releases up to 0.6 hashed the class with its module, which may move
+        hashes = _hash_settings(setup) if self._folder else {}
+        self._content = stored or {"asked": mode, "settings": hashes, "changed": [], "begun": {}, "runs": {}}
+        first_hashes = self._content["settings"]
+        for group in hashes.keys() & {"algorithm", "hardware"}:
+            if first_hashes.get(group) == digest(class_path(getattr(setup, group))):
+                first_hashes[group] = hashes[
+                    group
+                ]  # releases up to 0.6 hashed the class with its module, which may move
         changed = self._content["changed"]
-        different = [key for key, value in now.items() if before.get(key, value) != value]
+        different = [key for key, value in hashes.items() if first_hashes.get(key, value) != value]
         changed += [key for key in different if key not in changed]
 
         # If the user now asks for other baselines, keep only the whole runs that still serve.

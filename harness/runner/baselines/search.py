@@ -174,8 +174,8 @@ class _Search:
 
     def _find_or_measure(self, role: str, baseline: Setup) -> Reference:
         """Find or run a baseline. If a job beside this one is running it, wait for its record."""
-        is_reused = baseline.tracking.writes_files and not self.is_fresh
-        with claim(run_key(lift_limit(baseline) or baseline)) if is_reused else nullcontext():
+        may_reuse = baseline.tracking.writes_files and not self.is_fresh
+        with claim(run_key(lift_limit(baseline) or baseline)) if may_reuse else nullcontext():
             return self._find_or_run(role, baseline)
 
     def _find_or_run(self, role: str, baseline: Setup) -> Reference:
@@ -221,9 +221,9 @@ class _Search:
         if self.is_fresh:
             return None
         unlimited = lift_limit(baseline)
-        shared = _find_recorded(unlimited, self.index, self.progress) if unlimited else None
-        if shared is not None and is_far_from_limit(shared.summary, baseline):
-            return replace(shared, setup=baseline)
+        unlimited_run = _find_recorded(unlimited, self.index, self.progress) if unlimited else None
+        if unlimited_run is not None and is_far_from_limit(unlimited_run.summary, baseline):
+            return replace(unlimited_run, setup=baseline)
         return _find_recorded(baseline, self.index, self.progress)
 
     def _measure_briefly(self, short: Setup, reason: str) -> Reference:
@@ -252,8 +252,8 @@ def confirm_references(
     """
     if found is None or outcome.failure is not None or setup.settings.baseline not in ("auto", "full"):
         return found
-    references = [reference for reference in (found.baseline, found.alone) if reference]
-    reused = [reference for reference in references if reference.is_reused and not reference.limit]
+    baselines = [reference for reference in (found.baseline, found.alone) if reference]
+    reused = [reference for reference in baselines if reference.is_reused and not reference.limit]
     initial_loss = outcome.rows[0].get("train/loss", 0.0)
     reused_losses = [reference.rows[0].get("train/loss", 0.0) for reference in reused]
     if all(math.isclose(initial_loss, loss, rel_tol=ROUNDING) for loss in reused_losses):
@@ -278,8 +278,8 @@ def _explain_refusal(baseline: Setup) -> str:
 
 def _has_other_defaults(baseline: Setup, run: Setup) -> bool:
     """Return whether a baseline has defaults of the problem in place of the run's."""
-    is_usual = run.settings.baseline in FOUND and run.algorithm.compared_with == "sgd"
-    return is_usual and baseline.algorithm != make_matching_baseline(run).algorithm
+    has_sgd_baseline = run.settings.baseline in FOUND and run.algorithm.compared_with == "sgd"
+    return has_sgd_baseline and baseline.algorithm != make_matching_baseline(run).algorithm
 
 
 def _find_recorded(baseline: Setup, index: RunIndex, progress: Progress) -> Reference | None:

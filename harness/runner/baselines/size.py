@@ -91,8 +91,8 @@ def is_out_of_memory(failure: BaseException | None) -> bool:
 
 def may_be_shortened(setup: Setup) -> bool:
     """Return whether a run's baselines may be shortened, since they may far outlast it or delay its checkpoints."""
-    is_ahead = setup.num_workers > 1 or setup.settings.checkpoint.is_on
-    return setup.settings.baseline in ("auto", "fresh") and setup.hardware.kind == "real" and is_ahead
+    may_hold_up_run = setup.num_workers > 1 or setup.settings.checkpoint.is_on
+    return setup.settings.baseline in ("auto", "fresh") and setup.hardware.kind == "real" and may_hold_up_run
 
 
 def shorten_run(wanted: Setup, samples: float = 0.0) -> Setup | None:

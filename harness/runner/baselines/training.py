@@ -77,8 +77,8 @@ def _describe_config(setup: Setup) -> dict[str, Any]:
     components = ["algorithm", "hardware", "problem", "data", "settings"]
     if setup.timed_as is not None:
         components.append("timed_as")
-    given_up = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
-    return {name: _describe_component(getattr(setup, name)) for name in components} | given_up
+    stop_entry = {"stop_epochs": setup.stop_epochs} if setup.stop_epochs < math.inf else {}
+    return {name: _describe_component(getattr(setup, name)) for name in components} | stop_entry
 
 
 def _describe_component(component: Any) -> dict[str, Any]:

@@ -80,8 +80,8 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
         raise failure
     budget = setup.settings.budget
     # A trial that cannot end early is given a small budget instead.
-    is_cut = not budget.until_target and setup.epochs == setup.stop_epochs
-    is_spent = setup.stop_epochs >= setup.epochs and not is_cut
+    has_cut_budget = not budget.until_target and setup.epochs == setup.stop_epochs
+    had_whole_budget = setup.stop_epochs >= setup.epochs and not has_cut_budget
     if summary.get("target/reached"):
         rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
         rule += f" (set target.mode={'min if it should fall' if target.rises else 'max if it should rise'})"
@@ -89,14 +89,14 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
     if failure is not None:
         return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
     is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)
-    is_spent |= GIVEN_UP in summary
-    if summary.get("target/lost") and (is_confirmed or is_spent):
+    had_whole_budget |= GIVEN_UP in summary
+    if summary.get("target/lost") and (is_confirmed or had_whole_budget):
         return Result(error=f"the run reached {target} and did not hold it: choose an easier target, or a larger batch")
     if summary.get("target/reached"):
         reached = Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
-        return replace(reached, is_cut_short=not (is_confirmed or is_spent))
+        return replace(reached, is_cut_short=not (is_confirmed or had_whole_budget))
     left = max(0.0, target.gap(outcome.rows[-1])) / target.gap(outcome.rows[0])
-    return Result(left=left, spent_epochs=math.inf if is_spent else setup.stop_epochs)
+    return Result(left=left, spent_epochs=math.inf if had_whole_budget else setup.stop_epochs)
 
 
 def why_missed(found: Tuned, setup: Setup) -> str:

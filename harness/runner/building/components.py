@@ -56,8 +56,8 @@ def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setu
         raise UnknownSetting(f"{error}{suggest_by_algorithm(Invocation.current(), error.field)}", error.field) from None
     setup = apply_rules_(defaults, setup, choose_kind(setup.problem, setup.timed_as).rules)
     check_job_folder(setup.invocation, defaults.notes)
-    has_named_workers = _name_workers_(config, setup)
-    if not (has_named_workers or any(defaults.notes.values())):
+    tracker_names_workers = _name_workers_(config, setup)
+    if not (tracker_names_workers or any(defaults.notes.values())):
         return setup
     # Other settings may refer to those that have given way, as the name of a run on W&B does.
     is_problem_stale = re.search(r"\$\{(algorithm|hardware|budget)\.", str(OmegaConf.to_container(config.problem)))
@@ -107,14 +107,18 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     for group, base in GROUPS.items():
         if group not in components:
             components[group] = _build_component(config, group, base)
-    top = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
+    run_settings = {key: config[key] for key in ("seed", "baseline", "replay", "runs_dir")}
     # A user's copy of an earlier config.yaml may lack settings that were added later.
-    top["evaluate_on"] = config.get("evaluate_on", "auto")
-    top["evaluate_replicas"] = config.get("evaluate_replicas", False)
-    top |= {key: instantiate(cls, _resolve_group(config, key), key) for key, cls in SECTIONS.items() if key in config}
-    if "faults" in top and top["faults"].availability is not None:
-        top["faults"] = replace(top["faults"], availability=_build_availability(config.faults.availability))
-    settings = instantiate(Settings, top, "")
+    run_settings["evaluate_on"] = config.get("evaluate_on", "auto")
+    run_settings["evaluate_replicas"] = config.get("evaluate_replicas", False)
+    run_settings |= {
+        key: instantiate(cls, _resolve_group(config, key), key) for key, cls in SECTIONS.items() if key in config
+    }
+    if "faults" in run_settings and run_settings["faults"].availability is not None:
+        run_settings["faults"] = replace(
+            run_settings["faults"], availability=_build_availability(config.faults.availability)
+        )
+    settings = instantiate(Settings, run_settings, "")
     if settings.weights.load is not None:
         arguments = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
         copy = choose_kind(components["problem"]).copy_weights(*arguments)
@@ -125,7 +129,7 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     if config.get("timed_as") is not None:
         choices["timed_as"] = invocation.choices.get("problem@timed_as") or "another model"
         components["timed_as"] = built_large_problem(config.timed_as)
-    variables = with_types(settings_from_environment(config), top | components | {"seed": settings.seed})
+    variables = with_types(settings_from_environment(config), run_settings | components | {"seed": settings.seed})
     setup = Setup(settings=settings, choices=choices, invocation=invocation, from_environment=variables, **components)
     setup = replace(setup, divided_totals=find_divided_totals(config))
     return _calibrate_hardware(setup, config) if is_calibrated(config.hardware) else setup

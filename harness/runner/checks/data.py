@@ -90,12 +90,12 @@ def check_shard_sizes(setup: Setup) -> list[str]:
         return []
     if obstacle := find_obstacle(setup):
         raise UserError(f"{BY_SIZE} cannot work, since {obstacle[0]}: {obstacle[1]}, or set data.weights=equal")
-    largest = max(sizes) * len(sizes) / sum(sizes)
+    largest_weight = max(sizes) * len(sizes) / sum(sizes)
     if setup.hardware.known_settings.stragglers and not setup.algorithm.synchronous:
         return [f"{BY_SIZE} lengthens a straggler's steps as much as it is slower: lower algorithm.learning_rate"]
-    if largest <= LONG_STEPS or averages_gradients(setup):
+    if largest_weight <= LONG_STEPS or averages_gradients(setup):
         return []
-    longer = f"{BY_SIZE} makes the steps on the largest shard {largest:.3g} times as long"
+    longer = f"{BY_SIZE} makes the steps on the largest shard {largest_weight:.3g} times as long"
     return [f"{longer}: lower algorithm.learning_rate if the loss is unsteady"]
 
 

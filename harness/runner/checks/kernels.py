@@ -22,12 +22,12 @@ def name_kernel_obstacle(setup: Setup) -> str:
     if isinstance(algorithm, GradientAlgorithm):
         settings = {"max_grad_norm": algorithm.max_grad_norm, "autocast": algorithm.autocast}
         causes = [f"algorithm.{name}={value}" for name, value in settings.items() if value is not None]
-        plain: dict[str, Any] = dict.fromkeys(settings)
+        kernel_settings: dict[str, Any] = dict.fromkeys(settings)
         optimizer = vars(algorithm).get("optimizer")
         if optimizer is not None and not optimizer.is_plain:
             causes.append("an algorithm/optimizer other than plain SGD")
-            plain["optimizer"] = PlainSGD(weight_decay=0.0)
-        if causes and replace(algorithm, **plain).releases_gil(setup.problem):
+            kernel_settings["optimizer"] = PlainSGD(weight_decay=0.0)
+        if causes and replace(algorithm, **kernel_settings).releases_gil(setup.problem):
             return f"with {' and '.join(causes)}"
     return f"for problem={setup.choices['problem']}"
 

@@ -21,11 +21,11 @@ def check_room(setup: Setup, free_bytes: float | None = None) -> list[str]:
     elif (model_size := problem.model_size()) is None:
         return []
     else:
-        size, description = model_size
-        copies = 1 if _is_on_gpus(setup) else 2  # on CPUs: the model and its gradient
-        models = _EVALUATED + _count_model_copies(setup) * copies
-        needed_bytes = models * size
-        takes = f"{models} copies of a model of {description} take"
+        model_bytes, description = model_size
+        copies_per_worker = 1 if _is_on_gpus(setup) else 2  # on CPUs: the model and its gradient
+        num_copies = _EVALUATED + _count_model_copies(setup) * copies_per_worker
+        needed_bytes = num_copies * model_bytes
+        takes = f"{num_copies} copies of a model of {description} take"
     takes = f"{takes} {needed_bytes / 1e9:.3g} GB of memory"
     if needed_bytes > free_bytes and setup.settings.weights.check_memory:
         fix = "take fewer workers, or smaller data"

@@ -23,20 +23,20 @@ def check_replay(setup: Setup) -> list[str]:
         raise UserError(f"{field} cannot repeat what servers do after hardware.deaths: leave out one of them")
     directory = Path(setup.settings.replay)
     read(directory / FILE)
-    other = Record(directory).manifest()
+    manifest = Record(directory).manifest()
     info = describe_run(setup, {}, None)
-    workers = {"num_workers": other.get("num_workers")}
-    config = other.get("config", {})
+    workers = {"num_workers": manifest.get("num_workers")}
+    config = manifest.get("config", {})
     config = {**config.get("settings", {}), **config}  # a baseline's manifest has these keys under `settings`
     units = ("epochs", "steps", "tokens", "rounds")
     earlier_limits = {unit: config.get("budget", {}).get(unit) for unit in units}
     limits = {unit: getattr(setup.settings.budget, unit) for unit in units}
-    if other.get("pair_id") == info.pair_id and earlier_limits == limits:
+    if manifest.get("pair_id") == info.pair_id and earlier_limits == limits:
         return []
     parts = {group: getattr(setup, group) for group in ("algorithm", "problem", "data")}
-    now: dict[str, Any] = {group: {"_target_": class_path(part), **asdict(part)} for group, part in parts.items()}
-    now |= {"hardware": {"num_workers": info.num_workers}, "seed": info.seed, "budget": limits}
-    then = {key: config.get(key) for key in now} | {"hardware": workers, "budget": earlier_limits}
-    differs = first_difference(then, plain(now)) or f"got {other.get('name')!r}"
+    this_run: dict[str, Any] = {group: {"_target_": class_path(part), **asdict(part)} for group, part in parts.items()}
+    this_run |= {"hardware": {"num_workers": info.num_workers}, "seed": info.seed, "budget": limits}
+    replayed_run = {key: config.get(key) for key in this_run} | {"hardware": workers, "budget": earlier_limits}
+    differs = first_difference(replayed_run, plain(this_run)) or f"got {manifest.get('name')!r}"
     same = "algorithm, problem, data, workers, seed and budget"
     raise UserError(f"{field} must name a run of the same {same}: {differs}")

@@ -41,12 +41,12 @@ def try_steps(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler, steps
     problem = setup.problem
     optimizer = algorithm.known_settings.optimizer
     rate = scheduler.rate(steps * scheduler.interval)  # a later failure ends the run with the same message
-    changed = sorted({key for group in rate.groups for key in group.options})
-    if changed and optimizer is None:
-        sets = f"algorithm.schedule={schedule.name} sets {changed[0]}"
-        fix = "give it cycle_momentum=false" if changed == ["momentum"] else "use another algorithm"
+    scheduled_options = sorted({key for group in rate.groups for key in group.options})
+    if scheduled_options and optimizer is None:
+        sets = f"algorithm.schedule={schedule.name} sets {scheduled_options[0]}"
+        fix = "give it cycle_momentum=false" if scheduled_options == ["momentum"] else "use another algorithm"
         raise UserError(f"{sets}, and algorithm={setup.choices['algorithm']} has no optimizer: {fix}")
-    if changed and type(optimizer) is PlainSGD:
+    if scheduled_options and type(optimizer) is PlainSGD:
         with_state = Momentum(optimizer.weight_decay, momentum=0.0, nesterov=False, groups=optimizer.groups)
         setup = replace(setup, algorithm=_replace_part(algorithm, optimizer, with_state))
     chunk = min(scheduler.interval, schedule.chunk_size(CHUNK, problem.num_samples))

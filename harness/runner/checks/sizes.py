@@ -16,8 +16,8 @@ def check_ranks(setup: Setup) -> list[str]:
     if hardware.kind == "simulated" and setup.num_servers:
         _check_room_for_servers(setup)
     if hardware.kind == "real" and (loaders := setup.settings.loader.num_workers):
-        here = 1 if hardware.joins_world else setup.num_workers
-        sizes.check_on_cores(sizes.PROCESSES, here * loaders, f"loader.num_workers={loaders}", "lower it")
+        local_workers = 1 if hardware.joins_world else setup.num_workers
+        sizes.check_on_cores(sizes.PROCESSES, local_workers * loaders, f"loader.num_workers={loaders}", "lower it")
     if hardware.kind == "real" and not hardware.joins_world:
         fix = "lower it, or simulate them with hardware=sim_ethernet"
         threads = hardware.known_settings.intra_op_threads

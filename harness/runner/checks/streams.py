@@ -80,21 +80,21 @@ def check_division(setup: Setup) -> list[str]:
 
 def _describe_shares(setup: Setup, stream: Stream, division: Division) -> list[str]:
     field = stream.field
-    has_readers = max(division.shares, division.loaders) > 1
+    has_several_readers = max(division.shares, division.loaders) > 1
     notes = [f"each worker reads its own share of {field}, so the samples depend on the numbers of workers and loaders"]
     if not stream.is_repeatable:
-        overlap = ", and shares overlap unless it splits before it shuffles" if has_readers else ""
+        overlap = ", and shares overlap unless it splits before it shuffles" if has_several_readers else ""
         notes.append(f"{field} has no seed: each run and its baseline train and evaluate on other samples{overlap}")
-    if division.has_slice and has_readers:
+    if division.has_slice and has_several_readers:
         cause = f"each worker and loader applies the slice of {field} to its own shards"
         notes.append(f"{cause}, and may train on samples that it is to hold out: hold out whole shards instead")
-    if division.has_cut and has_readers:
+    if division.has_cut and has_several_readers:
         cause = f"{field} selects rows by their position, as take and skip do, so its files cannot be divided"
         notes.append(f"{cause} among workers and loaders: hold out whole files to read faster")
     elif division.undivided_files:
         cause = f"{field} has {division.undivided_files} file(s) for {division.shares} shares"
         notes.append(f"{cause}, so each worker reads all to find its rows: write a multiple of {division.shares} files")
-    if division.draws and has_readers:
+    if division.draws and has_several_readers:
         fix = "if it augments, do that in problem.collate_fn, or with a generator seeded by rank and loader"
         notes.append(f"{field} draws the same global random numbers in every worker and loader: {fix}")
     if division.loaders < setup.settings.loader.num_workers:

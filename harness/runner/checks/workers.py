@@ -15,23 +15,23 @@ from harness.settings.defaults import REPLACES
 def fit_workers_to_layers(setup: Setup) -> Findings:
     """Return the setup with the most workers that can split its model, and a note if these are fewer than offered."""
     offered = setup.num_workers
-    whole = setup.with_workers(offered)
+    with_all_workers = setup.with_workers(offered)
     if not setup.has_default_workers:
-        return [whole]
-    is_refused = _refuses_workers(whole)
+        return [with_all_workers]
+    is_refused = _refuses_workers(with_all_workers)
     if not is_refused and not has_needed_nested_layers(setup.problem):
-        return [whole]
+        return [with_all_workers]
     # By default a pipeline cuts inside of nested layers only if it cannot cut between the outermost ones at all.
     for problem in (setup.problem.with_findings({"may_open_layers": False}), setup.problem):
         for num_workers in reversed(range(2, offered + 1)):
             if _refuses_workers(replace(setup, problem=problem).with_workers(num_workers)):
                 continue
             if num_workers == offered:
-                return [whole]
+                return [with_all_workers]
             reason = "cannot split this model" if is_refused else "would cut inside of its nested nn.Sequentials"
             fewer = setup.with_workers(num_workers)
             return [fewer, f"{WORKERS}={num_workers}{REPLACES}{offered} {reason}"]
-    return [whole]
+    return [with_all_workers]
 
 
 def _refuses_workers(setup: Setup) -> bool:

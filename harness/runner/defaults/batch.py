@@ -68,17 +68,21 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
     usual_batch = setup.problem.minibatch_size
     num_workers, preflight = find_layout(setup)
     num_batches = preflight.batch_of(0, num_workers)[1]
-    sharing = num_workers // num_batches
+    workers_per_batch = num_workers // num_batches
     has_stages = any(axis.name == "pipeline" and axis.size > 1 for axis in preflight.axes)
     has_micro_batches = has_stages and written(defaults.config, MICRO_BATCHES) is not ABSENT
-    parts = _MICRO_BATCHES_PER_WORKER * sharing if has_micro_batches else 1
-    if sharing > 1 and _has_default_batch(defaults):
+    micro_batches = _MICRO_BATCHES_PER_WORKER * workers_per_batch if has_micro_batches else 1
+    if workers_per_batch > 1 and _has_default_batch(defaults):
         # Each micro-batch is a usual batch, while the global batch is at most twice the critical one.
-        count = max(sharing, min(parts, int(2 * recipe.critical_batch / usual_batch / num_batches)))
-        setup = replace_setting_(defaults, setup, BATCH, usual_batch * count, f"{sharing} workers share a batch")
+        count = max(workers_per_batch, min(micro_batches, int(2 * recipe.critical_batch / usual_batch / num_batches)))
+        setup = replace_setting_(
+            defaults, setup, BATCH, usual_batch * count, f"{workers_per_batch} workers share a batch"
+        )
     if defaults.has(MICRO_BATCHES):
-        parts = min(parts, setup.algorithm.batch_size)
-        setup = replace_setting_(defaults, setup, MICRO_BATCHES, parts, "smaller micro-batches compute more slowly")
+        micro_batches = min(micro_batches, setup.algorithm.batch_size)
+        setup = replace_setting_(
+            defaults, setup, MICRO_BATCHES, micro_batches, "smaller micro-batches compute more slowly"
+        )
     return setup
 
 

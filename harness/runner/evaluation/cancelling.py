@@ -47,14 +47,14 @@ class Cancelling:
         if threading.current_thread() is not threading.main_thread():
             yield
             return
-        before = signal.signal(WAKE, lambda *_: self.check() if self._is_armed else None)
+        previous_handler = signal.signal(WAKE, lambda *_: self.check() if self._is_armed else None)
         try:
             self._is_armed = True
             self.check()
             yield
         finally:
             self._is_armed = False
-            signal.signal(WAKE, before or signal.SIG_DFL)
+            signal.signal(WAKE, previous_handler or signal.SIG_DFL)
 
     def _interrupt_evaluation(self) -> None:
         if self._is_armed:

@@ -23,9 +23,9 @@ def describe_decayed_rate(setup: Setup, rows: Sequence[Row], longer_epochs: floa
     schedule = setup.algorithm.known_settings.schedule
     if schedule is None or schedule.follows_budget:
         return ""
-    trained = rows[-1]["progress/epoch"]
-    points = [trained * number / POINTS for number in range(POINTS)]
-    points += [trained + (longer_epochs - trained) * number / POINTS for number in range(POINTS)]
+    trained_epochs = rows[-1]["progress/epoch"]
+    points = [trained_epochs * number / POINTS for number in range(POINTS)]
+    points += [trained_epochs + (longer_epochs - trained_epochs) * number / POINTS for number in range(POINTS)]
     try:
         factors = _list_factors(setup, schedule, rows, points)
     except UserError:
