@@ -204,7 +204,7 @@ def _average_less_often(setup: Setup, cost: float, steps: float) -> list[str]:
     # A rate that suits the global batch may be too large for the steps of one worker.
     rate = min(algorithm.learning_rate, make_baseline(setup).algorithm.learning_rate)
     switched = _switch_algorithm(replace(setup, algorithm=replace(algorithm, learning_rate=rate)), "local_sgd")
-    return switched and [*switched, _format_override("period", period)]
+    return [*switched, _format_override("period", period)] if switched else []
 
 
 def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
@@ -213,9 +213,8 @@ def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
     samples = setup.algorithm.batch_size // settings.accumulate
     compute_s = samples * setup.num_workers * run["perf/compute_frac"] / run["perf/samples_per_s"]
     max_count = min(4 * setup.num_workers, samples // MICRO_BATCH_SAMPLES, int(compute_s / MICRO_BATCH_S))
-    count = max(
-        (number for number in range(2 * settings.micro_batches, max_count + 1) if samples % number == 0), default=0
-    )
+    counts = [count for count in range(2 * settings.micro_batches, max_count + 1) if samples % count == 0]
+    count = max(counts, default=0)
     return _change_settings(setup, micro_batches=count) if count else []
 
 
@@ -227,7 +226,8 @@ def _suggest_replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
         return []
     merge_every = max(algorithm.merge_every, parameters // MERGED)
     overrides = _change_settings(setup, sharing="replica_per_worker", locking="none", merge_every=merge_every)
-    return overrides and overrides + ([f"hardware.num_workers={REPLICAS}"] if setup.num_workers > REPLICAS else [])
+    fewer_workers = [f"hardware.num_workers={REPLICAS}"] if setup.num_workers > REPLICAS else []
+    return overrides + fewer_workers if overrides else []
 
 
 def _change_settings(setup: Setup, **settings: Any) -> list[str]:

@@ -120,9 +120,8 @@ def is_slower(run: Summary, other: Summary) -> bool:
 def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> list[Cause]:
     """Return the causes of a slow run, the most costly first."""
     disturbed_frac = run.get("perf/disturbed_frac", 0.0)
-    disturbance = Cause(
-        _estimate_gain(disturbed_frac), "disturbance", f"other programs took {disturbed_frac:.0%} of a worker's time"
-    )
+    sentence = f"other programs took {disturbed_frac:.0%} of a worker's time"
+    disturbance = Cause(_estimate_gain(disturbed_frac), "disturbance", sentence)
     if disturbed_frac >= SWAMPED:
         return [disturbance, *_describe_epochs(run, baseline)]
     if run.get("speedup/throughput_over") == "target":
@@ -165,9 +164,8 @@ def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary)
         overhead *= contention / excess  # the short run with one worker has trained other clients
         contention = 1.0
         share = _charge_slow_work_(shares, factors, excess)
-        yield Cause(
-            _estimate_gain(share), "devices", f"clients with slow devices cost {share:.0%} of the workers' time"
-        )
+        sentence = f"clients with slow devices cost {share:.0%} of the workers' time"
+        yield Cause(_estimate_gain(share), "devices", sentence)
     if "oversubscribed" in run["run/tags"] and setup.hardware.known_settings.network is None:
         # Waiting for a worker that has no core is measured as communication.
         yield Cause(setup.num_workers, "oversubscription", _FEW_CORES)
@@ -210,14 +208,9 @@ def _charge_interruptions_(shares: _Shares, run: Summary) -> list[Cause]:
     shares.data *= 1 - fault_frac
     shares.idle = max(0.0, shares.idle * (1 - fault_frac) - save_frac)
     shares.work = max(0.0, run["goodput/frac"] - shares.comm - shares.data - shares.idle)
-    return [
-        Cause(_estimate_gain(save_frac), "checkpoints", f"saving checkpoints took {save_frac:.0%} of the time"),
-        Cause(
-            _estimate_gain(fault_frac),
-            "faults",
-            f"restarts and the work that they repeated took {fault_frac:.0%} of the time",
-        ),
-    ]
+    saves = Cause(_estimate_gain(save_frac), "checkpoints", f"saving checkpoints took {save_frac:.0%} of the time")
+    sentence = f"restarts and the work that they repeated took {fault_frac:.0%} of the time"
+    return [saves, Cause(_estimate_gain(fault_frac), "faults", sentence)]
 
 
 def _charge_slow_work_(shares: _Shares, factors: list[float], excess: float) -> float:

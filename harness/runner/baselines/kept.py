@@ -56,10 +56,9 @@ class KeptBaselines:
         self._content = stored or {"asked": mode, "settings": hashes, "changed": [], "begun": {}, "runs": {}}
         first_hashes = self._content["settings"]
         for group in hashes.keys() & {"algorithm", "hardware"}:
+            # Releases up to 0.6 hashed the class with its module, which may move.
             if first_hashes.get(group) == digest(class_path(getattr(setup, group))):
-                first_hashes[group] = hashes[
-                    group
-                ]  # releases up to 0.6 hashed the class with its module, which may move
+                first_hashes[group] = hashes[group]
         changed = self._content["changed"]
         different = [key for key, value in hashes.items() if first_hashes.get(key, value) != value]
         changed += [key for key in different if key not in changed]

@@ -346,10 +346,8 @@ def _load_named_baseline(run_id: str, setup: Setup, index: RunIndex) -> Referenc
     """Return the run of `baseline=<run id>`, and refuse it unless it can be compared with this run."""
     record = index.get(run_id)
     if record is None:
-        rule = "there is no such run in"
-        raise UserError(
-            f"baseline={run_id}: {rule} {index.path}; use baseline=auto, fresh, full, tuned, none or an id of it"
-        )
+        fix = "use baseline=auto, fresh, full, tuned, none or an id of it"
+        raise UserError(f"baseline={run_id}: there is no such run in {index.path}; {fix}")
     reference = _read_reference(record)
     manifest = record.manifest()
     info = describe_run(setup, {}, None)

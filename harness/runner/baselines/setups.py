@@ -113,9 +113,8 @@ def _count_micro_batches(setup: Setup) -> int:
 
 def make_sequential(setup: Setup) -> Setup:
     """Return the setup of the same algorithm on one worker, without parallelism or data servers."""
-    return replace(
-        keep_one_worker(setup), hardware=setup.hardware.without_stragglers().sequential(), data=setup.data.at_hand()
-    )
+    alone = keep_one_worker(setup)
+    return replace(alone, hardware=setup.hardware.without_stragglers().sequential(), data=setup.data.at_hand())
 
 
 def keep_one_worker(setup: Setup) -> Setup:
@@ -138,8 +137,7 @@ def match_run_length(setup: Setup, outcome: Outcome | None) -> Setup:
     epochs = setup.epochs
     has_target = target.level is not None and target.resolution is not None
     if outcome is not None and not why_length_matters(setup):
-        epochs = min(
-            epochs, 2.0 ** math.ceil(math.log2((RESERVE if has_target else 1) * outcome.summary["progress/epoch"]))
-        )
+        wanted_epochs = (RESERVE if has_target else 1) * outcome.summary["progress/epoch"]
+        epochs = min(epochs, 2.0 ** math.ceil(math.log2(wanted_epochs)))
     budget = Budget(epochs, setup.settings.budget.observations, until_target=has_target)
     return replace(setup, settings=replace(setup.settings, budget=budget))

@@ -111,17 +111,16 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     # A user's copy of an earlier config.yaml may lack settings that were added later.
     run_settings["evaluate_on"] = config.get("evaluate_on", "auto")
     run_settings["evaluate_replicas"] = config.get("evaluate_replicas", False)
-    run_settings |= {
-        key: instantiate(cls, _resolve_group(config, key), key) for key, cls in SECTIONS.items() if key in config
-    }
+    for key, section_class in SECTIONS.items():
+        if key in config:
+            run_settings[key] = instantiate(section_class, _resolve_group(config, key), key)
     if "faults" in run_settings and run_settings["faults"].availability is not None:
-        run_settings["faults"] = replace(
-            run_settings["faults"], availability=_build_availability(config.faults.availability)
-        )
+        availability = _build_availability(config.faults.availability)
+        run_settings["faults"] = replace(run_settings["faults"], availability=availability)
     settings = instantiate(Settings, run_settings, "")
     if settings.weights.load is not None:
-        arguments = Path(settings.weights.load).expanduser().absolute(), components["problem"], Path(settings.runs_dir)
-        copy = choose_kind(components["problem"]).copy_weights(*arguments)
+        path = Path(settings.weights.load).expanduser().absolute()
+        copy = choose_kind(components["problem"]).copy_weights(path, components["problem"], Path(settings.runs_dir))
         if copy is not None:
             settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
     components["problem"] = _adapt_problem(components["problem"], settings)

@@ -242,12 +242,8 @@ def _read_run(setup: Setup) -> _Step:
     seconds = _count_samples(reference) / _find_steady_rate(record, reference)
     if not is_disturbed(summary := record.summary()):
         return _Step(reference, seconds, origin)
-    disturbance = (
-        f"other programs disturbed measured.run={measured.run} for {summary['perf/disturbed_frac']:.0%} of its time"
-    )
-    return _Step(
-        reference, seconds, origin, f"{disturbance}, so these times are too long: repeat that run on idle cores"
-    )
+    cause = f"other programs disturbed measured.run={measured.run} for {summary['perf/disturbed_frac']:.0%} of its time"
+    return _Step(reference, seconds, origin, f"{cause}, so these times are too long: repeat that run on idle cores")
 
 
 def _find_steady_rate(record: Record, reference: Setup) -> float:

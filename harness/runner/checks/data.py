@@ -31,9 +31,8 @@ def check_own_samples(setup: Setup) -> list[str]:
         instead = "data=partitioned"
         if isinstance(setup.data, LocalData) and setup.algorithm.known_settings.partition is not None:
             instead += f" algorithm/partition={setup.data.rule.option}"
-        raise UserError(
-            f"algorithm={algorithm} gives samples to its workers itself, so that data={data} cannot: use {instead}"
-        )
+        cause = f"algorithm={algorithm} gives samples to its workers itself"
+        raise UserError(f"{cause}, so that data={data} cannot: use {instead}")
     return []
 
 
@@ -89,7 +88,8 @@ def check_shard_sizes(setup: Setup) -> list[str]:
     if len(sizes) < 2:
         return []
     if obstacle := find_obstacle(setup):
-        raise UserError(f"{BY_SIZE} cannot work, since {obstacle[0]}: {obstacle[1]}, or set data.weights=equal")
+        reason, fix = obstacle
+        raise UserError(f"{BY_SIZE} cannot work, since {reason}: {fix}, or set data.weights=equal")
     largest_weight = max(sizes) * len(sizes) / sum(sizes)
     if setup.hardware.known_settings.stragglers and not setup.algorithm.synchronous:
         return [f"{BY_SIZE} lengthens a straggler's steps as much as it is slower: lower algorithm.learning_rate"]

@@ -67,8 +67,10 @@ def check_compute_model(setup: Setup) -> list[str]:
 def warn_about_network(setup: Setup) -> list[str]:
     """Return a warning for each network setting whose meaning the user may have misunderstood."""
     meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
-    is_preset = meanings and (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
-    typed_keys = {override.partition("=")[0].lstrip("+") for override in setup.invocation.overrides} if meanings else ()
+    if not meanings:
+        return _warn_about_transport(setup)
+    is_preset = (CONF / "hardware" / f"{setup.choices['hardware']}.yaml").exists()
+    typed_keys = {override.partition("=")[0].lstrip("+") for override in setup.invocation.overrides}
     by_setting = {f"hardware.network.{key}": meaning for key, meaning in meanings.items()}
     notes = [f"{key} {meaning}" for key, meaning in by_setting.items() if key in typed_keys or not is_preset]
     return notes + _warn_about_transport(setup)

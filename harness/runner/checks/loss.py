@@ -22,23 +22,21 @@ def check_loss(setup: Setup) -> list[str]:
     if ranks * passes == 1:
         return []
     if setup.problem.counting == "never":
-        return [
-            "with counting=never, ranks and micro-batches are weighted by their samples, whatever the loss divides by"
-        ]
+        effect = "ranks and micro-batches are weighted by their samples, whatever the loss divides by"
+        return [f"with counting=never, {effect}"]
     cause = "the loss has noise or state of its own"
     if setup.problem.is_large:
         cause += ", or its dry runs fit no device"
-    notes = (
-        [f"{cause}, so it is not known whether it can be split (docs/reference/models.md)"] if terms.is_untested else []
-    )
+    notes = []
+    if terms.is_untested:
+        notes.append(f"{cause}, so it is not known whether it can be split (docs/reference/models.md)")
     if terms.communicates and ranks > 1:
         notes.append(_describe_communicating_loss(ranks * batch_size, passes))
     elif terms.difference:
         if terms.needs_pairs and batch_size // passes == 1:
             fix = "raise algorithm.batch_size" + (", or use fewer micro-batches" if passes > 1 else "")
-            raise UserError(
-                f"the loss compares samples, and would get them one by one (algorithm.batch_size={batch_size}): {fix}"
-            )
+            refusal = "the loss compares samples, and would get them one by one"
+            raise UserError(f"{refusal} (algorithm.batch_size={batch_size}): {fix}")
         notes.append(
             f"the loss cannot be split: this run averages {ranks * passes} losses of {batch_size // passes} samples "
             f"each, which is not the loss of one batch of {ranks * batch_size}; in a dry run, two halves gave a "

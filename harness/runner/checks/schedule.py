@@ -50,11 +50,10 @@ def try_steps(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler, steps
         with_state = Momentum(optimizer.weight_decay, momentum=0.0, nesterov=False, groups=optimizer.groups)
         setup = replace(setup, algorithm=_replace_part(algorithm, optimizer, with_state))
     chunk = min(scheduler.interval, schedule.chunk_size(CHUNK, problem.num_samples))
-    slow = (
-        f"algorithm.schedule.interval={schedule.interval} calls the native kernel every {chunk} samples, which is slow"
-    )
+    cause = f"algorithm.schedule.interval={schedule.interval} calls the native kernel every {chunk} samples"
     fix = "use a round number of samples, such as algorithm.schedule.interval=1000"
-    return [setup, f"{slow}: {fix}"] if chunk < _FEW and setup.algorithm.releases_gil(problem) else [setup]
+    is_slow = chunk < _FEW and setup.algorithm.releases_gil(problem)
+    return [setup, f"{cause}, which is slow: {fix}"] if is_slow else [setup]
 
 
 def warn_about_vanished_rate(setup: Setup) -> list[str]:

@@ -75,14 +75,12 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
     if workers_per_batch > 1 and _has_default_batch(defaults):
         # Each micro-batch is a usual batch, while the global batch is at most twice the critical one.
         count = max(workers_per_batch, min(micro_batches, int(2 * recipe.critical_batch / usual_batch / num_batches)))
-        setup = replace_setting_(
-            defaults, setup, BATCH, usual_batch * count, f"{workers_per_batch} workers share a batch"
-        )
+        reason = f"{workers_per_batch} workers share a batch"
+        setup = replace_setting_(defaults, setup, BATCH, usual_batch * count, reason)
     if defaults.has(MICRO_BATCHES):
         micro_batches = min(micro_batches, setup.algorithm.batch_size)
-        setup = replace_setting_(
-            defaults, setup, MICRO_BATCHES, micro_batches, "smaller micro-batches compute more slowly"
-        )
+        reason = "smaller micro-batches compute more slowly"
+        setup = replace_setting_(defaults, setup, MICRO_BATCHES, micro_batches, reason)
     return setup
 
 

@@ -11,11 +11,8 @@ from harness.terminal.commands import typed
 def has_default_problem(setup: Setup) -> bool:
     """Return whether a run trains its algorithm's default problem, and the user has typed nothing about problems."""
     invocation = setup.invocation
-    if (
-        invocation.config is None
-        or invocation.hydra.job.config_name != "config"
-        or invocation.choices.get("experiment")
-    ):
+    has_usual_config = invocation.config is not None and invocation.hydra.job.config_name == "config"
+    if not has_usual_config or invocation.choices.get("experiment"):
         return False  # a file may have chosen the problem
     if any(override.lstrip("+~").startswith("problem") for override in invocation.overrides):
         return False

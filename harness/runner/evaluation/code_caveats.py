@@ -50,7 +50,8 @@ def join_names(names: Sequence[str]) -> str:
 def describe_sharing(problem: Problem) -> str:
     """Return a sentence if all uses get the same trainable parameter; else ""."""
     copies = problem._model_copies
-    for name in copies.shared if copies.has_given_up else ():
+    shared_names = copies.shared if copies.has_given_up else ()  # once copying is given up, all uses get the original
+    for name in shared_names:
         if name in problem.traits.shapes:
             return f"every build of the model has the same parameter {name}, and your code does not work with a copy"
     return ""
