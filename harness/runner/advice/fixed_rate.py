@@ -27,8 +27,8 @@ def warn_about_fixed_rate(setup: Setup, summary: Summary) -> Caveat | None:
     if not _averages_at_baseline_rate(setup) or _has_measured_rate(setup) or describe_unequal_shards(setup):
         return None
     cause = "since the workers average their steps at the learning rate of one worker"
-    fair = summary.get("speedup/tune_command")
-    fix = FAIR + fair if fair else "for a fair comparison, raise algorithm.learning_rate"
+    tune_command = summary.get("speedup/tune_command")
+    fix = FAIR + tune_command if tune_command else "for a fair comparison, raise algorithm.learning_rate"
     return Caveat("unfair", f"the statistical efficiency is about 1 / workers, {cause}", fix)
 
 
@@ -39,7 +39,8 @@ def _has_measured_rate(setup: Setup) -> bool:
     if not (recipe and recipe.tuned_rates and optimizer and is_same_kind(optimizer, build_recipe_optimizer(setup))):
         return False
     batch = count_global_batch(setup)
-    if recipe.tuned_rates[-1][0] < min(batch, recipe.critical_batch):  # the rate may rise beyond the tuned batches
+    largest_tuned_batch = recipe.tuned_rates[-1][0]
+    if largest_tuned_batch < min(batch, recipe.critical_batch):  # the rate may rise beyond the tuned batches
         return False
     best_rate = recipe.find_rate(batch, setup.problem.minibatch_size)
     rate = setup.algorithm.learning_rate
