@@ -91,7 +91,7 @@ def merge_overrides(before: Sequence[str], settings: Sequence[str]) -> list[str]
     ['seed=1', 'algorithm=ddp']
     """
     new_keys = [re.escape(setting.partition("=")[0]).replace("/", "[/.]") for setting in settings]
-    dropped = re.compile(rf"[+~]*({'|'.join([*EARLIER_RUN, *new_keys])})\b")
+    dropped = re.compile(rf"[+~]*({'|'.join([*EARLIER_RUN, *new_keys])})\b")  # it also matches keys below
     remaining = [override for override in before if not (of_hydra(override) or dropped.match(override))]
     return [*remaining, *settings]
 
@@ -109,13 +109,13 @@ def format_command(setup: Setup, settings: Sequence[str]) -> str:
 
 
 def _size_launcher(setup: Setup, settings: Sequence[str]) -> list[str]:
-    """Return the overrides that send a run to Slurm, with the nodes and tasks that it needs with new settings."""
+    """Return the overrides that send a run to Slurm, with the nodes and tasks that the new `settings` need."""
     overrides = setup.invocation.slurm_overrides
     num_workers = dict(setting.split("=", 1) for setting in settings if "=" in setting).get("hardware.num_workers")
     if num_workers is None or not setup.hardware.joins_world:
         return overrides
     num_ranks = int(num_workers) + (0 if "algorithm=sgd" in settings else setup.num_servers)
-    tasks = math.gcd(num_ranks, setup.invocation.hydra.launcher.tasks_per_node)
+    tasks = math.gcd(num_ranks, setup.invocation.hydra.launcher.tasks_per_node)  # so that all nodes have equally many
     others = [override for override in overrides if not re.search(r"launcher\.(nodes|tasks_per_node)=", override)]
     return [*others, f"hydra.launcher.nodes={num_ranks // tasks}", f"hydra.launcher.tasks_per_node={tasks}"]
 
@@ -194,6 +194,7 @@ def _suggest_parallel_run(kind: Kind, setup: Setup, cost: float, run: Summary) -
 def _average_less_often(setup: Setup, cost: float, steps: float) -> list[str]:
     """Return overrides for a period with which communication takes a fifth of the time; [] if `steps` are too few."""
     algorithm = setup.algorithm
+    # Communication now takes `cost - 1` times as long as all else, and is to take a quarter as long.
     period = max(2, math.ceil(4 * (cost - 1))) * (algorithm.period if type(algorithm) is LocalSGD else 1)
     if AVERAGES * period > steps:
         return []
@@ -231,7 +232,7 @@ def _suggest_replicas(setup: Setup, algorithm: Hogwild) -> list[str]:
 
 
 def _change_settings(setup: Setup, **settings: Any) -> list[str]:
-    """Return overrides for these algorithm settings; [] if it lacks them, has them already or refuses them."""
+    """Return overrides for these settings; [] if the algorithm lacks them, has these values or refuses them."""
     if not settings.keys() <= {field.name for field in fields(setup.algorithm)}:
         return []
     try:

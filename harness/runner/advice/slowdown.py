@@ -41,12 +41,12 @@ class Cause(NamedTuple):
 
 @dataclass
 class _Shares:
-    """Fractions of the workers' time that no cause has been charged yet."""
+    """The fractions of the workers' time that are still unexplained. The `_charge_*` functions lower them."""
 
     comm: float
     idle: float
-    data: float
-    work: float
+    data: float  # waiting for batches
+    work: float  # all the remaining time
 
     @classmethod
     def of(cls, run: Summary) -> "_Shares":
@@ -78,12 +78,12 @@ def explain_slowdown(setup: Setup, summary: Summary, references: References) -> 
 
 
 def _summarize_slowdown(setup: Setup, summary: Summary, baseline: Summary, alone: Summary) -> Summary:
-    """Return the causes of a slow run and the command to try, given its baseline and its run with one worker."""
+    """Return the causes of a slow run and the command to try. `alone` summarizes its run with one worker."""
     main_cause, *other_causes = find_causes(setup, summary, baseline, alone)
     sentences = [main_cause.sentence] + [cause.sentence for cause in other_causes if cause.cost >= NOTABLE]
     if setup.num_workers == 1:
         sentences.insert(0, _ONE_WORKER)
-    reached = "target/time_s" in summary or "target/time_s" not in baseline
+    reached = "target/time_s" in summary or "target/time_s" not in baseline  # or the baseline has missed it too
     is_faster_alone = is_slower(summary, alone) or summary.get("speedup/self", 1) < 1
     settings = suggest_remedy(main_cause.kind, setup, reached, is_faster_alone, main_cause.cost, summary)
     advice: Summary = {}
@@ -105,7 +105,7 @@ def _summarize_slowdown(setup: Setup, summary: Summary, baseline: Summary, alone
 
 
 def _has_remedy_for_typed_settings(setup: Setup, settings: Sequence[str]) -> bool:
-    """Return whether a parallel remedy exists for a run whose algorithm has typed settings, which may be the cause."""
+    """Return whether `settings` are a parallel remedy, and the user has typed algorithm settings, a possible cause."""
     has_typed = any(word.lstrip("+~").startswith(("algorithm.", "algorithm/")) for word in setup.invocation.overrides)
     return has_typed and bool(settings) and "hardware.num_workers=1" not in settings
 
@@ -130,7 +130,7 @@ def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -
         run = _take_rate_to_target(run, run)
         baseline = _take_rate_to_target(baseline, baseline)
     causes = [disturbance, *_describe_epochs(run, baseline), *_explain_time(setup, run, baseline, alone)]
-    if run.get("target/exchange_s"):
+    if run.get("target/exchange_s"):  # removing another cause leaves this time as it is, and so gains less
         share = run["target/exchange_s"] / run["target/time_s"]
         causes = [cause._replace(cost=1 / (share + (1 - share) / cause.cost)) for cause in causes if cause.cost]
         sentence = f"averaging the workers' models at the end took {share:.0%} of the time to the target"
@@ -139,14 +139,18 @@ def find_causes(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -
 
 
 def _take_rate_to_target(summary: Summary, timed: Summary) -> Summary:
-    """Return a summary whose throughput has changed as that of `timed` does if it counts only up to the target."""
+    """Return `summary` with its throughput scaled by that of `timed` up to the target, over its overall throughput."""
     training_frac = 1 - timed.get("target/exchange_s", 0.0) / timed["target/time_s"]
     factor = timed["target/samples_per_s"] / training_frac / timed["perf/samples_per_s"]
     return summary | {"perf/samples_per_s": factor * summary["perf/samples_per_s"]}
 
 
 def _explain_time(setup: Setup, run: Summary, baseline: Summary, alone: Summary) -> Iterator[Cause]:
-    """Yield the causes of a low throughput. A ratio of two runs' timings counts only beyond their spread."""
+    """Yield the causes of a low throughput. A ratio of two runs' timings counts only if it exceeds their noise.
+
+    Per sample, `overhead` is the compute time of one worker over the baseline's, and `contention` is the run's over
+    that of one worker. Stragglers, slow devices and time in Python are taken out first, so that nothing counts twice.
+    """
     shares = _Shares.of(run)
     yield from _charge_interruptions_(shares, run)
     overhead = max(1.0, _compare_work(alone, baseline))
@@ -221,7 +225,7 @@ def _charge_slow_work_(shares: _Shares, factors: list[float], excess: float) -> 
         excess: the factor by which they have lengthened the work.
     """
     extra = shares.work * (1 - 1 / excess)
-    in_lockstep = extra * (max(factors) - fmean(factors)) / (fmean(factors) - 1)
+    in_lockstep = extra * (max(factors) - fmean(factors)) / (fmean(factors) - 1)  # waiting for the slowest device
     idle = min(shares.idle, in_lockstep)
     shares.work -= extra
     shares.idle -= idle
@@ -289,7 +293,7 @@ def _explain_contention(setup: Setup) -> str:
 def _compute_work_s(run: Summary) -> float:
     """Return the compute seconds per sample, summed over all workers."""
     shares = _Shares.of(run)
-    _charge_interruptions_(shares, run)
+    _charge_interruptions_(shares, run)  # this takes checkpoints and faults out of the work
     working = shares.work
     return run["run/num_workers"] * working * (1 - run.get("perf/disturbed_frac", 0.0)) / run["perf/samples_per_s"]
 

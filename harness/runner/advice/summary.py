@@ -30,11 +30,11 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
         algorithm, hardware, problem, *_ = info.tags
         sentence = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
         summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else sentence
-    summary.update(summarize_twin(setup))
+    summary.update(summarize_twin(setup))  # the twin of a real run is its simulation
     if "run/twin_command" in summary:
         overrides = [word for word in shlex.split(summary["run/twin_command"]) if is_override(word)]
         typed = [word for word in setup.invocation.arguments if is_override(word)]
-        summary[TWIN] = find_changes([*typed, *setup.invocation.slurm_overrides], overrides)
+        summary[TWIN] = find_changes([*typed, *setup.invocation.slurm_overrides], overrides)  # the twin's changes
     summary.update(advise_on_loading(setup, summary))
     if outcome.failure is None and setup.invocation.has_directory:
         store_caveats_(summary, [Caveat("unlogged", warn_about_early_calls(summary, setup.invocation.directory))])
@@ -44,10 +44,10 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
 
 def advise_on_speedup_(summary: Summary, setup: Setup, info: RunInfo, references: References) -> None:
     """Add the advice that needs the baselines to the summary of a finished run."""
-    if references.baseline is None or not references.baseline.limit:
+    if references.baseline is None or not references.baseline.limit:  # it is neither shortened nor left out
         summary.update(summarize_tuning(setup))
     if "speedup/advice" in summary and references.baseline and setup.settings.baseline in FOUND:
-        rows = references.baseline.rows
+        rows = references.baseline.rows  # the baseline has missed the target
         advice = diagnose_baseline(rows, setup.settings.target)
         decayed = blame_decayed_rate(advice, make_sequential_baseline(setup), rows)
         if decayed:

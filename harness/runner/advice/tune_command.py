@@ -1,4 +1,4 @@
-"""Says whether a run's baseline was tuned, which command tunes it, and which one gives its problem a recipe."""
+"""Says whether a run's baseline was tuned, and gives the commands that tune it and measure a recipe for its problem."""
 
 import shlex
 from collections.abc import Sequence
@@ -19,7 +19,8 @@ from harness.settings.folders import shown
 from harness.terminal.calls import TUNE, find_changes
 from harness.terminal.commands import typed
 
-# A recipe is measured on one worker, whatever the run's algorithm and its share of the data are.
+# A recipe, which is a problem's best sequential training, is measured on one worker. So its command drops the run's
+# overrides below `_OF_PARALLELISM`, except those below `_OF_EACH_STEP`.
 _OF_WORKERS = ("hardware.num_workers", "hardware.stragglers", "hardware.deaths")
 _OF_PARALLELISM = ("algorithm", "data", "seed", "evaluate_replicas", *_OF_WORKERS)
 _WARMUP = ("algorithm.schedule.warmup_epochs", "algorithm.schedule.warmup_start")
@@ -62,7 +63,7 @@ def has_measured_baseline(setup: Setup) -> bool:
 
 
 def would_follow_recipe(setup: Setup) -> bool:
-    """Return whether a run's problem has no recipe, and one could be measured that gives the run its learning rate."""
+    """Return whether a run's problem has no recipe yet, and the run would take its learning rate from a new one."""
     has_typed_rate = "algorithm.learning_rate" in map(get_key, setup.invocation.overrides)
     return get_recipe(setup) is None and has_constant_schedule(setup) and not has_typed_rate
 
@@ -109,7 +110,7 @@ def get_key(override: str) -> str:
 
 
 def is_inside(key: str, places: tuple[str, ...]) -> bool:
-    """Return whether a dotted key is one of some keys, or lies below one of them."""
+    """Return whether a dotted key is one of `places`, or lies below one, as `budget.epochs` lies below `budget`."""
     return any(f"{key}.".startswith(f"{place}.") for place in places)
 
 
@@ -117,7 +118,7 @@ def _list_tuning_settings(setup: Setup) -> list[str]:
     """Return a run's overrides without those that a tuning chooses by itself."""
     budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "sweep=", "checkpoint.", "faults.", "faults/")
-    overrides = merge_overrides(setup.invocation.overrides, [])
+    overrides = merge_overrides(setup.invocation.overrides, [])  # without what resumes or replays an earlier run
     settings = [override for override in overrides if not override.lstrip("+").startswith(left_out)]
     if lacks_length(setup) and not why_length_matters(setup):
         settings.append("budget.until_target=true")

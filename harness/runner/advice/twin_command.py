@@ -1,4 +1,4 @@
-"""The command that simulates a real run on a model of the machine that it ran on."""
+"""The command for a real run's twin: the run that simulates it on a model of the machine that it ran on."""
 
 import math
 import os
@@ -57,7 +57,7 @@ def summarize_twin(setup: Setup) -> Summary:
 
 
 def _summarize_command(setup: Setup, machine: list[str]) -> Summary:
-    """Return the twin's command, given its hardware and the overrides that seat its workers."""
+    """Return the twin's command. `machine` has its option `hardware=...` first, and then that hardware's settings."""
     worker_settings = [f"hardware.num_workers={setup.num_workers}"]
     if stragglers := setup.hardware.known_settings.stragglers:
         worker_settings.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
@@ -81,7 +81,7 @@ def _advise_on_calibration(setup: Setup) -> str:
 
 
 def _list_repeated_arguments(setup: Setup) -> list[str]:
-    """Return the real run's arguments without its hardware, its place in a sweep and what names a real run."""
+    """Return the real run's arguments without its hardware, its place in a sweep, and the ids or folders of runs."""
     baseline_is_run_id = setup.settings.baseline not in (*FOUND, "tuned", "none")
     folders = {folder: shown(Path(folder)) for folder in setup.invocation.config_dirs}
     arguments = []
@@ -93,7 +93,7 @@ def _list_repeated_arguments(setup: Setup) -> list[str]:
 
 
 def _list_machine_settings(hardware: Hardware) -> list[str]:
-    """Return the twin's hardware and the overrides that seat its workers; [] if they are not on local cores."""
+    """Return the twin's option `hardware=...`, and then its settings; [] if the workers are not on local cores."""
     if isinstance(hardware, RealMachine):
         transport = [] if hardware.transport == "auto" else [f"hardware.transport={hardware.transport}"]
         return [f"hardware={TWIN}", *transport, *_list_seat_settings(hardware)]
@@ -133,9 +133,9 @@ def _list_pin_settings(policy: str) -> list[str]:
 
 
 def _undo_files(setup: Setup, arguments: list[str]) -> list[str]:
-    """Return the overrides that undo what the user's files have set: settings of real hardware, and a sweep."""
+    """Return the overrides that undo what the user's YAML files set: a sweep, and settings that the simulator lacks."""
     choices = setup.invocation.choices
-    has_files = choices.get("experiment") or any(word.startswith("-") for word in arguments)
+    has_files = choices.get("experiment") or any(word.startswith("-") for word in arguments)  # such as --config-dir
     config = composed_as_typed(arguments) if has_files else None
     if config is None:
         return []

@@ -10,7 +10,7 @@ from harness.records.record import has_run
 
 
 def warn_about_early_calls(summary: Summary, folder: Path) -> str:
-    """Return what has come of the calls before training; "" if nothing is lost."""
+    """Return a warning about the calls of `wandb` before training, which `EARLY` has collected; "" if none is lost."""
     return "; ".join(filter(None, [_describe_lacking_keys(summary, folder), *sorted(EARLY.notices)]))
 
 
@@ -19,7 +19,7 @@ def _describe_lacking_keys(summary: Summary, folder: Path) -> str:
     if not EARLY.keys or not has_run(folder):
         return ""
     recorded = set(summary)
-    for samples in (0, summary.get("progress/sample")):
+    for samples in (0, summary.get("progress/sample")):  # the values logged at the start and at the end
         recorded.update(read_logged(folder, samples).values)
     lacking = [key for key in sorted(EARLY.keys) if key not in recorded and f"{key}_mean" not in recorded]
     if not lacking:

@@ -23,15 +23,17 @@ from harness.settings.invocation import RUN_PART
 from harness.target import BLEW_UP
 from harness.terminal.progress import Progress
 
-Keep = Callable[[Outcome, Status], None]
+Keep = Callable[[Outcome, Status], None]  # writes a run's results so far, with a status
+# What a run is compared with while another job still trains its baselines.
 _AWAITED = References(Reference([], {}, limit="is a job of its own, which has not finished"), Reference([], {}))
 
 
 @dataclass
 class Baselines:
-    """The baselines of one run.
+    """The baselines of one run. `prepare` is called before the run, and `compare` after it.
 
     Args:
+        kept: the baselines that are stored in the run's folder for a resume.
         tuned: the sequential run of `baseline=tuned`.
         timings: times the baselines of a real run; None on a virtual clock, whose times repeat exactly.
         references: the baselines' results; None as long as there are none.
@@ -46,7 +48,7 @@ class Baselines:
     references: References | None = None
 
     def prepare(self) -> None:
-        """Find, train and time the baselines before the run. Those that need its length are only timed, if stored."""
+        """Find, train and time the baselines. If the run may end early, only time those that the index has already."""
         setup = self.setup
         if not setup.settings.budget.may_end_early:
             self.references = find_references(setup, self.index, self.progress, self.tuned, self.kept)
@@ -57,11 +59,11 @@ class Baselines:
                 self.timings.add_timings(reference, role)
 
     def compare(self, outcome: Outcome, keep: Keep) -> Outcome:
-        """Return the outcome with its speedups, unless it blew up. The run's results outlast any failure in here.
+        """Return the outcome with its speedups, unless it blew up. A failure in here does not lose the run's results.
 
         Args:
             keep: writes the results so far. The run is "running" while its baselines may still have to be trained,
-                since a resume then makes up for them. It is "finished" before its timings are repeated.
+                so that a resume trains those that are missing. It is "finished" before its timings are repeated.
         """
         if outcome.failure is not None:
             return outcome
@@ -91,7 +93,7 @@ class Baselines:
         return outcome
 
     def complete(self, outcome: Outcome | None) -> References:
-        """Return the timed baselines of a run in another job. Without its outcome, they must not need its length."""
+        """Return the timed baselines of a run in another job. Pass its `outcome` if they depend on its length."""
         if outcome is not None:
             self._find_after(outcome)
             self._time_references(has_run=True)
@@ -141,7 +143,7 @@ class Baselines:
 def summarize_speedups(
     outcome: Outcome, setup: Setup, references: References, command_id: str | None, tuned: Setup | None = None
 ) -> Summary:
-    """Return the summary entries of the speedups and, given the command that has made them, of their timings."""
+    """Return the summary entries of the speedups, and those of the repeated timings if there is a `command_id`."""
     entries = references.compare(outcome, setup.settings.target)
     if command_id is None or "speedup/throughput" not in entries:
         return entries
@@ -176,7 +178,7 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
 
 
 def _awaits_job(setup: Setup) -> bool:
-    """Return whether another job trains the run's baselines. A resume that changes the run takes them away."""
+    """Return whether another job trains the run's baselines. After a resume that changes the run, it has none."""
     return setup.invocation.part == RUN_PART and needs_timings(setup)
 
 

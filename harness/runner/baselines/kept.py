@@ -1,8 +1,12 @@
 """Stores the baselines of a run with checkpoints in the run's folder, so that a resume never trains them again.
 
-`baselines.json` has their summaries, rows and timings, which of them were begun, and the settings that they had.
+A baseline's role is "baseline" for the sequential run, and "alone" for the run with one worker. `baselines.json` has:
 
-Their times remain those of the host that measured them. If a job ended during a baseline, the resume measures a short
+    asked      the value of the setting `baseline`
+    settings   hashes of the settings that the baselines had; `changed` lists the keys that a resume has changed since
+    begun      how often the baseline of each role was begun; `runs` has its summary, rows and timings once it has ended
+
+Baselines keep the times of the host that measured them. If a job ended during a baseline, the resume measures a short
 one. A baseline that is cut short twice is left out, so that a chain of short jobs advances.
 
 With a longer budget, all speedups stay if the baseline reached the target, and otherwise only the throughput. Nothing
@@ -61,7 +65,7 @@ class KeptBaselines:
                 first_hashes[group] = hashes[group]
         changed = self._content["changed"]
         different = [key for key, value in hashes.items() if first_hashes.get(key, value) != value]
-        changed += [key for key in different if key not in changed]
+        changed += [key for key in different if key not in changed]  # this extends the list in `_content`
 
         # If the user now asks for other baselines, keep only the whole runs that still serve.
         if mode != self._content["asked"] and mode != "auto":
@@ -131,7 +135,7 @@ def _read_baselines(path: Path) -> dict[str, Any]:
     """Return the content of `baselines.json`; {} if the file is missing or damaged."""
     with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
         content = json.loads(path.read_text(encoding="utf-8"))
-        if all(Reference(**run) for run in content["runs"].values()):
+        if all(Reference(**run) for run in content["runs"].values()):  # damaged runs raise an error here
             return {key: content[key] for key in ("asked", "settings", "changed", "begun", "runs")}
     return {}
 

@@ -1,4 +1,4 @@
-"""Says when two runs have the same result, so that one can be found in the index of runs as a baseline."""
+"""Computes a run's key in the index of runs. Runs with the same result have one key, so baselines can be reused."""
 
 from dataclasses import asdict, fields, is_dataclass, replace
 from functools import cache
@@ -24,7 +24,7 @@ measured_here: set[str] = set()  # ids of this process's runs, so that a busy ma
 
 
 class Origin:
-    """Everything that decides the result of a run, captured before the run starts."""
+    """Everything that decides the result of a run, captured before it starts: its `key` and its `dependencies`."""
 
     def __init__(self, setup: Setup) -> None:
         self.dependencies = collect_dependencies(setup)
@@ -35,11 +35,11 @@ class Origin:
     def add(self, index: RunIndex, record: Record) -> None:
         """Add the run to the index, once it has ended."""
         self.dependencies.write(record)
-        # A resume changed the settings, so a new run would give another result.
+        # If a resume has changed the settings, a new run would give another result. So the run gets another key.
         is_changed = record.manifest().get("changes")
         index.add(key({"changed": self.key}) if is_changed else self.key, record)
         measured_here.add(record.manifest()["id"])
-        mark_done(record.manifest()["id"])
+        mark_done(record.manifest()["id"])  # tell the jobs beside this one
 
 
 def was_just_measured(run_id: str) -> bool:
@@ -56,12 +56,12 @@ def run_key(setup: Setup) -> str:
             "components": _describe_with_classes(components),
             "hardware": describe_hardware(setup),
             "host": _describe_host(setup) if setup.hardware.kind == "real" else None,
-            "own_step": setup.own_step and asdict(setup.own_step),
+            "own_step": setup.own_step and asdict(setup.own_step),  # the timed step that gives a simulation its speed
             "data": [setup.problem.data_version(), *setup.settings.weights.version()],
             "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
             **describe_mixed_loss(setup.problem),
             "stop_epochs": setup.stop_epochs,
-            # the target decides where the run takes its probes
+            # The target decides where the run takes probes, the extra evaluations that locate the crossing.
             "target": [target.metric, target.level, target.rises, target.resolution],
             "lasting": _describe_with_classes([setup.settings.checkpoint, setup.settings.faults]),
             "loader": asdict(setup.settings.loader),
@@ -82,7 +82,7 @@ def describe_hardware(setup: Setup) -> dict[str, Any]:
 def _describe_host(setup: Setup) -> dict[str, Any]:
     """Return this host with the models of the GPUs that a real run would take.
 
-    A baseline that is a job on Slurm belongs to its sweep instead, on all nodes with the same processor and GPU.
+    For a baseline that is a job on Slurm, return its sweep instead. It serves all nodes with the same CPU and GPUs.
     """
     gpus = cuda.devices()[: setup.num_workers] if setup.hardware.has_gpus else []
     if setup.invocation.part == BASELINE_PART:

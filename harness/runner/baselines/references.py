@@ -27,11 +27,11 @@ class Reference:
     """A run to compare with. Without rows it supports no comparison.
 
     Args:
-        rows: all evaluations of the run, including its probes.
+        rows: all evaluations of the run, including its probes, which are extra ones that locate the target.
         limit: why the run supports only a comparison of throughput, or none, such as "was left out, since ..."; "" if
             it ran in full.
-        factors: the command's timings of a real run, each divided by the recorded time; empty if it has made none.
-        setup: what the run has trained; None if it is named, or kept for a resume, so that it is not repeated.
+        factors: the timings of a real run in this command, each divided by the recorded time; empty if there are none.
+        setup: the setup with which to time the run again; None for `baseline=<run id>`, or one kept for a resume.
     """
 
     rows: Sequence[Row]
@@ -74,7 +74,7 @@ class Reference:
         return median(self.factors or [1.0])
 
     def scale_to_median(self) -> "Reference":
-        """Return this run with the times of the median of the command's timings."""
+        """Return this run with all its times multiplied by `factor`, so that they match its median timing."""
         return replace(self, rows=scale_rows(self.rows, self.factor), summary=scale_times(self.summary, self.factor))
 
     def retarget(self, target: Target | float | None) -> "Reference":
@@ -141,6 +141,7 @@ class References:
         return entries | self._describe_limits()
 
     def _describe_limits(self) -> Summary:
+        """Return the summary entries that say which baselines were shortened or left out, and what is thus unknown."""
         entries: Summary = {}
         for role, key in (("baseline", "speedup/baseline"), ("alone", "speedup/self")):
             reference = getattr(self, role)
@@ -154,4 +155,4 @@ class References:
 def _compare_throughput(run: Reference, other: Reference) -> Summary:
     if other.extent == "none":
         return {}
-    return compare_at_target(run.retarget(None).summary, other.retarget(None).summary)
+    return compare_at_target(run.retarget(None).summary, other.retarget(None).summary)  # without a target

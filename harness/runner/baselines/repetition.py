@@ -31,7 +31,7 @@ class Timing(NamedTuple):
 
 
 class _TimesOnly(Monitor):
-    """Asks for no probes, and keeps only the counts and times of snapshots."""
+    """Asks for no probes (the extra snapshots that locate the target), and keeps only counts and times of snapshots."""
 
     @property
     @override
@@ -48,9 +48,9 @@ class Span:
     """The first samples of a recorded run, over which its throughput counts.
 
     Args:
-        seconds: their recorded time.
+        seconds: the recorded time of these samples.
         run_s: the recorded time of the whole run.
-        exchange_s: the part of that time which averaging the workers' models takes.
+        exchange_s: the part of `seconds` which averaging the workers' models takes.
     """
 
     setup: Setup
@@ -61,7 +61,7 @@ class Span:
 
     @classmethod
     def of(cls, setup: Setup, summary: Summary, over: str) -> "Span":
-        """Return the span up to the target, or the whole run, as `speedup/throughput_over` says."""
+        """Return the span of a recorded run. `over` is "target" or "run", like `speedup/throughput_over`."""
         run_s = summary["time/run_s"]
         if over == "run":
             return cls(setup, summary["progress/sample"], run_s, run_s)
@@ -96,12 +96,13 @@ class Span:
         """Train on these samples again, and return their timing. `update` receives the samples so far."""
         setup = self.setup
         program = make_program(setup, probes=True)
-        end = math.ceil(round(self.samples, 6))
+        end = math.ceil(round(self.samples, 6))  # a rounding error must not add a sample
         budget = program.budget_samples
         rounds = setup.preflight.rounds
         stride = setup.stride if rounds is None else math.ceil(rounds.report_samples * rounds.reports)
         if not self.needs_whole_budget:  # all workers must still have whole batches at the end of the span
             budget = min(budget, end + (setup.num_workers + 1) * stride)
+        # Take snapshots around the end of the span, to interpolate its time. They are possible every `stride` samples.
         milestones = sorted({point for point in (max(stride, end - stride), end, budget) if point <= budget})
         program = replace(
             program, budget_samples=budget, milestones=milestones, ending=None, evaluates_on_workers=False
@@ -111,7 +112,7 @@ class Span:
         if execution.failure is not None:
             raise execution.failure
         snapshots = [snapshot for snapshot in execution.observations if not snapshot.is_probe]
-        stamps = list(map(stamp_point, group_by_point(snapshots, setup.num_workers)))
+        stamps = list(map(stamp_point, group_by_point(snapshots, setup.num_workers)))  # each point's counts and times
         samples = [0, *(stamp.samples + stamp.in_flight for stamp in stamps)]
         seconds = float(np.interp(self.samples, samples, [0.0, *(stamp.time_s for stamp in stamps)]))
         return Timing((seconds + self.exchange_s) / self.seconds, execution.metrics.get("perf/disturbed_frac", 0.0))

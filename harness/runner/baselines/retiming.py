@@ -1,4 +1,4 @@
-"""Gives a real run its two times: that of its baseline in this command, and its own.
+"""Times a real run and its baseline again within one command, since real times vary from one command to the next.
 
     before the run   a baseline that an earlier command has stored is repeated once, and a short one several times
     after the run    a short run is repeated
@@ -38,7 +38,7 @@ ENOUGH_ALONE_S = dict.fromkeys(range(1, MOST_TIMINGS), 0.5)  # the run with one 
 class CommandTimings:
     """Times each baseline once in a command. The jobs of a sweep share the results through a file.
 
-    Build it before any baseline trains, since it takes those in the index for the work of earlier commands.
+    Build it before any baseline trains, since it assumes that earlier commands have made all runs in the index.
 
     Attributes:
         command_id: an id that all jobs of one command have.
@@ -47,8 +47,8 @@ class CommandTimings:
     def __init__(self, setup: Setup, index: RunIndex, progress: Progress) -> None:
         self._progress = progress
         self._is_own_job = setup.invocation.part == BASELINE_PART  # its recorded time then serves its whole sweep
-        self._stored = {entry.id: entry.created for entry in index.entries()}
-        self._timings: dict[str, list[Timing]] = {}
+        self._stored = {entry.id: entry.created for entry in index.entries()}  # the dates of earlier commands' runs
+        self._timings: dict[str, list[Timing]] = {}  # by the id of the baseline
         self._file: Path | None = None
         self.command_id = new_run_id()
         sweep = setup.invocation.sweep
@@ -61,11 +61,11 @@ class CommandTimings:
         for line in read_lines(self._file).entries if self._file else ():
             if line["command_id"] == self.command_id and "timings" in line:
                 self._timings[line["run_id"]] = [Timing(*timing) for timing in line["timings"]]
-            elif line["command_id"] == self.command_id:
+            elif line["command_id"] == self.command_id:  # a line of `announce_run`
                 self._stored.pop(line["run_id"], None)
 
     def add_timings(self, reference: Reference, role: str, may_repeat: bool = True) -> Reference:
-        """Return a baseline with this command's timings. It has none if it is stored, and cannot be repeated."""
+        """Return a baseline with this command's timings. One of an earlier command has none if it is not repeated."""
         run_id = reference.summary["run/id"]
         with claim(f"timing {run_id}"):  # a launcher's job beside this one may be timing it
             self._read_shared()
@@ -79,7 +79,7 @@ class CommandTimings:
         return replace(reference, summary=summary, factors=[timing.factor for timing in timings])
 
     def add_age(self, reference: Reference) -> Reference:
-        """Return a baseline with its age, if it is stored and keeps its recorded time."""
+        """Return a baseline with its age in its summary, if an earlier command has made it and it has no new timing."""
         created = self._stored.get(reference.summary["run/id"])
         if reference.factors or created is None:
             return reference
@@ -108,7 +108,7 @@ class CommandTimings:
 
 
 def time_short_run(setup: Setup, summary: Summary, progress: Progress) -> Summary:
-    """Repeat a run that has its first speedup, and return the summary entries of its timings; {} unless it is short."""
+    """Repeat a short run whose `summary` has a speedup already. Return the entries of its timings; {} if not short."""
     span = Span.of(setup, summary, summary["speedup/throughput_over"])
     if not span.is_short or setup.hardware.joins_world:  # the ranks of a launcher run only one program
         return {}
@@ -120,7 +120,7 @@ def time_short_run(setup: Setup, summary: Summary, progress: Progress) -> Summar
 def _repeat_span(
     span: Span, timings: list[Timing], name: str, enough_s: Mapping[int, float], progress: Progress
 ) -> list[Timing]:
-    """Return the timings so far with those that are missing. A failure ends the repetitions with a note."""
+    """Return `timings` with the missing ones added. Stop early as `enough_s` says, or with a note after a failure."""
     num_timings = min(MOST_TIMINGS, math.ceil(SHORT_S / span.repetition_s)) if span.is_short else 1
     if len(timings) >= num_timings:
         return timings
@@ -145,6 +145,7 @@ def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
     count = max(len(run_timings_s), len(baseline.factors))
     if count == 1:
         return entries
+    # A deviation is the factor by which the speedup would change if one timing took the place of its side's median.
     deviations = [statistics.median(run_timings_s) / timing_s for timing_s in run_timings_s]
     deviations += [factor / baseline.factor for factor in baseline.factors]
     entries["speedup/timings"] = count

@@ -49,7 +49,7 @@ from harness.terminal.numbers import written
 from harness.terminal.progress import Progress
 
 ROUNDING = 1e-6  # the relative change of a float32 loss that a different thread count may cause
-ASK = "baseline=full trains it to the end"
+ASK = "baseline=full trains it to the end"  # the hint in a note on a shortened or missing baseline
 DIVERGED = "SGD diverged: lower problem.minibatch_learning_rate, or set algorithm/optimizer, which it then takes too"
 
 
@@ -146,8 +146,8 @@ class _Search:
         """Find or run the baseline for one of `ROLES`; None if the run is its own baseline."""
         if refusal := _explain_refusal(baseline):
             return Reference.left_out(f"the algorithm refuses it: {refusal}")
-        needs_all_ranks = baseline.hardware.joins_world and self.setup.num_workers == 1
         # The ranks that a launcher has started can run only one program.
+        needs_all_ranks = baseline.hardware.joins_world and self.setup.num_workers == 1
         if run_key(baseline) == run_key(self.setup) or needs_all_ranks:
             return None
         if self.kept.predates and (earlier := _find_by_name(baseline, self.index)):
@@ -217,7 +217,7 @@ class _Search:
         return reference
 
     def _find_in_index(self, baseline: Setup) -> Reference | None:
-        """Return a recorded baseline. One without a limit of epochs serves too, if it ended far below this limit."""
+        """Return a recorded baseline, or None. One with another limit of epochs serves if it ended far below ours."""
         if self.is_fresh:
             return None
         unlimited = lift_limit(baseline)
@@ -246,7 +246,7 @@ def confirm_references(
     progress: Progress,
     kept: KeptBaselines | None = None,
 ) -> References | None:
-    """Return the baselines of a finished run. They are run again if a reused one had another initial loss.
+    """Return the baselines `found` for a finished run. They are run again if a reused one had another initial loss.
 
     This catches changes that no file shows, such as changed data on a server. A resumed run gets no new baselines.
     """
@@ -277,7 +277,7 @@ def _explain_refusal(baseline: Setup) -> str:
 
 
 def _has_other_defaults(baseline: Setup, run: Setup) -> bool:
-    """Return whether a baseline has defaults of the problem in place of the run's."""
+    """Return whether a baseline takes some settings of SGD from the problem's defaults, and not from the run."""
     has_sgd_baseline = run.settings.baseline in FOUND and run.algorithm.compared_with == "sgd"
     return has_sgd_baseline and baseline.algorithm != make_matching_baseline(run).algorithm
 
@@ -328,7 +328,7 @@ def _run_reference(
     may_diverge: bool,
     watch: Callable[[int], None] | None = None,
 ) -> Reference:
-    """Train a baseline. One that fails is left out, and one that diverges, if it may, has neither rows nor a limit."""
+    """Train a baseline, and leave it out if it fails. With `may_diverge`, a diverged one has no rows and no `limit`."""
     outcome, _ = measure_baseline(setup, index, progress, watch)
     if size.is_out_of_memory(outcome.failure):
         return Reference.left_out(f"it seems to have run out of memory ({str(outcome.failure).partition('. ')[0]})")

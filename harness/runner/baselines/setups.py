@@ -22,13 +22,13 @@ from harness.runner.setup import Setup
 
 FOUND = ("auto", "fresh", "full")  # with these values of `baseline`, the harness finds or runs the baseline
 RESERVE = 4  # if a run ends at its target, its baselines get at least this many times its epochs
-LONGER = 1.5  # a crossing is decided after a further quarter of its samples, and the next evaluation
+LONGER = 1.5  # a crossing of the target is decided after a quarter more samples, and the next evaluation
 
 
 def make_baseline(setup: Setup) -> Setup:
     """Return the baseline's setup: the problem's best known sequential run, with the settings that the user has chosen.
 
-    A default budget grows with the workers of the run, so the baseline gets that of its own batch.
+    A default budget grows with the workers of the run, so the baseline gets the default budget for its own batch size.
     """
     baseline = _make_sgd_setup(setup, setup.baseline_settings)
     if setup.budget_recipe is None:
@@ -45,7 +45,7 @@ def make_sequential_baseline(setup: Setup) -> Setup:
 
 
 def lengthen_baseline(baseline: Setup) -> Setup:
-    """Return a baseline with a budget that decides any crossing of the target within its present budget."""
+    """Return a baseline with enough further epochs to decide any crossing of the target within its present budget."""
     budget = replace(baseline.settings.budget, epochs=LONGER * baseline.epochs)
     return replace(baseline, settings=replace(baseline.settings, budget=budget))
 
@@ -82,12 +82,12 @@ def _make_sgd_setup(setup: Setup, replaced: Mapping[str, Any]) -> Setup:
         if isinstance(algorithm, GradientAlgorithm):
             best = replace(best, max_grad_norm=algorithm.max_grad_norm, autocast=algorithm.autocast)
         best = _apply_recipe(replace(best, **replaced), setup)
-    # Equal baselines have one name, whichever defaults of their runs have given way.
+    # `suited` lists the run's replaced defaults. It is emptied, so that equal baselines have the same name.
     return replace(make_sequential(setup), algorithm=best, choices=setup.choices | {"algorithm": "sgd"}, suited={})
 
 
 def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
-    """Return the best sequential run of the problem's recipe, unless the run has a third kind of optimizer."""
+    """Return SGD with the recipe's rate, batch and optimizer, if its optimizer is `PlainSGD` or the recipe's kind."""
     recipe = get_recipe(setup)
     if recipe is None or (sequential.releases_gil(setup.problem) and setup.hardware.runs_kernels):
         return sequential
@@ -137,7 +137,7 @@ def match_run_length(setup: Setup, outcome: Outcome | None) -> Setup:
     epochs = setup.epochs
     has_target = target.level is not None and target.resolution is not None
     if outcome is not None and not why_length_matters(setup):
-        wanted_epochs = (RESERVE if has_target else 1) * outcome.summary["progress/epoch"]
-        epochs = min(epochs, 2.0 ** math.ceil(math.log2(wanted_epochs)))
+        unrounded_epochs = (RESERVE if has_target else 1) * outcome.summary["progress/epoch"]
+        epochs = min(epochs, 2.0 ** math.ceil(math.log2(unrounded_epochs)))
     budget = Budget(epochs, setup.settings.budget.observations, until_target=has_target)
     return replace(setup, settings=replace(setup.settings, budget=budget))

@@ -6,8 +6,8 @@ throughput, which includes its slow first step. A baseline that follows its run 
 is shortened for these reasons with `baseline=full`, or for a run of one worker without checkpoints. A baseline that
 is a job of its own on Slurm is shortened only if its model is large.
 
-The run on one worker takes about `TIMED_STEPS`, and its other steps count at the rate of the second half of these. It
-runs whole with `baseline=full`.
+The run on one worker takes only about `TIMED_STEPS` steps. The time of its other steps is extrapolated from the rate
+in the second half of the timed ones. It runs whole with `baseline=full`.
 """
 
 import math
@@ -31,8 +31,8 @@ from harness.target import Target
 
 FEW_STEPS = 10  # the fewest steps of a shortened baseline
 TIMED_STEPS = 64  # the steps of the run with one worker
-TIMED_CHUNKS = 32  # its calls of a native kernel; a shorter run would have smaller chunks than the whole one
-FEW_OBSERVATIONS = 10  # the rows in the history of a baseline that has probes
+TIMED_CHUNKS = 32  # its calls of a native kernel, if it has one; a shorter run would have smaller chunks than the whole
+FEW_OBSERVATIONS = 10  # the rows in the history of a baseline whose probes (extra evaluations) locate the target
 LONG_S = 300.0  # a real baseline is shortened if, at its measured speed, it would need longer than this
 PILOT_S = 10.0  # the training time over which the speed is measured, and about the length of a shortened baseline
 PAUSE_S = 1.0  # a longer gap between two progress reports counts as an evaluation
@@ -159,9 +159,9 @@ class Pace:
     def __init__(self, samples: float, run_s: float = 0.0) -> None:
         self._samples = samples
         self._longest_s = max(LONG_S, 2 * run_s)
-        self._first = 0
-        self._last_s = 0.0
-        self._trained_s = 0.0
+        self._first = 0  # the sample count of the first report that had samples
+        self._last_s = 0.0  # the time of the last report
+        self._trained_s = 0.0  # the time since `_first`, in which no gap counts for more than `PAUSE_S`
 
     def __call__(self, done: int) -> None:
         """Receive the number of samples processed so far. The time before the first samples does not count.

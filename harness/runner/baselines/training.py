@@ -1,7 +1,7 @@
 """Trains a baseline, and adds its record to the index of runs.
 
-The baseline of a run until the target has a limit that follows the run's length. If it has ended well before that
-limit, the index also has it under a key without the limit, so that longer and shorter runs share it.
+If a run ends at its target, its baseline gets a limit of epochs that depends on the run's length. A baseline that ends
+well before that limit is also indexed under a key without the limit, so that longer and shorter runs share it.
 """
 
 import math
@@ -60,7 +60,7 @@ def measure_baseline(
 
 
 def lift_limit(baseline: Setup) -> Setup | None:
-    """Return a baseline that ends at its target without its limit of epochs; None if its steps depend on the limit."""
+    """Remove the limit of epochs from a baseline that ends at its target; None if its steps depend on that limit."""
     budget = baseline.settings.budget
     if not budget.until_target or why_length_matters(baseline) or baseline.stop_epochs < math.inf:
         return None

@@ -19,7 +19,7 @@ from harness.tuning.settings import Tuned
 from harness.tuning.trials import Result
 
 MOST_EPOCHS = 200.0  # the length of the longest trial, unless the user has set a budget
-TRIAL_OBSERVATIONS = 2
+TRIAL_OBSERVATIONS = 2  # the rows in a trial's history
 
 
 def why_not_tunable(setup: Setup) -> str:
@@ -38,7 +38,7 @@ def why_not_tunable(setup: Setup) -> str:
 def stop_at_target(setup: Setup, seed: int, stop_epochs: float, observations: int | None = None) -> Setup:
     """Return a setup that ends once its crossing of the target is decided, or after `stop_epochs`.
 
-    One that cannot end early uses its budget. The default budget is ignored, unless the schedule needs a length.
+    A run that cannot end early uses its budget. A default budget becomes `MOST_EPOCHS`, unless the schedule needs it.
     """
     budget = setup.settings.budget
     # A server that counts its messages in advance would wait for ever, so the user must ask for its early end.
@@ -81,7 +81,7 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
     budget = setup.settings.budget
     # A trial that cannot end early is given a small budget instead.
     has_cut_budget = not budget.until_target and setup.epochs == setup.stop_epochs
-    had_whole_budget = setup.stop_epochs >= setup.epochs and not has_cut_budget
+    had_whole_budget = setup.stop_epochs >= setup.epochs and not has_cut_budget  # a longer trial would get no further
     if summary.get("target/reached"):
         rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
         rule += f" (set target.mode={'min if it should fall' if target.rises else 'max if it should rise'})"
@@ -100,7 +100,7 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
 
 
 def why_missed(found: Tuned, setup: Setup) -> str:
-    """Return why a search has found nothing, and what may help."""
+    """Return why the tuning `found` has no settings that reach the target, and what may help."""
     first = found.best.first
     rates = found.best.tried
     if first.error:

@@ -55,7 +55,7 @@ def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
 
 
 def pose_baseline_question(setup: Setup, case: object, cheap_case: object) -> Question:
-    """Return the settings to tune for a run's baseline. With a native kernel the batch size is fixed at 1."""
+    """Return the `Question` that says which settings of a baseline to tune. A native kernel keeps a batch size of 1."""
     baseline = make_matching_baseline(setup)
     size = min(baseline.step_samples, setup.problem.num_samples)
     others = () if _runs_kernel(baseline) else ((BATCH, size),)
@@ -121,6 +121,7 @@ def _enlarge_budget(setup: Setup) -> Setup:
 
 
 def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
+    """Search for the best learning rate and batch size, and run the search's trials one after the other."""
     with progress.phase("tuning the baseline first", None, of="trials", rate="") as update:
         done = 0
 
@@ -140,7 +141,7 @@ def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
 def _make_origin(setup: Setup) -> Origin:
     """Return the `Origin` of a run's tuned baseline. The budget counts only if the schedule depends on it."""
     baseline = make_matching_baseline(setup)
-    batch_size = 1 if _runs_kernel(baseline) else 2
+    batch_size = 1 if _runs_kernel(baseline) else 2  # placeholders, so that the key omits the tuned settings
     baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=1.0, batch_size=batch_size))
     budget = Budget(keep_one_worker(setup).epochs if why_length_matters(baseline) else 1.0, 1)
     baseline = replace(baseline, scaling=Scaling())  # the best settings do not depend on a twin's measured speed

@@ -47,7 +47,7 @@ SECTIONS |= {"loader": Loader, "measured": Measurements}
 
 
 def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setup:
-    """Return the setup of a configuration without the effect of `measured.*`; see `build_setup`."""
+    """Return the setup as `build_setup` does, without the effect of `measured.*`. The settings in `kept` stay."""
     defaults = Defaults(config, Invocation.current(), kept)
     _mark_typed_project_(defaults)
     try:
@@ -59,13 +59,13 @@ def build_unscaled_setup(config: DictConfig, kept: Collection[str] = ()) -> Setu
     tracker_names_workers = _name_workers_(config, setup)
     if not (tracker_names_workers or any(defaults.notes.values())):
         return setup
-    # Other settings may refer to those that have given way, as the name of a run on W&B does.
+    # Build again, since other settings may refer to the replaced defaults, as the name of a run on W&B does.
     is_problem_stale = re.search(r"\$\{(algorithm|hardware|budget)\.", str(OmegaConf.to_container(config.problem)))
     return rebuild_components(config, setup, None if is_problem_stale else setup.problem)
 
 
 def rebuild_components(config: DictConfig, earlier: Setup, problem: Problem | None = None) -> Setup:
-    """Return the result of `build_components`, with what the rules for defaults have found earlier."""
+    """Build the components again, and copy from `earlier` the fields that the rules for defaults have set."""
     return replace(
         build_components(config, problem),
         suited=earlier.suited,
@@ -84,7 +84,7 @@ def _mark_typed_project_(defaults: Defaults) -> None:
 
 
 def _name_workers_(config: DictConfig, setup: Setup) -> bool:
-    """Write the number of workers that will run into the tracker's texts. Return whether any of them refers to it."""
+    """Replace `${hardware.num_workers}` in `tracking.*` by the workers that will run. Return whether it occurred."""
     reference = f"${{{WORKERS}}}"
     keys = [f"tracking.{name!s}" for name in config.tracking]
     keys = [key for key in keys if isinstance(written(config, key), str) and reference in written(config, key)]
@@ -121,7 +121,7 @@ def build_components(config: DictConfig, problem: Problem | None = None) -> Setu
     if settings.weights.load is not None:
         path = Path(settings.weights.load).expanduser().absolute()
         copy = choose_kind(components["problem"]).copy_weights(path, components["problem"], Path(settings.runs_dir))
-        if copy is not None:
+        if copy is not None:  # the path is a checkpoint, whose weights are now in a file of their own
             settings = replace(settings, weights=replace(settings.weights, load=str(copy)))
     components["problem"] = _adapt_problem(components["problem"], settings)
     choices = {group: option for group, option in invocation.choices.items() if group in GROUPS}
@@ -146,7 +146,7 @@ def _adapt_problem(problem: Problem, settings: Settings) -> Problem:
 def _calibrate_hardware(setup: Setup, config: DictConfig) -> Setup:
     """Return the setup with hardware whose calibration is checked, and has all that the run needs."""
     needed = find_needed_parts(setup.algorithm, setup.problem, setup.hardware, setup.num_workers + setup.num_servers)
-    if setup.settings.baseline == "tuned":  # it tries minibatches
+    if setup.settings.baseline == "tuned":  # the baseline's tuning tries minibatches
         needed.add(STEPS)
     if prepare_calibration(needed, Progress(Terminal())):
         setup = replace(setup, hardware=_build_component(config, "hardware", Hardware))

@@ -1,4 +1,4 @@
-"""Gives a folder that is named by settings the values that its run will use."""
+"""Fills in a folder name that refers to settings, such as `${hardware.num_workers}`, with the run's actual values."""
 
 from copy import deepcopy
 from typing import Any
@@ -13,7 +13,7 @@ from harness.settings.invocation import make_current, restored
 
 
 def name_folder_(config: DictConfig, folder: str) -> None:
-    """Write the run's values into the setting `folder`. A copy of the run is built, if the name refers to a setting.
+    """Write the run's values into the setting with the key `folder`. If it needs any, a copy of the run is built.
 
     Args:
         config: the configuration of one run, with Hydra's own section.
@@ -24,10 +24,10 @@ def name_folder_(config: DictConfig, folder: str) -> None:
     if not list_named_settings(config, folder):
         return
     built = deepcopy(config)
-    fill_in_settings_(built, folder, lambda key: "unknown")
-    with restored():
+    fill_in_settings_(built, folder, lambda key: "unknown")  # the copy gets a placeholder for each value
+    with restored():  # this undoes `make_current`
         make_current(built)
-        setup = build_unscaled_setup(built)
+        setup = build_unscaled_setup(built)  # this also replaces defaults in `built`
 
         def find_value(key: str) -> Any:
             if key == WORKERS:

@@ -44,7 +44,7 @@ from harness.terminal.caveats import is_disturbed
 
 TOLERANCE = 0.002  # the fraction by which the scaled prediction may miss the measured step
 _MOST_PREDICTIONS = 8
-_LEAST_SHARE = 0.2  # of a step that computing must decide; with less, the network's error would decide the factor
+_LEAST_SHARE = 0.2  # computing must take this share of a step; with less, the network's error would decide the factor
 _USUAL_FACTOR = 4.0  # a factor above this, or below its inverse, hints at a wrong unit, batch or dtype
 _STEPS = 8  # the fewest steps that time a model with values
 _GROUPS = ("algorithm", "problem", "hardware")
@@ -64,7 +64,7 @@ class _Step(NamedTuple):
 
 
 def add_step(setup: Setup, scaling: Scaling) -> Scaling:
-    """Return a scaling by collectives with the factor that the measured step gives.
+    """Return `scaling`, which covers only collectives, with the factor of computing times from the measured step.
 
     Raises:
         UserError: if the step cannot be predicted, or says nothing about this run's computing.
@@ -103,7 +103,7 @@ def solve_factor(predict: Callable[[float], float], measured_s: float) -> tuple[
         UserError: if the time hardly depends on the factor.
     """
     factor = 1.0
-    unscaled_s = step_s = slope_s = predict(factor)
+    unscaled_s = step_s = slope_s = predict(factor)  # the first slope assumes that the whole step is computing
     for _ in range(_MOST_PREDICTIONS):
         if slope_s * factor < _LEAST_SHARE * step_s:
             break
@@ -129,7 +129,7 @@ def _check_scalable(setup: Setup) -> None:
 
 
 def _check_sweep(setup: Setup) -> None:
-    """Refuse a sweep over a setting that the measured step is assumed to share, since each job would take that time."""
+    """Refuse a sweep over a setting on which the measured step depends, since all jobs would get the same step time."""
     measured = setup.settings.measured
     if measured.settings or not setup.invocation.is_job:
         return
@@ -228,7 +228,7 @@ def _read_run(setup: Setup) -> _Step:
         has_compiled = "time/compile_s" in record.summary() and "run/uncompiled" not in record.summary()
         if config.hardware.get("compute", {}).get("fused") and not has_compiled:
             config.hardware.compute.fused = False
-    settings = [f"{group}.{key}" for group in _GROUPS for key in config[group]]
+    settings = [f"{group}.{key}" for group in _GROUPS for key in config[group]]  # so that no default replaces them
     reference = build_unscaled_setup(config, kept=settings)
     stragglers = {int(rank): factor for rank, factor in (stored["hardware"].get("stragglers") or {}).items()}
     require(not stragglers, "its hardware.stragglers", "must be empty: name a run with even workers", stragglers)
@@ -271,7 +271,7 @@ def _split_settings(text: str) -> list[str]:
 
 def _compose_config(setup: Setup, overrides: Sequence[str]) -> DictConfig:
     """Return the configuration of another command with this run's folders of options, and make it the current one."""
-    folders = setup.invocation.arguments[: -len(setup.invocation.overrides) or None]
+    folders = setup.invocation.arguments[: -len(setup.invocation.overrides) or None]  # without overrides, take all
     try:
         config = composed_command([*folders, *map(quoted, overrides)])
     except MISTAKES as error:
@@ -310,7 +310,7 @@ def _predict_step(setup: Setup, factor: float) -> float:
     if not setup.problem.is_fake:
         period = setup.preflight.period or 1
         steps = math.ceil(_STEPS / period) * period
-        return (_time_steps(setup, 2 * steps) - _time_steps(setup, steps)) / steps
+        return (_time_steps(setup, 2 * steps) - _time_steps(setup, steps)) / steps  # the difference omits the start
     execution = setup.machine.execute(make_program(setup), lambda samples: None)
     if "predicted/step_s" not in execution.metrics:
         raise execution.failure or UserError(execution.metrics.get("predicted/unknown", "that run takes no steps"))

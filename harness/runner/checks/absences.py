@@ -5,12 +5,8 @@ from harness.runner.setup import Setup
 
 
 def check_absences(setup: Setup) -> list[str]:
-    """Refuse absences that cannot work, and return a warning about workers that are never present.
-
-    Raises:
-        UserError: naming the setting.
-    """
-    timetable = setup.timetable
+    """Refuse absences that cannot work, naming the setting. Return a warning about workers that are never present."""
+    timetable = setup.timetable  # the intervals in which each worker is present
     if timetable is None:
         return []
     algorithm = setup.algorithm
@@ -29,7 +25,7 @@ def check_absences(setup: Setup) -> list[str]:
     for applies, reason, fix in refusals:
         if applies:
             refuse_absences(setup, reason, fix)
-    missing = sorted(set(range(setup.num_workers)) - set(timetable.clients.tolist()))
+    missing = sorted(set(range(setup.num_workers)) - set(timetable.clients.tolist()))  # here a client is a worker
     if not missing:
         return []
     never = f"faults.availability has no interval for worker {missing[0]}"

@@ -15,7 +15,7 @@ def ask_algorithm(setup: Setup) -> list[str]:
     """Let the algorithm refuse the run. If it cannot train the problem, name the problems that it can train."""
     try:
         setup.machine.check_size()
-        _ = setup.preflight
+        _ = setup.preflight  # this runs the algorithm's own checks
     except Unfit as reason:
         pair = f"algorithm={setup.choices['algorithm']} cannot do problem={setup.choices['problem']}"
         trainable = names_of("problem", lambda problem: _can_train(setup, problem))
@@ -33,7 +33,7 @@ def _can_train(setup: Setup, problem: Problem) -> bool:
             break
         except UserError as error:
             if error.field.startswith(("algorithm.", "hardware.")) and not isinstance(error, Unfit):
-                break
+                break  # only a setting is refused, and not the problem
             if num_workers == 1 or isinstance(error, Unfit):
                 return False
     if problem.runs_user_code:
@@ -59,7 +59,7 @@ def name_embeddings_for_muon(setup: Setup) -> Findings:
 
 def check_evaluation_place(setup: Setup) -> list[str]:
     """Refuse `evaluate_on=workers` if the workers cannot evaluate the model."""
-    evaluates_on_workers(setup)
+    evaluates_on_workers(setup)  # called only for its refusal
     return []
 
 

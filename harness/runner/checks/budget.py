@@ -1,4 +1,4 @@
-"""Refuses budgets and targets that a run cannot honour."""
+"""Refuses budgets and targets that a run cannot honour. Errors name the setting."""
 
 from harness.errors import UserError, require
 from harness.runner.evaluation.live import EVERY_S
@@ -11,15 +11,11 @@ from harness.settings.options import with_parts
 from harness.target import LOSS
 
 _DATA = ("path", "label_noise")  # with other values of these settings, a problem has another least loss
-_TARGETS = ("target.loss=", "target.value=", "problem.target_loss=")
+_TARGETS = ("target.loss=", "target.value=", "problem.target_loss=")  # overrides by which a user sets the target
 
 
 def check_budget(setup: Setup) -> list[str]:
-    """Refuse a target on a metric that the problem lacks, and a run that cannot end when its budget says so.
-
-    Raises:
-        UserError: naming the setting.
-    """
+    """Refuse a target on a metric that the problem lacks, and a run that cannot end when its budget says so."""
     budget = setup.settings.budget
     check_units(setup)
     check_metric(setup, "target.metric", setup.settings.target.metric)
@@ -42,7 +38,7 @@ def check_units(setup: Setup) -> None:
 
 
 def check_early_end(setup: Setup, obstacle: str) -> None:
-    """Refuse a budget that may end a run early, if it lacks its target or if there is an obstacle."""
+    """Refuse a budget that may end a run early, if it lacks its target or if `obstacle` gives a reason against it."""
     target = setup.settings.target
     setting = _name_early_end(setup)
     if setup.settings.budget.until_target and (target.level is None or target.resolution is None):
@@ -70,7 +66,7 @@ def check_metric(setup: Setup, field: str, metric: str) -> None:
 
 
 def _note_late_stop(setup: Setup) -> list[str]:
-    """Return a note if real workers go on for a while after the patience has run out."""
+    """Return a note if real workers go on after `budget.patience` has run out, as they cannot wait for evaluations."""
     patience = setup.settings.budget.patience
     reason = find_obstacle_to_waiting(setup)[0] if patience and setup.hardware.clock_kind == "wall" else ""
     return [f"budget.patience={patience} may end the run about {EVERY_S:g} s late, since {reason}"] if reason else []
@@ -110,7 +106,7 @@ def note_borrowed_target(setup: Setup) -> list[str]:
     if not data_settings or is_typed or target.metric != LOSS or target.level is None:
         return []
     files = {file.stem: with_parts(file, "problem") for file in sorted((CONF / "problem").glob("*.yaml"))}
-    sources = {
+    sources = {  # the built-in problems that have this class and this target
         option: node
         for option, node in files.items()
         if (node.get("_target_"), node.get("target_loss")) == (class_path(problem), target.level)

@@ -7,11 +7,7 @@ from harness.runner.setup import Setup
 
 
 def check_checkpoint_settings(setup: Setup) -> list[str]:
-    """Refuse checkpoints and faults that cannot work, and return warnings of one line each.
-
-    Raises:
-        UserError: naming the setting.
-    """
+    """Refuse checkpoints and faults that cannot work, naming the setting. Return warnings of one line each."""
     checkpoint = setup.settings.checkpoint
     faults = setup.settings.faults
     settings = _list_enabled_settings(setup)
@@ -57,6 +53,7 @@ def _list_enabled_settings(setup: Setup) -> list[str]:
 
 
 def _explain_no_checkpoints(setup: Setup) -> str:
+    """Return why a run cannot have checkpoints, with a fix; "" if it can."""
     kind = type(setup.algorithm)
     if not kind.tracks_state:
         fix = "call worker.state.track(...) in `train`, and set tracks_state = True (docs/guides/algorithms.md)"

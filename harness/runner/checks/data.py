@@ -58,12 +58,12 @@ def check_data_servers(setup: Setup) -> list[str]:
 def load_data(setup: Setup) -> Findings:
     """Load the data, so that missing files are reported before anything starts."""
     problem = setup.problem.for_workers_on(setup.hardware.device_for_dry_runs())
-    _ = problem.num_samples
+    _ = problem.num_samples  # this reads the data
     return [replace(setup, problem=problem)]
 
 
 def sketch_samples(setup: Setup) -> list[str]:
-    """Sketch some samples, with which real workers and `result.model` compare the data of their own processes."""
+    """Keep a sketch of some samples, by which real workers and `result.model` test that they have the same data."""
     if setup.hardware.kind == "real" or setup.problem._loads_quickly:
         keep_sketch(setup.problem)
     return []
@@ -71,14 +71,14 @@ def sketch_samples(setup: Setup) -> list[str]:
 
 def check_shares(setup: Setup) -> list[str]:
     """Refuse a data policy that cannot divide the samples among the workers."""
-    if not is_divided(setup):
+    if not is_divided(setup):  # else each worker reads its own share of a stream
         num_shards = setup.preflight.batch_of(0, setup.num_workers)[1]  # workers that split a model share one
-        setup.data.parts(setup.problem, num_shards, setup.settings.seed)
+        setup.data.parts(setup.problem, num_shards, setup.settings.seed)  # called only for its refusal
     return []
 
 
 def check_shard_sizes(setup: Setup) -> list[str]:
-    """Refuse weights by size where they cannot work, and return a warning if the sizes of the shards matter."""
+    """Refuse `data.weights=size` where it cannot work, and return a warning if the sizes of the shards matter."""
     if not setup.data.weighs_by_size:
         blame = blame_unequal_shards(setup)
         return [blame] if blame else []

@@ -7,16 +7,16 @@ from harness.runner.setup import Setup
 
 def check_float8(setup: Setup) -> list[str]:
     """Refuse simulated GPUs that lack kernels for the run's float8 recipe, and warn if float8 is emulated."""
-    name = setup.preflight.float8
+    name = setup.preflight.float8  # the recipe, which says how matrices are scaled
     if name is None:
         return []
     hardware = setup.hardware.known_settings
     computes = filter(None, (hardware.compute, *hardware.compute_from_rank.values()))
-    devices = [compute for compute in computes if compute.streams]
+    devices = [compute for compute in computes if compute.streams]  # the accelerators among the compute models
     for device in devices:
-        gpu = getattr(device, "gpu", None)
+        gpu = getattr(device, "gpu", None)  # a model without a named GPU is not limited by its capability
         supported = [recipe.name for recipe in RECIPES.values() if gpu is None or recipe.capability <= gpu.capability]
-        if "float8" not in getattr(device, "flops_per_s", ["float8"]):
+        if "float8" not in getattr(device, "flops_per_s", ["float8"]):  # a table of speeds that lacks float8
             supported = []
         if name not in supported:
             field = "algorithm.inner.float8" if setup.algorithm.known_settings.inner else "algorithm.float8"

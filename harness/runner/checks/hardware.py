@@ -55,7 +55,7 @@ def check_compute_model(setup: Setup) -> list[str]:
     """Refuse a per-sample compute model if workers share the work on a sample: each would pay for all of it."""
     compute = setup.hardware.known_settings.compute
     by_sample = compute is not None and compute.batch_s(2) > compute.batch_s(1)
-    if by_sample and setup.preflight.batch_of(0, setup.num_workers)[1] < setup.num_workers:
+    if by_sample and setup.preflight.batch_of(0, setup.num_workers)[1] < setup.num_workers:  # workers share a batch
         raise UserError(
             f"hardware/compute={type(compute).__name__.lower()} charges a worker for whole samples, and workers of "
             f"algorithm={setup.choices['algorithm']} each do a part of them: use one that charges operators, such as "
@@ -65,7 +65,7 @@ def check_compute_model(setup: Setup) -> list[str]:
 
 
 def warn_about_network(setup: Setup) -> list[str]:
-    """Return a warning for each network setting whose meaning the user may have misunderstood."""
+    """Return a warning for each network setting with an unusual meaning, unless it comes from a preset in conf/."""
     meanings = getattr(setup.hardware.known_settings.network, "unusual_meanings", {})
     if not meanings:
         return _warn_about_transport(setup)
@@ -77,7 +77,7 @@ def warn_about_network(setup: Setup) -> list[str]:
 
 
 def _warn_about_transport(setup: Setup) -> list[str]:
-    """Return a warning if a twin models gloo only because its calibration is older than shared memory."""
+    """Return a warning if a simulation models gloo only because its calibration has no times of shared memory."""
     is_auto = setup.calibration and setup.hardware.known_settings.transport == "auto"
     if not is_auto or find_default_transport() == "gloo":
         return []

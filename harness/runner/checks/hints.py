@@ -37,6 +37,7 @@ def list_optimizer_names(setup: Setup) -> list[str]:
 
 
 def _find_unknown_optimizers(setup: Setup) -> Iterator[str]:
+    """Yield a sentence for each key of `training_hints.learning_rates` that names plain SGD, or no known optimizer."""
     rates = get_hints(setup.problem).learning_rates or {}
     used = [name.lower() for name in list_optimizer_names(setup)]
     options = [file.stem.lower() for file in option_files(setup.invocation.sources, "algorithm/optimizer")]
@@ -75,7 +76,7 @@ def _correct_key(component: Any, key: str) -> str:
     names = setting_names(type(component))
     if name in names:
         return _correct_key(getattr(component, names[name]), rest)
-    return "" if name in getattr(component, "options", ()) else _suggest_name(name, names)  # an argument for torch
+    return "" if name in getattr(component, "options", ()) else _suggest_name(name, names)  # torch gets the `options`
 
 
 def _suggest_name(name: str, valid_names: Collection[str]) -> str:

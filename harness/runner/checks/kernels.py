@@ -22,7 +22,7 @@ def name_kernel_obstacle(setup: Setup) -> str:
     if isinstance(algorithm, GradientAlgorithm):
         settings = {"max_grad_norm": algorithm.max_grad_norm, "autocast": algorithm.autocast}
         causes = [f"algorithm.{name}={value}" for name, value in settings.items() if value is not None]
-        kernel_settings: dict[str, Any] = dict.fromkeys(settings)
+        kernel_settings: dict[str, Any] = dict.fromkeys(settings)  # these settings as a kernel needs them
         optimizer = vars(algorithm).get("optimizer")
         if optimizer is not None and not optimizer.is_plain:
             causes.append("an algorithm/optimizer other than plain SGD")
@@ -47,7 +47,7 @@ def check_gpus(setup: Setup) -> list[str]:
 def _needs_autograd(setup: Setup) -> bool:
     """Return whether these GPUs must use autograd in place of the native kernel that the algorithm would run."""
     on_gpus = setup.hardware.has_gpus and not setup.hardware.runs_kernels
-    is_native = setup.algorithm.releases_gil
+    is_native = setup.algorithm.releases_gil  # whether the algorithm runs a native kernel on a problem
     return on_gpus and is_native(setup.problem) and not is_native(setup.problem.without_kernel())
 
 
@@ -76,7 +76,7 @@ def _suggest_kernel_hardware(setup: Setup) -> str:
 
 
 def check_rows(setup: Setup) -> list[str]:
-    """Refuse a data policy that moves the rows of a native kernel, if they cannot be moved."""
+    """Refuse a data policy that copies or reorders the rows of a native kernel's data, if they cannot be moved."""
     data = setup.data
     policy = setup.choices["data"]
     if not data.moves_rows:
@@ -126,7 +126,7 @@ def warn_about_kernels(setup: Setup) -> list[str]:
 
 
 def _suggest_minibatches(setup: Setup) -> str:
-    """Return the overrides that give a run the problem's minibatches, and their rate unless it follows by itself."""
+    """Return the overrides for the problem's minibatches, and for plain SGD without a recipe also for their rate."""
     problem = setup.problem
     if problem.minibatch_size == 1:
         return f"algorithm.batch_size={USUAL_BATCH}"

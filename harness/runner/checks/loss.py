@@ -14,11 +14,11 @@ def check_loss(setup: Setup) -> list[str]:
         UserError: if the loss compares samples with each other, and each micro-batch has only one.
     """
     algorithm = setup.algorithm
-    terms = setup.problem.loss_terms
+    terms = setup.problem.loss_terms  # what dry runs have found out about the loss
     settings = setup.algorithm.known_settings
     batch_size = algorithm.count_batch_samples(setup.problem)
     ranks = _count_averaging_ranks(setup)
-    passes = min(batch_size, settings.accumulate * settings.micro_batches)
+    passes = min(batch_size, settings.accumulate * settings.micro_batches)  # the forward passes of a rank in a step
     if ranks * passes == 1:
         return []
     if setup.problem.counting == "never":
@@ -32,7 +32,7 @@ def check_loss(setup: Setup) -> list[str]:
         notes.append(f"{cause}, so it is not known whether it can be split (docs/reference/models.md)")
     if terms.communicates and ranks > 1:
         notes.append(_describe_communicating_loss(ranks * batch_size, passes))
-    elif terms.difference:
+    elif terms.difference:  # two halves of a batch gave another gradient than the whole batch
         if terms.needs_pairs and batch_size // passes == 1:
             fix = "raise algorithm.batch_size" + (", or use fewer micro-batches" if passes > 1 else "")
             refusal = "the loss compares samples, and would get them one by one"
@@ -63,7 +63,7 @@ def _describe_communicating_loss(global_batch_size: int, passes: int) -> str:
 def _count_averaging_ranks(setup: Setup) -> int:
     """Return the number of ranks whose gradients, from different batches, are averaged in one step."""
     has_one_model = setup.algorithm.synchronous and not setup.algorithm.decentralised
-    axes = setup.preflight.axes
+    axes = setup.preflight.axes  # the axes of the mesh of workers
     if not axes:
         return setup.num_workers if has_one_model else 1
     if not has_one_model and not any(axis.name == "replica" for axis in axes):

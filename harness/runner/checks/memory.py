@@ -17,7 +17,7 @@ def check_room(setup: Setup, free_bytes: float | None = None) -> list[str]:
     problem = setup.problem
     free_bytes = limits.free_bytes() if free_bytes is None else free_bytes
     if problem.is_large:
-        needed_bytes, takes = _estimate_large_model(setup)
+        needed_bytes, takes = _estimate_large_model(setup)  # `takes` begins the message
     elif (model_size := problem.model_size()) is None:
         return []
     else:
@@ -39,7 +39,7 @@ def warn_about_building(setup: Setup) -> list[str]:
     """Return a warning if a large model cannot be built shard by shard."""
     if not (setup.problem.is_large and setup.algorithm.splits_model and setup.problem.model_facts.why_whole):
         return []
-    facts = setup.problem.model_facts
+    facts = setup.problem.model_facts  # `key` names the copy that the processes of a host share, if they can
     who = "once on each host" if facts.key else "by each worker, since it cannot be pickled"
     return [f"the whole model of {facts.total_bytes / 1e9:.3g} GB is built {who}: {facts.why_whole}"]
 
@@ -54,7 +54,7 @@ def _estimate_large_model(setup: Setup) -> tuple[float, str]:
         copy_bytes = facts.total_bytes + (0 if _is_on_gpus(setup) else facts.trained_bytes)
         return num_copies * copy_bytes, f"the copies of {model} for {workers} take"
     num_builds = 1 if facts.key else num_copies  # a model that cannot be pickled is built by each worker
-    whole_bytes = facts.total_bytes * num_builds if facts.why_whole else 0
+    whole_bytes = facts.total_bytes * num_builds if facts.why_whole else 0  # if it cannot be built shard by shard
     shard_bytes = 0 if _is_on_gpus(setup) else (facts.total_bytes + facts.trained_bytes) / setup.num_workers
     return whole_bytes + num_copies * (shard_bytes + facts.largest_bytes), f"the shards of {model} for {workers} take"
 

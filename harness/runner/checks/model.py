@@ -1,4 +1,4 @@
-"""Refuses, before the run, a model that the algorithm's settings cannot train. Errors name the parameter."""
+"""Refuses a model that the algorithm's settings cannot train. Errors name the setting, and the parameter or layer."""
 
 import inspect
 from collections.abc import Collection, Mapping
@@ -21,11 +21,7 @@ from twinclock_imports.users_modules import is_ours
 
 
 def check_model(setup: Setup) -> list[str]:
-    """Run the model and the optimizers once, and return warnings of one line each.
-
-    Raises:
-        UserError: naming the setting and the parameter or layer.
-    """
+    """Run the model and the optimizers once, refuse what cannot train, and return warnings of one line each."""
     algorithm = setup.algorithm
     problem = setup.problem
     if not isinstance(algorithm, GradientAlgorithm):
@@ -33,7 +29,7 @@ def check_model(setup: Setup) -> list[str]:
     notes = check_passes(algorithm, problem)
     if algorithm.releases_gil(problem):
         return notes + check_sparse_tables(setup)
-    traits = problem.traits
+    traits = problem.traits  # what a dry run has shown about the model
     notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
@@ -60,7 +56,7 @@ def check_passes(algorithm: GradientAlgorithm, problem: Problem) -> list[str]:
 
 
 def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
-    """Refuse a schedule-free optimizer if the run would evaluate other weights than its `eval()` gives."""
+    """Refuse a schedule-free optimizer in `algorithm.<name>`, unless the run evaluates the weights of its `eval()`."""
     algorithm = setup.algorithm
     is_observed = algorithm.observes_optimizer and optimizer is algorithm.known_settings.optimizer
     if not is_observed and optimizer.bind(stand_ins(setup.problem.traits.shapes), 1e-3).has_modes:
@@ -73,7 +69,7 @@ def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
 
 def _check_sync_batch_norm(setup: Setup) -> None:
     """Refuse `SyncBatchNorm` without GPUs, and where its collectives would wait for ranks that do not call them."""
-    is_data_parallel = setup.preflight.batch_of(0, setup.num_workers)[1] == setup.num_workers
+    is_data_parallel = setup.preflight.batch_of(0, setup.num_workers)[1] == setup.num_workers  # no shared batches
     works = setup.hardware.device_per_rank and setup.algorithm.synchronous and is_data_parallel
     for name in setup.problem.traits.sync_batch_norms:
         if setup.algorithm.servers() or (setup.num_workers > 1 and not works):
@@ -113,15 +109,15 @@ def _check_parameters(traits: Traits) -> list[str]:
 def _check_optimizer(
     field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size], tables: Collection[str] = ()
 ) -> list[str]:
-    """Refuse an optimizer that cannot take these parameters, and return a warning for each group that is empty."""
+    """Refuse an optimizer that cannot take these parameters, and warn of empty groups. `tables` are the sparse ones."""
     if is_sparse_adam(optimizer):
         check_sparse_adam(field, optimizer, shapes, tables)
     torch_optimizers = _try_optimizer(field, optimizer, shapes)
     if is_sparse_adam(optimizer):
-        torch_optimizers += _try_optimizer(field, make_dense_adam(optimizer), shapes)
+        torch_optimizers += _try_optimizer(field, make_dense_adam(optimizer), shapes)  # for the dense parameters
     for torch_optimizer in torch_optimizers:
         closure = inspect.signature(torch_optimizer.step).parameters.get("closure")
-        if closure is not None and closure.default is closure.empty:
+        if closure is not None and closure.default is closure.empty:  # the argument is required
             fix = "use one such as torch.optim.Adam"
             raise UserError(f"{field} is {type(torch_optimizer).__name__}, which needs a closure: {fix}")
     valid_keys = [*OWN_KEYS, *sorted({key for built in torch_optimizers for key in built.defaults} - {"lr"})]

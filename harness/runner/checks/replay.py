@@ -22,7 +22,7 @@ def check_replay(setup: Setup) -> list[str]:
     if setup.algorithm.servers() and setup.hardware.known_settings.deaths:
         raise UserError(f"{field} cannot repeat what servers do after hardware.deaths: leave out one of them")
     directory = Path(setup.settings.replay)
-    read(directory / FILE)
+    read(directory / FILE)  # this refuses a missing or damaged file of decisions
     manifest = Record(directory).manifest()
     info = describe_run(setup, {}, None)
     workers = {"num_workers": manifest.get("num_workers")}
@@ -33,6 +33,7 @@ def check_replay(setup: Setup) -> list[str]:
     limits = {unit: getattr(setup.settings.budget, unit) for unit in units}
     if manifest.get("pair_id") == info.pair_id and earlier_limits == limits:
         return []
+    # The runs differ. Find the first setting that does, for the message.
     parts = {group: getattr(setup, group) for group in ("algorithm", "problem", "data")}
     this_run: dict[str, Any] = {group: {"_target_": class_path(part), **asdict(part)} for group, part in parts.items()}
     this_run |= {"hardware": {"num_workers": info.num_workers}, "seed": info.seed, "budget": limits}

@@ -67,7 +67,7 @@ def warn_about_vanished_rate(setup: Setup) -> list[str]:
 
 def _check_evaluations(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler) -> Findings:
     """Refuse a scheduler with a metric that the run cannot give it, and warn if it needs many evaluations."""
-    list_steering_metrics(setup)
+    list_steering_metrics(setup)  # this refuses a run whose workers cannot wait for the metric
     check_metric(setup, "algorithm.schedule.metric", schedule.metric or "")
     most = sizes.OBSERVATIONS.most
     rule = f"must give at most {most:,} evaluations, not {scheduler.steps:,}: raise it, or set a lower budget.epochs"

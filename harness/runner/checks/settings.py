@@ -11,13 +11,13 @@ from harness.runner.program.eager_figures import describe_real_run, is_priced_as
 from harness.runner.setup import Setup
 from harness.settings.ignored import describe_ignored_settings
 
-LONG_FOR_ADAM = 0.02  # at least ten times the usual learning rate of Adam
-FAR_ABOVE = 10.0  # a rate also has to be this many times one that the problem's file has for Adam
+LONG_FOR_ADAM = 0.02  # the lowest rate of Adam that gets a warning: at least ten times the usual one
+FAR_ABOVE = 10.0  # if the problem's file has a rate for Adam, a warning also needs this many times that rate
 
 
 def warn_about_settings(setup: Setup) -> list[str]:
     """Return a warning for each setting that has no effect, and for a batch larger than the training set."""
-    reasons = setup.preflight.unused
+    reasons = setup.preflight.unused  # why a setting has no effect, by its name
     changed = find_changed_settings(setup) if reasons else {}
     notices = [f"algorithm.{key}={changed[key]} has no effect with {reasons[key]}" for key in changed if key in reasons]
     size = setup.algorithm.batch_size
@@ -34,7 +34,7 @@ def warn_about_learning_rate(setup: Setup) -> list[str]:
         return []
     rate = setup.algorithm.learning_rate
     adams_rate = _find_adams_rate(setup)
-    is_default = "algorithm.learning_rate" in setup.suited
+    is_default = "algorithm.learning_rate" in setup.suited  # a rule for defaults has chosen it
     is_known_to_work = adams_rate is not None and (is_default or rate < FAR_ABOVE * adams_rate)
     if is_known_to_work or rate < LONG_FOR_ADAM:
         return []
@@ -52,7 +52,7 @@ def _find_adams_rate(setup: Setup) -> float | None:
 
 def note_compiling(setup: Setup) -> list[str]:
     """Return a notice for a run whose algorithm asks for fused kernels."""
-    parts = setup.preflight.eager_parts
+    parts = setup.preflight.eager_parts  # the parts that stay uncompiled; None without `fused`
     if parts is None:
         return []
     is_inner = any(axis.name == "replica" for axis in setup.preflight.axes)
@@ -73,7 +73,7 @@ def list_replaced_defaults(setup: Setup) -> list[str]:
 
 
 def check_users_files(setup: Setup) -> list[str]:
-    """Refuse a new run whose preset is ignored whole. Return notes on other settings in files that have no effect."""
+    """Refuse a new run whose preset has no effect at all. Return notes on other ignored settings in users' files."""
     invocation = setup.invocation
     if invocation.config is None:
         return []

@@ -55,7 +55,7 @@ def _check_room_for_servers(setup: Setup) -> None:
 
 def _has_room(setup: Setup, num_workers: int) -> bool:
     try:
-        replace(setup.hardware, num_workers=num_workers + setup.num_servers)
+        replace(setup.hardware, num_workers=num_workers + setup.num_servers)  # building it checks its size
     except UserError as error:
         if error.field != "hardware.num_workers":
             raise
@@ -64,7 +64,7 @@ def _has_room(setup: Setup, num_workers: int) -> bool:
 
 
 def check_steps(setup: Setup) -> list[str]:
-    """Refuse too many observations."""
+    """Refuse a `budget.observations` that would give the run's history too many rows."""
     budget = setup.settings.budget
     if budget.has_even_rows:
         samples = round(setup.epochs * setup.problem.num_samples)

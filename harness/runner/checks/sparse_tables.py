@@ -1,4 +1,4 @@
-"""Warns about sparse tables that a run treats as dense, and refuses what `SparseAdam` cannot do."""
+"""Warns if a run treats a table with sparse gradients as dense, and refuses what `SparseAdam` cannot do."""
 
 from collections.abc import Collection, Mapping
 
@@ -33,14 +33,14 @@ def check_sparse_tables(setup: Setup) -> list[str]:
 def check_sparse_adam(
     field: str, optimizer: Optimizer, shapes: Mapping[str, torch.Size], tables: Collection[str]
 ) -> None:
-    """Refuse options for the tables of a `SparseAdam` that only the `Adam` of the dense parameters has."""
-    dense = next((name for name in shapes if name not in tables), "head.*")
+    """Refuse options that `SparseAdam` lacks for the sparse `tables`. Dense parameters get `Adam`, which has them."""
+    dense = next((name for name in shapes if name not in tables), "head.*")  # an example for the message
     group = f'{{names: ["{dense}"], weight_decay: {optimizer.weight_decay:g}}}'
     rule = f"must be 0, since SparseAdam cannot decay its tables: give dense parameters {field}.groups such as {group}"
     require(not optimizer.weight_decay, f"{field}.weight_decay", rule, optimizer.weight_decay)
     for table in tables:
         table_group = next((keys for keys in optimizer.groups if selects(keys, table, shapes[table])), {})
-        for key in filter(table_group.get, _ONLY_DENSE):
+        for key in filter(table_group.get, _ONLY_DENSE):  # the dense-only options that the group turns on
             cause = f"{field}.groups gives {key}={table_group[key]} to the table {table}, but SparseAdam lacks it"
             raise UserError(f"{cause}: let that group select only dense parameters")
 
@@ -50,7 +50,7 @@ def _warn_about_tables(setup: Setup) -> list[str]:
     tables = problem.traits.sparse
     if tables and not find_sparse_tables(setup):
         return [f"each step goes over all rows of the sparse table {tables[0]}, as {explain_dense_gradients(setup)}"]
-    for name in problem.traits.densified:
+    for name in problem.traits.densified:  # embeddings with `sparse=True` whose gradient is dense
         cause = "the model or the loss also uses it as a whole: give that use a parameter of its own"
         return [f"each step goes over all rows of the sparse table {name}, as {cause}"]
     sharing = setup.algorithm.known_settings.sharing

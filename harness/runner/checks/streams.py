@@ -10,7 +10,7 @@ from harness.sampling.local_policies import Sharded
 from harness.sampling.policies import Partitioned
 from harness.sampling.streaming import Streamed
 
-_RESUMING = {
+_RESUMING = {  # what a resumed run does, by `Division.resuming`
     "pass": "reads each share's current pass again up to the checkpoint",
     "start": "reads each share again from its start up to the checkpoint",
     "anew": "begins a new pass, and gets other samples than an uninterrupted run",
@@ -18,11 +18,7 @@ _RESUMING = {
 
 
 def check_stream(setup: Setup) -> list[str]:
-    """Refuse settings that need random access to the samples, or their number. Return warnings of one line each.
-
-    Raises:
-        UserError: naming the setting.
-    """
+    """Refuse settings that need random access to the samples, or their number. Return warnings of one line each."""
     stream = get_stream(setup)
     if stream is None:
         return []
@@ -79,7 +75,8 @@ def check_division(setup: Setup) -> list[str]:
 
 
 def _describe_shares(setup: Setup, stream: Stream, division: Division) -> list[str]:
-    field = stream.field
+    """Return the notes on a stream of which each worker reads its own share. `Division` explains the flags."""
+    field = stream.field  # the setting that names the stream
     has_several_readers = max(division.shares, division.loaders) > 1
     notes = [f"each worker reads its own share of {field}, so the samples depend on the numbers of workers and loaders"]
     if not stream.is_repeatable:

@@ -13,7 +13,7 @@ from harness.settings.defaults import REPLACES
 
 
 def fit_workers_to_layers(setup: Setup) -> Findings:
-    """Return the setup with the most workers that can split its model, and a note if these are fewer than offered."""
+    """Return the setup with the most workers that can split the model, and a note if the hardware offers more."""
     offered = setup.num_workers
     with_all_workers = setup.with_workers(offered)
     if not setup.has_default_workers:
@@ -21,7 +21,7 @@ def fit_workers_to_layers(setup: Setup) -> Findings:
     is_refused = _refuses_workers(with_all_workers)
     if not is_refused and not has_needed_nested_layers(setup.problem):
         return [with_all_workers]
-    # By default a pipeline cuts inside of nested layers only if it cannot cut between the outermost ones at all.
+    # First try cuts between the outermost layers only. A pipeline cuts inside of nested layers only if that fails.
     for problem in (setup.problem.with_findings({"may_open_layers": False}), setup.problem):
         for num_workers in reversed(range(2, offered + 1)):
             if _refuses_workers(replace(setup, problem=problem).with_workers(num_workers)):
@@ -36,7 +36,7 @@ def fit_workers_to_layers(setup: Setup) -> Findings:
 
 def _refuses_workers(setup: Setup) -> bool:
     try:
-        _ = setup.preflight
+        _ = setup.preflight  # this runs the algorithm's own checks
     except UserError as error:
         return error.field == WORKERS
     return False

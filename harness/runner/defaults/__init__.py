@@ -3,6 +3,9 @@
 A rule is a function of the `Defaults` and a `Setup`. It writes its values into the configuration, and returns the setup
 that the later rules get. It changes nothing that the user has typed or written.
 
+A default "gives way" if a rule replaces it. "Our" files are those in conf/, unlike the user's. `defaults.has(key)` says
+whether a setting is still our default. `defaults.sweep_predates(...)` lets an old sweep resume without a newer rule.
+
 Rules go by what the problem's file says and by what the algorithm declares. So an option that is extended under another
 name gets the same values, and so do algorithms that compute the same steps.
 """

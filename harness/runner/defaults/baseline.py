@@ -1,7 +1,7 @@
 """Gives a run's baseline the problem's sequential training, wherever the user has left the algorithm's defaults.
 
-So the baseline depends neither on the algorithm nor on the number of workers. A learning rate suits one optimizer and
-batch, so a rate that the user has chosen keeps the run's. An optimizer and its schedule also stay together.
+So the baseline depends neither on the algorithm nor on the number of workers. If the user has chosen the learning rate,
+the baseline keeps the run's optimizer and batch, which that rate suits. An optimizer and its schedule stay together.
 """
 
 from dataclasses import replace
@@ -18,7 +18,7 @@ CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedul
 
 
 def choose_baseline_settings(defaults: Defaults, setup: Setup) -> Setup:
-    """Return the setup with the defaults of its baseline. The run's own defaults must have given way before."""
+    """Return the setup with the defaults of its baseline. The rules for the run's own defaults must come first."""
     if setup.algorithm.compared_with != "sgd":
         return replace(setup, budget_recipe=None)
     return replace(setup, baseline_settings=_choose_settings(defaults, setup))
@@ -29,7 +29,7 @@ def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:
     if not _is_default(defaults, RATE, BATCH_RATE):
         return {}
     settings: dict[str, Any] = {}
-    if defaults.has_usual("optimizer") and defaults.has_usual("schedule"):
+    if defaults.has_usual("optimizer") and defaults.has_usual("schedule"):  # both are as in our file in conf/
         settings = {"optimizer": PlainSGD(0.0), "schedule": CONSTANT}
         for name in ("max_grad_norm", "autocast"):
             if defaults.has_usual(name):
@@ -50,7 +50,7 @@ def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:
 
 
 def _is_default(defaults: Defaults, key: str, problems_value: str) -> bool:
-    """Return whether a setting of the algorithm is that of our file, has given way, or asks for the problem's value."""
+    """Return whether a setting is as in our file, was replaced by a rule, or is the interpolation `problems_value`."""
     if key in defaults.notes or written(defaults.config, key) == problems_value:
         return True
     return defaults.has_usual(key.removeprefix("algorithm."))

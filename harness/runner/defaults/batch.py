@@ -25,8 +25,8 @@ MICRO_BATCHES = "algorithm.micro_batches"
 LOCAL_EPOCHS = "algorithm.local_epochs"
 SMALLEST_BLOCK = "algorithm.min_block_parameters"
 _MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
-_SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds for each block, and gathering such a one saves 0.4 MB
-_SETTLING_WORKERS = (check_ranks, check_devices_exist, fit_workers_to_layers)
+_SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds per block, and sharding one of this size saves only 0.4 MB
+_SETTLING_WORKERS = (check_ranks, check_devices_exist, fit_workers_to_layers)  # they settle the number of workers
 
 
 def divide_among_used_workers_(defaults: Defaults, setup: Setup) -> Setup:
@@ -55,7 +55,7 @@ def choose_minibatch_(defaults: Defaults, setup: Setup) -> Setup:
 
 
 def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
-    """Choose what makes the steps of a tuned recipe fast: blocks, micro-batches and a batch that workers share."""
+    """If the problem has a tuned recipe, make steps fast: choose FSDP's blocks, micro-batches and a shared batch."""
     recipe = get_recipe(setup)
     if recipe is None or find_batch_recipe(defaults, setup) is None:
         return setup
@@ -67,7 +67,7 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     usual_batch = setup.problem.minibatch_size
     num_workers, preflight = find_layout(setup)
-    num_batches = preflight.batch_of(0, num_workers)[1]
+    num_batches = preflight.batch_of(0, num_workers)[1]  # the different batches in a step
     workers_per_batch = num_workers // num_batches
     has_stages = any(axis.name == "pipeline" and axis.size > 1 for axis in preflight.axes)
     has_micro_batches = has_stages and written(defaults.config, MICRO_BATCHES) is not ABSENT
@@ -99,7 +99,7 @@ def limit_global_batch_(
     recipe = find_batch_recipe(defaults, setup)
     if recipe is None or recipe.largest_batch is None:
         return setup
-    if not _has_default_batch(defaults) and BATCH not in defaults.notes:  # the user has chosen the batch, and no rule
+    if not _has_default_batch(defaults) and BATCH not in defaults.notes:  # the batch is the user's own choice
         return setup
     global_batch = count_global_batch(setup)
     if global_batch <= recipe.largest_batch:
@@ -114,14 +114,14 @@ def _has_default_batch(defaults: Defaults) -> bool:
 
 
 def find_num_workers(setup: Setup) -> int:
-    """Return the number of workers that the checks will leave. The checks report a failure."""
+    """Return the number of workers that the run will use. A refusal is ignored here, since the checks repeat it."""
     with suppress(UserError):
         setup, _ = apply_checks(setup, _SETTLING_WORKERS)
     return setup.num_workers
 
 
 def find_layout(setup: Setup) -> tuple[int, Preflight]:
-    """Return the number of workers that the checks will leave, and their axes. The checks report a failure."""
+    """Return the result of `find_num_workers`, and the `Preflight` that has the axes of these workers."""
     preflight = Preflight()
     with suppress(UserError):
         setup, _ = apply_checks(setup, _SETTLING_WORKERS)

@@ -19,16 +19,16 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     usual_batch = recipe.batch_size or setup.problem.minibatch_size
     global_batch = count_global_batch(setup) if find_batch_recipe(defaults, setup) else usual_batch
-    averaged_batch = count_averaged_batch(setup, global_batch)
+    averaged_batch = count_averaged_batch(setup, global_batch)  # smaller, if only neighbours average
     # The run needs the steps of the batch that it averages, and each step takes the global batch.
     growth = count_growth(recipe, averaged_batch, usual_batch) * global_batch / averaged_batch
-    # A lower rate needs more steps, but no more than one worker would get.
+    # If the rate was lowered for stability, the run needs more steps. It gets no more steps than one worker would.
     stable_growth = min(growth / setup.stable_fraction, global_batch / usual_batch)
     reason = "the lower rate needs more steps" if stable_growth > growth else "the problem's recipe gives it"
     growth = max(growth, stable_growth)
     if not (averages_every_step(setup.algorithm) and setup.algorithm.is_sgd):
         growth *= recipe.untuned_epochs_factor
-    epochs = _round_epochs(recipe.epochs * growth * len(setup.algorithm.seeds(0)))
+    epochs = _round_epochs(recipe.epochs * growth * len(setup.algorithm.seeds(0)))  # there is a seed for each model
     defaults.replace_(EPOCHS, epochs, reason)
     return replace(setup, settings=replace(setup.settings, budget=replace(budget, epochs=epochs)), budget_recipe=recipe)
 

@@ -22,7 +22,7 @@ WARMUP = "algorithm.schedule.warmup_epochs"
 
 
 def choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
-    """Give the recipe's settings to a run that has the recipe's optimizer, or whose default of SGD gives way to it."""
+    """Replace a default of plain SGD by the recipe's optimizer. A run with that optimizer gets the recipe's options."""
     recipe = find_batch_recipe(defaults, setup)
     if recipe is None:
         return setup
@@ -41,7 +41,7 @@ def choose_optimizer_(defaults: Defaults, setup: Setup) -> Setup:
 
 
 def _has_recipes_option(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
-    """Return whether the run has the recipe's option of `algorithm/optimizer`, and names no other class in it."""
+    """Return whether `algorithm/optimizer` is the recipe's option, and the user has not given it another class."""
     group = "algorithm/optimizer"
     if recipe.optimizer not in (defaults.choices.get(group), defaults.find_our_option(group)):
         return False

@@ -22,7 +22,7 @@ def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     file = Path(str(defaults.config.problem.path))
     name = file.stem if file.suffix in SUFFIXES else file.name
-    if name == defaults.find_our_value(PATH):
+    if name == defaults.find_our_value(PATH):  # the run trains on the preset's own file
         return setup
     return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
 
@@ -36,12 +36,12 @@ def follow_suggestions_(defaults: Defaults, setup: Setup) -> Setup:
 
 
 def follow_hints_(defaults: Defaults, setup: Setup) -> Setup:
-    """Give the algorithm the settings that the problem's file has for its option, or for the option that it extends."""
+    """Apply the problem's `training_hints` for the run's algorithm, and for the option in conf/ that it extends."""
     by_option = get_hints(setup.problem).algorithms or {}
     for option in (defaults.choices["algorithm"], defaults.find_our_option("algorithm")):
         for name, value in list_values(by_option.get(option or "", {}), ""):
             key = f"algorithm.{name}"
-            is_chosen = defaults.is_chosen(f"problem.training_hints.algorithms.{option}.{name}")
+            is_chosen = defaults.is_chosen(f"problem.training_hints.algorithms.{option}.{name}")  # a user's hint
             # Our own hints give way to a user's rate or batch size in the problem, and a user's hints do not.
             may_replace = defaults.is_unwritten(key) if is_chosen else defaults.has(key)
             # The rates were measured with the algorithm's usual optimizer.

@@ -38,7 +38,7 @@ from harness.settings.defaults import OWN_DATA_MARK, Defaults, written
 # The highest default rates of optimizers that normalise their steps. A class of torch.optim has its own default.
 USUAL_RATES = {"Adam": 4e-3, "Muon": 1e-2, "SignSGD": 1e-3}
 
-Doubt = Callable[[Setup, Algorithm], bool]
+Doubt = Callable[[Setup, Algorithm], bool]  # says whether the problem's rate may be unstable for a run
 
 
 def choose_rate_(defaults: Defaults, setup: Setup, doubts_rate: Doubt = is_unmeasured) -> Setup:
@@ -99,12 +99,13 @@ def _find_users_hint(defaults: Defaults, setup: Setup) -> float | None:
 
 
 def _gives_way_to_hint(defaults: Defaults) -> bool:
-    """Return whether the learning rate is our default or a rate in the problem's file. A typed rate stays."""
+    """Return whether a user's hint may replace the rate: our default or one in the problem's file, but no typed one."""
     rate = written(defaults.config, RATE)
     if defaults.is_typed(RATE):
         return False
     if rate not in (BATCH_RATE, SAMPLE_RATE):
         return defaults.is_unwritten(RATE)
+    # The rate refers to a setting of the problem. If that is typed, only a typed hint goes before it.
     return defaults.is_typed("problem.training_hints") or not defaults.is_typed(rate.strip("${}"))
 
 
@@ -115,7 +116,7 @@ def _needs_batch_rate(defaults: Defaults, setup: Setup, recipe: Recipe) -> bool:
 
 
 def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer: bool) -> bool:
-    """Return whether the optimizer's rate is a number of the algorithm's file, which was measured on other problems."""
+    """Return whether the rate is a fixed number in the algorithm's file, which was measured on other problems."""
     optimizer = setup.algorithm.known_settings.optimizer
     if optimizer is None or not defaults.has(RATE) or written(defaults.config, RATE) in (BATCH_RATE, SAMPLE_RATE):
         return False
@@ -130,7 +131,7 @@ def _has_unsuited_number(defaults: Defaults, setup: Setup, has_recipes_optimizer
 
 
 def _is_built_in(defaults: Defaults, setup: Setup) -> bool:
-    """Return whether a problem has our model, our data and our rates."""
+    """Return whether a problem's model, data and rates are all built in, and none is the user's."""
     settings = ("problem.path", SGD_RATE, "problem.recipe.learning_rate")
     return not setup.problem.runs_user_code and not any(map(defaults.is_chosen, settings))
 

@@ -63,7 +63,7 @@ def find_stable_rate(
 ) -> float:
     """Return `highest` if it is stable, or else the problem's rate times the highest power of two that is.
 
-    A rate that the user has given the problem is trusted, so that only its growth with the batch is tried.
+    A rate that the user has given the problem is trusted. Only higher rates, as for a larger batch, are tried.
 
     Args:
         algorithm: the run's algorithm, whose clients take the steps if it has any; None for sequential SGD.
@@ -94,7 +94,7 @@ def find_stable_rate(
             if doubled < math.inf and doubled <= trials.find_loss(rate) + NOISE:
                 return rate
             report(number / (number + 2))  # the number of trials is not known, and is mostly small
-    return highest  # the rate is not the cause
+    return highest  # no rate was stable, so the rate is not the cause
 
 
 def _find_chosen_rate(defaults: Defaults, setup: Setup) -> float:
@@ -106,7 +106,7 @@ def _find_chosen_rate(defaults: Defaults, setup: Setup) -> float:
 
 
 def _draw_batches(setup: Setup, global_batch: int, algorithm: Algorithm | None) -> list[np.ndarray]:
-    """Return the samples of each step. A rate that is stable for a batch is so for larger ones, which cost more."""
+    """Return the samples of each step. Batches are capped for speed, as a stable rate stays stable for larger ones."""
     problem = setup.problem
     recipe = find_any_recipe(setup)
     largest = math.ceil(recipe.critical_batch) if recipe else problem.minibatch_size
@@ -150,7 +150,7 @@ class _Trials:
         return loss
 
     @cached_property
-    def _identity(self) -> str:
+    def _identity(self) -> str:  # a hash of all that decides a trial's loss, except the rate
         problem = self.setup.problem
         samples = [[len(batch), int(batch.sum())] for batch in self.batches]
         start = self.setup.settings.weights.version()
@@ -161,7 +161,7 @@ class _Trials:
         losses = []
         with dry_run_model(problem, needs_values=True) as model:
             with torch.no_grad():
-                first_batches = self.batches[:: STEPS // 4]
+                first_batches = self.batches[:: STEPS // 4]  # four batches, spread over the trial
                 initial = fmean(abs(self._compute_loss(model, batch).item()) for batch in first_batches) or 1.0
             for batch in self.batches:
                 loss = self._compute_loss(model, batch)

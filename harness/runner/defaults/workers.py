@@ -25,7 +25,7 @@ NAMES_USERS = "algorithm.availability.names_users"
 PARTICIPATION = "algorithm.participation"
 CALIBRATED_SIZES = {"hardware.memory.sockets", "hardware.memory.cores_per_socket"}
 FEWEST_SAMPLED = 10  # the clients of a round in McMahan et al. (AISTATS 2017), and with our files' defaults
-MOST_SAMPLED = 100  # a simulated cluster gets a worker for each of them
+MOST_SAMPLED = 100  # the most clients in a default round; a simulated cluster gets a worker for each
 
 
 def choose_clients_(defaults: Defaults, setup: Setup) -> Setup:
@@ -83,7 +83,7 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
     if setup.algorithm.needs_shared_memory and not hardware.shares_memory and hardware.how_to_share_memory:
         on_one_host = hardware.hosts.count(hardware.hosts[0])
         return _replace_workers_(defaults, setup, on_one_host, "only the GPUs of one host share memory")
-    num_servers = setup.num_servers - setup.num_colocated
+    num_servers = setup.num_servers - setup.num_colocated  # the servers that need a device of their own
     if hardware.kind == "simulated" and 0 < num_servers < offered and not _can_connect(hardware, offered + num_servers):
         reason = "the network has no further place for a server"
         return _replace_workers_(defaults, setup, offered - num_servers, reason)
@@ -91,7 +91,7 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
 
 
 def _count_uneven_cores(defaults: Defaults, setup: Setup) -> int | None:
-    """Return the cores of a calibrated machine whose sockets do not divide them, so that its model has more."""
+    """Return a calibrated machine's cores if they do not divide evenly among its sockets. Its model then has more."""
     calibrated = set(setup.calibration.get("settings", ()))
     if not calibrated >= CALIBRATED_SIZES or defaults.config.hardware.memory.pin_policy == "siblings":
         return None
@@ -104,7 +104,7 @@ def check_sampled_clients(defaults: Defaults, setup: Setup) -> Setup:
     algorithm = setup.algorithm
     if isinstance(algorithm, WithClients) and (sampled := _count_wanted_workers(setup)):
         cause = f"{PARTICIPATION} of {algorithm.num_clients:,} clients, with a worker for each sampled one,"
-        SIMULATED_RANKS.check(sampled + 1, cause, "lower it, or set algorithm.queue_clients=true")
+        SIMULATED_RANKS.check(sampled + 1, cause, "lower it, or set algorithm.queue_clients=true")  # plus the server
     return setup
 
 
@@ -139,7 +139,7 @@ def _count_wanted_workers(setup: Setup) -> int | None:
     if not 1 < hardware.workers_offered < sampled:
         return None
     replay = setup.settings.replay
-    if replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled:
+    if replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled:  # too few ranks were recorded
         return None
     return sampled
 

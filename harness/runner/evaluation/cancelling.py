@@ -22,8 +22,8 @@ class Cancelling:
     """
 
     def __init__(self) -> None:
-        self._from_s = math.inf
-        self._is_armed = False
+        self._from_s = math.inf  # the deadline, on the clock of `time.perf_counter`
+        self._is_armed = False  # whether the main thread is inside of `possible`, where `WAKE` may interrupt it
 
     def cancel(self, after_s: float = 0.0) -> None:
         """Cancel the evaluation that is running in `after_s` seconds, and all later ones. Any thread may call this."""
@@ -43,7 +43,7 @@ class Cancelling:
 
     @contextmanager
     def possible(self) -> Iterator[None]:
-        """Run a block that may end at any point with `Cancelled`."""
+        """Run a block that, in the main thread, may end at any point with `Cancelled` once the deadline has passed."""
         if threading.current_thread() is not threading.main_thread():
             yield
             return

@@ -28,6 +28,7 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
 
 
 def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
+    """Yield caveats on the attributes that training changes. The `missed` ones affect the evaluated loss."""
     model_names = join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)])
     if model_names:
         sentence = f"training changes {model_names}, but the evaluated and the saved model lack that change"
@@ -48,7 +49,7 @@ def join_names(names: Sequence[str]) -> str:
 
 
 def describe_sharing(problem: Problem) -> str:
-    """Return a sentence if all uses get the same trainable parameter; else ""."""
+    """Return a sentence if every build of the model has one and the same trainable parameter; else ""."""
     copies = problem._model_copies
     shared_names = copies.shared if copies.has_given_up else ()  # once copying is given up, all uses get the original
     for name in shared_names:

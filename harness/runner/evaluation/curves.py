@@ -23,7 +23,7 @@ class Curves:
         self.folder: Path | None = record.directory if record else None
         self.on_row: Callable[[], None] | None = None
         self._tracked = -1  # the sample count of the last row sent to the tracker
-        self._probes: list[Row] = []
+        self._probes: list[Row] = []  # the last written probes, which are extra evaluations that locate the target
 
     def recorded(self) -> list[Row]:
         """Return the rows that a resumed run has so far, and let its tracker catch up with them."""

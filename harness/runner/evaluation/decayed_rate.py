@@ -12,13 +12,13 @@ from harness.state.parts import copy_part
 
 POINTS = 100  # the schedule is read this often within the run, and as often after it
 DECAYED = 0.5  # a rate has decayed if further epochs would get less than this fraction of the run's mean rate
-MOST_STEPS = 200_000  # a scheduler is followed for no more steps than these after the run, which take seconds
+MOST_STEPS = 200_000  # after the run's end, a scheduler is stepped at most this often, which takes seconds
 
 
 def describe_decayed_rate(setup: Setup, rows: Sequence[Row], longer_epochs: float) -> str:
     """Return a sentence, with its fix, if training on to `longer_epochs` would have a decayed rate; else "".
 
-    A schedule that follows the budget never has, since a larger budget stretches it.
+    The result is "" for a schedule that follows the budget, since a larger budget stretches that schedule.
     """
     schedule = setup.algorithm.known_settings.schedule
     if schedule is None or schedule.follows_budget:
@@ -47,7 +47,7 @@ def _list_factors(setup: Setup, schedule: Schedule, rows: Sequence[Row], points:
         return [schedule.shape(epochs, points[-1]) for epochs in points]
     counts = [int(epochs * setup.problem.num_samples) for epochs in points]
     scheduler = Scheduler(schedule, setup.algorithm, setup.problem, setup.update_samples, counts[-1] + 1)
-    most_samples = counts[POINTS] + MOST_STEPS * scheduler.interval
+    most_samples = counts[POINTS] + MOST_STEPS * scheduler.interval  # `counts[POINTS]` is the end of the run
     factors = []
     for samples in counts:
         if schedule.metric:

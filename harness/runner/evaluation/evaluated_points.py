@@ -9,7 +9,7 @@ Metrics = Mapping[str, float]
 
 
 class EvaluatedPoints:
-    """The results of the points that have been evaluated, without their tensors."""
+    """The results of evaluated points, without tensors. A point has the run's snapshot, or one from each worker."""
 
     def __init__(self) -> None:
         self._results: dict[frozenset, tuple[Metrics, Metrics]] = {}

@@ -34,14 +34,14 @@ def find_missing_model(observations: Sequence[Observation], num_workers: int) ->
     last = max((snapshot.milestone for snapshot in snapshots), default=0)
     present = {snapshot.member for snapshot in snapshots if snapshot.milestone == last}
     gone = sorted(set(range(num_workers)) - present)
-    if None in present or not gone:
+    if None in present or not gone:  # a `member` of None is the model of the whole run
         return None
     cause = f"worker {gone[0]} died before the end, or never called worker.observe"
     return WorkerFailed(f"{cause}, and the result needs every worker's final model")
 
 
 def find_missing_weights(home: Path | None) -> WorkerFailed | None:
-    """Return an error if a trained model should be in the run's folder and is not, so that no loss of it is silent."""
+    """Return an error if the trained model is missing in the run's folder `home`, which is None if none is expected."""
     if home is None or file_in(home).exists():
         return None
     fix = "every worker must call worker.observe after each update; weights.save=false runs without saving"
@@ -49,7 +49,7 @@ def find_missing_weights(home: Path | None) -> WorkerFailed | None:
 
 
 def find_divergence(snapshot: Observation | None, num_samples: int) -> Diverged | None:
-    """Return an error if `snapshot` is a snapshot, whose loss is then not finite."""
+    """Return an error for `snapshot`, the first one whose loss is not finite; None if there is no such snapshot."""
     if snapshot is None:
         return None
     epoch = snapshot.samples / num_samples

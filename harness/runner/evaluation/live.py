@@ -41,11 +41,15 @@ from harness.terminal.progress import Progress
 EVERY_S = 2.0  # the fewest host seconds of training between two evaluation pauses; a shorter run has none
 GRACE_S = 10.0  # the time for pending evaluations when a run is asked to stop; launchers kill it after 30 s
 
-_NOTHING = torch.empty(0)
+_NOTHING = torch.empty(0)  # takes the place of a snapshot's parameters, to free them
 
 
 class Live(Monitor):
     """Receives the snapshots of one run, evaluates them, and builds the rows of its history.
+
+    A run has one execution, and another after each restart. Each starts with `begin`. The hardware then passes
+    snapshots to `keep`, and calls `evaluate` in pauses. `conclude` ends it, or `rewind` if the run restarts. A point is
+    the snapshots for one row, a stamp has only their counts and times, and a probe is an extra evaluation.
 
     Args:
         budget_samples: the number of samples in the whole run.
@@ -55,6 +59,7 @@ class Live(Monitor):
         plan: how the models are evaluated; None for the result of `plan_evaluation`.
 
     Attributes:
+        trains: whether the run has a model to evaluate.
         rows: the rows of executions that have ended.
         probes: the evaluations that locate the target.
         measured: the values of `worker.measure`, for the rows.
@@ -74,11 +79,11 @@ class Live(Monitor):
     ) -> None:
         super().__init__(lambda samples: update(max(samples, self._first_samples)), curves.folder)
         self._console = console
-        self._first_samples = 0
+        self._first_samples = 0  # the samples at which this execution has started
         self._setup = setup
         self._budget = budget_samples
         self._curves = curves
-        self.trains, self._is_on_workers, self._steers = plan or plan_evaluation(setup)
+        self.trains, self._is_on_workers, self._steers = plan or plan_evaluation(setup)  # see `EvaluationPlan`
         self._cancelling = Cancelling()
         self._is_stopping = False
         device = setup.problem.dry_run_device if self.trains and not self._is_on_workers else CPU
@@ -92,7 +97,7 @@ class Live(Monitor):
         self.diverged: Observation | None = None
         self.began_host_s: float | None = None
         self._lock = threading.Lock()
-        self._due_s = time.perf_counter() + EVERY_S if self.trains else math.inf
+        self._due_s = time.perf_counter() + EVERY_S if self.trains else math.inf  # the earliest next pause
         self._initial_metrics: Mapping[str, float] | None = None
         evaluate = self.evaluator.metrics
         target = setup.settings.target
@@ -108,7 +113,7 @@ class Live(Monitor):
             may_give_up=setup.settings.budget.until_target,
             evaluated=self._points,
         )
-        self._probing: ThreadPoolExecutor | None = None
+        self._probing: ThreadPoolExecutor | None = None  # the thread of `_run_in_another_thread`
         # Workers that wait for each evaluation see by themselves when the patience has run out.
         self._patience = None if self._steers else setup.settings.patience
         self._feedback = Feedback([], None)
@@ -153,7 +158,7 @@ class Live(Monitor):
         """Cancel all evaluation pauses from now on, so that workers can save a checkpoint. Called on a signal."""
         self._is_stopping = True
         self._due_s = math.inf
-        if not self._steers:  # otherwise the checkpoint needs the metrics
+        if not self._steers:  # if workers wait for each evaluation, their checkpoint needs the metrics
             self._cancelling.cancel()
 
     def begin(self, attempt: Attempt) -> None:
@@ -356,9 +361,10 @@ class Live(Monitor):
         return stamp_point(point)
 
     def _evaluate_row(self, point: Point) -> dict[str, float]:
+        """Return the metrics of a point's row. The evaluator may begin the later points in the same pass."""
         coming = [waiting for waiting in self._waiting.points if waiting is not self._initial]
         self.evaluator.look_ahead(self._points.drop_known(coming))
-        metrics, spread = self._points.evaluate(point, self.evaluator.metrics)
+        metrics, spread = self._points.evaluate(point, self.evaluator.metrics)  # `spread`: the consensus distance
         has_own_models = self._setup.algorithm.known_settings.evaluate != "outer"
         values = {**metrics, **spread} if has_own_models else {**metrics}
         if spread and self._setup.settings.evaluate_replicas:
