@@ -175,7 +175,8 @@ def test_a_prediction_takes_its_device_late(monkeypatch):
     made = Mock(wraps=outcome.Predicted)
     monkeypatch.setattr(outcome, "Predicted", made)
     setup, execution = predicting.executed("algorithm=ddp")
-    old = look_up("hardware.simulated.prediction:Predicted")(*made.call_args.args[:4])
+    arguments = [made.call_args.kwargs[name] for name in ("steps", "finish_s", "num_ranks", "samples")]
+    old = look_up("hardware.simulated.prediction:Predicted")(*arguments)
     roofline = setup.hardware.compute
     assert old.metrics(make_program(setup), roofline)["predicted/mfu"] == execution.metrics["predicted/mfu"]
     assert "out of modelled memory" in str(old.shortage(make_program(setup), replace(roofline, memory_bytes=1000)))
@@ -211,7 +212,7 @@ def test_a_job_keeps_its_pickle_to_itself(monkeypatch):
         received.program()
     trained = []
     monkeypatch.setattr(member, "_run_rank", lambda job, program, *_: trained.append(program.seed))
-    line = SimpleNamespace(clock=SimpleNamespace(answering=nullcontext))
+    line = SimpleNamespace(clock=SimpleNamespace(answer_in_background=nullcontext))
     member.work(job, 1, line, None)
     member.work(received, 1, line, None, replace(program, seed=7))
     assert trained == [0, 7]
