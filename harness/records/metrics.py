@@ -304,8 +304,8 @@ def time_to_best(rows: Sequence[Row], baseline: Sequence[Row]) -> Summary:
     if not curve or not baseline_curve:
         return {}
     best_loss = max(min(loss for loss, _ in curve), min(loss for loss, _ in baseline_curve))
-    run_s = next(time_s for loss, time_s in curve if loss <= best_loss)
-    baseline_s = next(time_s for loss, time_s in baseline_curve if loss <= best_loss)
+    curves = (curve, baseline_curve)
+    run_s, baseline_s = (next(time_s for loss, time_s in points if loss <= best_loss) for points in curves)
     return {"speedup/time_to_best": baseline_s / run_s, "speedup/best_loss": best_loss} if run_s > 0 else {}
 
 
