@@ -37,7 +37,7 @@ from harness.core.contract.timekeeping import NO_UNTIMED_MESSAGES
 from harness.errors import UserError
 
 BACKEND = python_groups.SIMULATED
-# The names of the methods that take tensors begin with one of these words.
+# The names of the methods to which `torch.distributed` passes tensors begin with one of these words.
 _WITH_TENSORS = re.compile("all|broadcast|reduce|gather|scatter|send|recv")
 
 Tensor = torch.Tensor
