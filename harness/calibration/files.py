@@ -73,6 +73,8 @@ UNITS = {  # the comment for each constant that `hardware=sim_here` needs
     "core_share": "fraction of a collective's time for which it needs the cores of its ranks",
     "message_share": "fraction of a message's time for which it needs the cores of its ranks",
 }
+# These groups are part of their constants' names. `SHARED` holds the network and protocol of shared-memory transport.
+_GROUPS_IN_NAMES = ("network", "protocol", SHARED)
 
 
 @dataclass(frozen=True)
@@ -148,6 +150,7 @@ def format_group(group: str, constants: Sequence[Constant]) -> list[str]:
 
 
 def _nest_lines(constants: Sequence[Constant]) -> dict[str, Any]:
+    """Return the constants' YAML lines, nested by their full names: {"memory": {"lock_s": "lock_s: ..."}, ...}."""
     groups: dict[str, Any] = {}
     for constant in constants:
         *parents, key = full_name(constant.name).split(".")
@@ -169,29 +172,29 @@ def _indent_lines(node: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _find_unit(key: str) -> str:
-    return UNITS.get(key.removeprefix(f"{SHARED}.").partition(".")[2], "")
+    """Return the unit of a full name such as "network.latency_s" or "shared_memory.network.latency_s", or ""."""
+    _group, _, name = key.removeprefix(f"{SHARED}.").partition(".")
+    return UNITS.get(name, "")
 
 
 def write_stored(path: Path, machine: str, stored: Stored) -> None:
     """Write a calibration as `write_all` does, with its parts and whether it was disturbed."""
-    last_lines = [
-        "measured:",
-        f"  parts: [{parts.list_parts(stored.parts)}]",
-        f"  was_disturbed: {_format_value(stored.was_disturbed)}  # whether other programs used the cores",
-    ]
-    write_all(path, machine, stored.constants, last_lines)
+    parts_line = f"  parts: [{parts.list_parts(stored.parts)}]"
+    disturbed_line = f"  was_disturbed: {_format_value(stored.was_disturbed)}  # whether other programs used the cores"
+    write_all(path, machine, stored.constants, ["measured:", parts_line, disturbed_line])
 
 
 def read_stored(path: Path) -> Stored:
-    """Read a calibration with its comments. A file of an earlier version names no parts, and has `parts.WITH_GLOO`."""
+    """Read a calibration with its comments. An old file lists no parts, and counts as having `parts.WITH_GLOO`."""
     groups = cast(dict[str, Any], OmegaConf.to_container(OmegaConf.load(path)))
     measured = groups.pop("measured", {})
     comments = dict(_read_comments(path))
     constants = []
     for key, value in _flatten(groups):
         group, _, name = key.partition(".")
-        how = comments.get(key, "").removeprefix(f"{_find_unit(key)}; ")
-        constants.append(Constant(key if group in ("network", "protocol", SHARED) else name, value, how))
+        how_measured = comments.get(key, "").removeprefix(f"{_find_unit(key)}; ")  # a comment is "<unit>; <how>"
+        name_includes_group = group in _GROUPS_IN_NAMES
+        constants.append(Constant(key if name_includes_group else name, value, how_measured))
     measured_parts = frozenset(measured.get("parts", parts.WITH_GLOO))
     return Stored(constants, measured_parts, measured.get("was_disturbed", False))
 
@@ -220,7 +223,7 @@ def full_name(name: str) -> str:
     >>> full_name("lock_s"), full_name("flops_per_s.float32"), full_name("network.latency_s")
     ('memory.lock_s', 'compute.flops_per_s.float32', 'network.latency_s')
     """
-    if name.startswith(("network.", "protocol.", f"{SHARED}.")):
+    if name.startswith(tuple(f"{group}." for group in _GROUPS_IN_NAMES)):
         return name
     if name in MACHINE:
         return f"machine.{name}"

@@ -153,7 +153,7 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
 
     settings = replace(tracked[0].settings.direct_upload(), mode="online")
     with wandb_runs.uploading(settings, "the dashboard"):
-        destination = wandb_runs.open_destination(settings, not any(job.is_redirected for job in tracked))
+        destination = wandb_runs.open_destination(settings, is_default=not any(job.is_redirected for job in tracked))
         place = f"{destination.entity}/{destination.project}"
         deleted = send_jobs(tracked, destination)
         remaining = [job for job in tracked if job.id not in deleted]
@@ -164,14 +164,14 @@ def _upload(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
         other_runs = restore_baselines(remaining, destination)
         if report:
             other_runs[report.id] = list_offline(remaining[0].settings, report.id)
-        ids = destination.send_or_replace(other_runs)
+        server_ids = destination.send_or_replace(other_runs)  # a run that was deleted on W&B gets a new id there
         if report:
-            report = replace(report, id=ids.pop(report.id))
-        url = _make_workspace(remaining, paths, destination.entity, report, ids).save().url
+            report = replace(report, id=server_ids.pop(report.id))
+        url = _make_workspace(remaining, paths, destination.entity, report, server_ids).save().url
     for job in tracked:
         if job.id in deleted:
             yield f"note: {job.run.name} ({job.id}) was deleted on W&B, so the dashboard leaves it out"
-    for baseline_id, new_id in ids.items():
+    for baseline_id, new_id in server_ids.items():
         if new_id != baseline_id:
             yield f"note: the baseline {baseline_id} was deleted on W&B, so it has the id {new_id} there"
     if destination.num_sent:
@@ -196,7 +196,7 @@ def _keep_offline(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[
 
 
 def _offer_leet(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[str]:
-    """Yield the command that shows just these runs and their baselines in `wandb leet`, if links can be created."""
+    """Yield the command that shows just these runs and their baselines in W&B's terminal viewer, if linking works."""
     jobs: dict[Path, str] = {}
     for job in tracked:
         jobs |= dict.fromkeys(wandb_folders(job.settings, job.id), job.run.name)
@@ -208,7 +208,7 @@ def _offer_leet(tracked: Sequence[Tracked], paths: Sequence[str]) -> Iterator[st
         return
     settings = tracked[0].settings
     name = digest([settings.entity, settings.project, *map(os.path.realpath, paths)])[:8]
-    view = Path(settings.directory, "wandb", f"view-{name}")  # `wandb sync` does not look as deep as its runs
+    view = Path(settings.directory, "wandb", f"view-{name}")  # its links lie too deep for `wandb sync` to upload them
     with suppress(OSError):
         link_runs(view, jobs, baselines)
         yield f"to view     wandb leet {shlex.quote(shown(view))}"
@@ -239,7 +239,7 @@ def _write_report(tracked: Sequence[Tracked]) -> "ShownReport | None":
     with contained("offline"):
         report_id, _ = write_comparison(tracked[0].settings, comparison)
     problems = [(part.problem, part.headlines, part.figure_keys) for part in parts]
-    return ShownReport(report_id, TABLE, problems, swept, set(swept) - linear)
+    return ShownReport(report_id, TABLE, problems, swept, logarithmic=set(swept) - linear)
 
 
 def _has_number(config: Mapping[str, Any], setting: str) -> bool:
@@ -252,6 +252,7 @@ def _has_number(config: Mapping[str, Any], setting: str) -> bool:
 
 def _has_outdated_curves(job: Tracked) -> bool:
     """Return whether a run has sent speedup curves against a baseline that its sweep has replaced since."""
+    # `own_id` is the baseline that the run had when it ended, and the summary's `ID` is the one that it has now.
     return job.settings.mode == "online" and own_id(job.run) not in (job.run.summary.get(ID), job.run.id)
 
 
@@ -294,8 +295,10 @@ def _has_labelled_seeds(tracked: Sequence[Tracked]) -> bool:
     if not all(LABEL in job.run.manifest for job in tracked):
         return False
     labels = {run.manifest[LABEL] for run in runs}
-    cells = {(run.manifest[LABEL], run.problem, run.algorithm, run.hardware) for run in runs}
-    return len(labels) == len(cells) < len(runs)
+    labelled_configs = {(run.manifest[LABEL], run.problem, run.algorithm, run.hardware) for run in runs}
+    has_one_config_per_label = len(labelled_configs) == len(labels)
+    has_shared_label = len(labels) < len(runs)
+    return has_one_config_per_label and has_shared_label
 
 
 def _make_workspace(
@@ -308,8 +311,8 @@ def _make_workspace(
     """Return the W&B workspace of some runs. `server_ids` maps each uploaded baseline's id to its id on the server."""
     from harness.records.tracking.wandb_workspace import ShownBaseline, ShownRun, build_workspace  # noqa: PLC0415
 
-    with_ratios = not any(map(_has_outdated_curves, tracked))  # the report's figures have the right curves
-    has_one_algorithm = len({job.run.option for job in tracked}) == 1
+    with_ratios = not any(map(_has_outdated_curves, tracked))  # if False, only the report shows speedup curves
+    has_one_algorithm = len({job.run.option for job in tracked}) == 1  # `option` is its name, without its settings
     jobs_by_baseline = find_baselines(tracked, server_ids)
     shown_ids = {*jobs_by_baseline, *(job.id for job in tracked)}
     runs = []
@@ -321,16 +324,11 @@ def _make_workspace(
     baselines = []
     for baseline_id, job in jobs_by_baseline.items():
         baselines.append(ShownBaseline(server_ids.get(baseline_id, baseline_id), job.run.kind != "real"))
-    algorithms = ", ".join(dict.fromkeys(job.run.manifest["tags"][0] for job in tracked))
-    groups = {job.run.manifest.get("group") for job in tracked}
-    origin = (groups.pop() if len(groups) == 1 else None) or counted(len(runs), "run")
-    return build_workspace(
-        runs,
-        f"{origin}: {algorithms}",
-        tracked[0].settings.direct_upload().project,
-        entity,
-        report,
-        baselines,
-        _list_whole_groups(tracked, paths),
-        _has_labelled_seeds(tracked),
-    )
+    algorithms = ", ".join(dict.fromkeys(job.run.option for job in tracked))
+    sweeps = {job.run.manifest.get("group") for job in tracked}
+    common_sweep = sweeps.pop() if len(sweeps) == 1 else None
+    title = f"{common_sweep or counted(len(runs), 'run')}: {algorithms}"
+    project = tracked[0].settings.direct_upload().project
+    groups = _list_whole_groups(tracked, paths)
+    averages_seeds = _has_labelled_seeds(tracked)
+    return build_workspace(runs, title, project, entity, report, baselines, groups, averages_seeds)

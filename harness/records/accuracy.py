@@ -9,7 +9,7 @@ from pathlib import Path
 from harness.records import stored_calibration
 from harness.terminal.commands import typed
 
-TWIN = "sim_here"  # the hardware whose cases are measured
+TWIN = "sim_here"  # the hardware that simulates this machine; a real run's "twin" is the same run on this hardware
 UNKNOWN = "unknown: no run like this one has been measured for real"
 AGREES = "agrees within the noise"
 NO_PREDICTION = "none: with one worker the twin is a measurement of its own step, not a prediction"
@@ -61,8 +61,8 @@ def sentence(hardware: str, algorithm: str, problem: str, num_workers: int) -> s
     nearest = min(cases, key=distance, default=None)
     if nearest is None or nearest.algorithm != algorithm:
         return f"unknown: algorithm={algorithm} was not measured on this machine"
-    is_exact = distance(nearest) == (False, False, 0.0)
-    case = "this case" if is_exact else f"the nearest case ({_describe_case(nearest)})"
+    is_same_case = nearest.problem == problem and nearest.num_workers == num_workers
+    case = "this case" if is_same_case else f"the nearest case ({_describe_case(nearest)})"
     finding = f"the time per epoch of {case} was off by {signed(nearest.error)} when it was measured on this machine"
     return finding if nearest.spread is None else f"{finding} ({compare_with_spread(nearest.error, nearest.spread)})"
 

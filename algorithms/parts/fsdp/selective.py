@@ -49,21 +49,25 @@ class _Selecting(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         kwargs = kwargs or {}
         is_matmul = func in _MATMULS or func in _COMPILED_MATMULS
-        self._matmuls += is_matmul
-        is_saved = self._matmuls % 2 == 1 if is_matmul else func.__name__.startswith("_scaled_dot_product")
+        if is_matmul:
+            self._matmuls += 1
+            is_saved = self._matmuls % 2 == 1  # the first matmul, the third, and so on
+        else:
+            is_saved = func.__name__.startswith("_scaled_dot_product")  # fused attention
         if not is_saved:
             return func(*args, **kwargs)
+        # A second backward pass, as in a zero-bubble schedule, finds the queue empty, and so computes the output again.
         if self._reuses and self._kept:
             return kwargs["out"].copy_(self._kept.popleft()) if "out" in kwargs else self._kept.popleft()
         output = func(*args, **kwargs)
-        if not self._reuses:  # a second backward pass, as in a zero-bubble schedule, finds no saved outputs
+        if not self._reuses:
             keep = torch.Tensor.clone if is_matmul or self.copies_attention else torch.Tensor.detach
             self._kept.append(tree_map_only(torch.Tensor, keep, output))
         return output
 
     def __exit__(self, *error: Any) -> None:
         if self._reuses:
-            self._kept.clear()  # the recomputation may have stopped early
+            self._kept.clear()  # torch ends a recomputation once it has what it needs, which may leave outputs unused
         super().__exit__(*error)
 
 

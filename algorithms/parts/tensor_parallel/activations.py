@@ -50,7 +50,8 @@ class TensorGroup:
 
     def row(self, x: torch.Tensor, weight: torch.Tensor) -> torch.Tensor:
         """Return all output features of a linear layer, given this rank's input features."""
-        self.forget()  # free the cache first, since a recomputation may stop at the matmul
+        # Activation checkpointing may end its recomputation at this matmul, and then `leave` never frees the cache.
+        self.forget()
         return self.leave(linear(x, weight))
 
     def enter(self, x: torch.Tensor) -> torch.Tensor:
@@ -61,13 +62,13 @@ class TensorGroup:
 
     def once_for(self, x: torch.Tensor, enter: Callable[[torch.Tensor], Entered]) -> Entered:
         """Return `enter(x)`, which is computed once for successive layers that take the same tensor."""
-        for outside, version, inside in self._entered:
-            if outside is x and version == x._version:
-                return inside
-        inside = enter(x)
-        # Keep three, since LoRA's inputs come between query, key and value.
-        self._entered = [*self._entered[-2:], (x, x._version, inside)]
-        return inside
+        for cached_input, version, cached_result in self._entered:
+            if cached_input is x and version == x._version:  # a write in place raises a tensor's version
+                return cached_result
+        result = enter(x)
+        # Query, key and value share one input, but LoRA enters other tensors between them. So cache the last three.
+        self._entered = [*self._entered[-2:], (x, x._version, result)]
+        return result
 
     def leave(self, y: torch.Tensor) -> torch.Tensor:
         """Return the output of a row-parallel layer, by an all-reduce or reduce-scatter of the partial sums."""
@@ -116,11 +117,13 @@ class TensorGroup:
         """Return all workers' shards, joined along a dimension >= 0."""
         parts = x.new_empty((self.size * len(x), *x.shape[1:]))  # gloo does not accept an extra leading dimension
         dist.all_gather_single(parts, x.contiguous(), self.group)
-        return parts.unflatten(0, (self.size, -1)).movedim(0, dim).flatten(dim, dim + 1)
+        by_rank = parts.unflatten(0, (self.size, -1))  # (ranks, *x.shape)
+        return by_rank.movedim(0, dim).flatten(dim, dim + 1)  # the shape of x, with `dim` longer by the factor `size`
 
     def scatter(self, x: torch.Tensor) -> torch.Tensor:
         """Reduce-scatter a tensor along the sequence dimension."""
-        parts = x.unflatten(POSITIONS, (self.size, -1)).movedim(POSITIONS, 0).flatten(0, 1).contiguous()
+        by_rank = x.unflatten(POSITIONS, (self.size, -1)).movedim(POSITIONS, 0)  # (ranks, *the shape of a shard)
+        parts = by_rank.flatten(0, 1).contiguous()  # the collective gives each rank one chunk of the first dimension
         shard = parts.new_empty((len(x), *parts.shape[1:]))
         dist.reduce_scatter_single(shard, parts, group=self.group)
         return shard
@@ -173,4 +176,4 @@ def _communicate(x: torch.Tensor, in_forward: Move, in_backward: Move) -> torch.
 
 
 def _identity(x: torch.Tensor) -> torch.Tensor:
-    return x.view_as(x)  # `_Communicate` would take `x` itself for a sum in place
+    return x.view_as(x)  # a new view, since `_Communicate` marks `x` as changed in place if it gets `x` itself back

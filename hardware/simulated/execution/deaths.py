@@ -19,7 +19,8 @@ from harness.core.worker import Worker
 def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
     """Run a worker's training in this block. If the worker dies, later averages of the models leave its model out.
 
-    This holds where each worker trains a whole model at its own pace, and only while some other worker lives.
+    This holds only if the workers train whole models at their own pace, without servers or fake tensors, and if some
+    other worker lives.
     """
     try:
         yield
@@ -39,7 +40,7 @@ def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
 def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:
     """Return the ranks that died, and the samples of the budget that no worker reported as processed."""
     died = sorted(machine.engine.died.items(), key=itemgetter(1, 0))  # by time, and then by rank
-    origin_s = machine.engine.origin_s  # subtracting it adds a rounding error, which 12 digits leave out
+    origin_s = machine.engine.origin_s  # the run's time 0; rounding to 12 digits hides the error of subtracting it
     return {
         "run/deaths": [{"rank": rank, "time_s": float(f"{time_s - origin_s:.12g}")} for rank, time_s in died],
         "run/lost_samples": max(0, budget_samples - machine.counters["samples"]),
@@ -47,11 +48,13 @@ def death_metrics(machine: Machine, budget_samples: int) -> dict[str, Any]:
 
 
 def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Worker]) -> None:
-    """Take a final snapshot of the common model if ranks have died before the last evaluation point."""
+    """Add a final snapshot of the model in shared memory or on servers, if deaths have left samples unevaluated."""
     samples = machine.counters["samples"]
     updates = machine.counters["updates"]
     has_servers = workers[0].program.algorithm.servers() > 0
-    if has_servers:  # the rank that has counted last has the newest weights; a later one is a server with a shard
+    if has_servers:
+        # Each rank has its own copy of the weights, and the one that has seen the highest sample count has the newest.
+        # A tie goes to the lower rank, since the servers come last, and a server may hold only a shard.
         workers = sorted(workers, key=lambda worker: (-worker._observer.samples, worker.rank))
     models = (worker._last_observed() for worker in workers)
     model = next((model for model in models if model is not None), None)

@@ -144,11 +144,13 @@ def rows_of(
         else:
             rows.setdefault(digest([combination.built.series, combination.built.setup.num_workers]), combination.built)
     if not rows:
-        first = min(refused, key=lambda label: "did you mean" not in refused[label])  # prefer a refusal of a typo
+        with_typo = [label for label, reason in refused.items() if "did you mean" in reason]
+        first = with_typo[0] if with_typo else next(iter(refused))
         is_alike = len(set(refused.values())) == 1
         raise UserError(refused[first] if is_alike else f"no combination can run: with {first}, {refused[first]}")
     tunable_keys = {key for row in rows.values() for key, _ in row.question.others}
-    for key in set(keys) - tunable_keys:
+    if unknown_keys := set(keys) - tunable_keys:
+        key = next(iter(unknown_keys))
         raise UserError(f"--tune {key} is no setting of these algorithms: name a number, such as algorithm.batch_size")
     left_out = [f"{label} is left out: {reason}" for label, reason in refused.items()]
     return list(rows.values()), [*explain_omissions(fitted), *left_out]
@@ -199,8 +201,9 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> R
         raise UserError(f"nothing can be tuned, since {reason}")
     case = replace(case, is_real=setup.hardware.kind == "real")
     algorithm = setup.algorithm
-    has_own_values = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
-    cheap = case if has_own_values else _find_cheapest_case(case, setup)  # "own": its values depend on its machine
+    # Asynchrony, shared memory and native kernels make the trained values depend on the machine.
+    needs_machine = not algorithm.synchronous or algorithm.needs_shared_memory or algorithm.releases_gil(setup.problem)
+    cheap = case if needs_machine else _find_cheapest_case(case, setup)
     starts = _read_start_values(setup, keys)
     question = Question(case, cheap, algorithm.learning_rate, starts, compute_step_epochs(setup))
     return Row(case, cheap, setup, _drop_keys(distinctive, "algorithm", "hardware", WORKERS), question)
@@ -209,16 +212,17 @@ def _build_row(case: Case, distinctive: Sequence[str], keys: Sequence[str]) -> R
 def _find_cheapest_case(case: Case, setup: Setup) -> Case:
     """Return the quickest case that trains to the same values; `case` itself if there is none, as on a real GPU."""
     hardware = setup.hardware
-    on_own_gpus = case.is_real and hardware.has_gpus
-    has_own_host = any(word.startswith("hardware.values_on=") for word in case.overrides)
-    if on_own_gpus or has_own_host or hardware.known_settings.deaths or setup.data.moves_rows:
+    on_real_gpus = case.is_real and hardware.has_gpus
+    sets_values_on = any(word.startswith("hardware.values_on=") for word in case.overrides)
+    if on_real_gpus or sets_values_on or hardware.known_settings.deaths or setup.data.moves_rows:
         return case
     machine_keys = ("hardware", "timed_as", "measured")
     portable = [word for word in case.overrides if not word.lstrip("+~").startswith(machine_keys)]
     if setup.timed_as is not None:  # `timed_as` affects the values only through the default batch size
         portable.append(f"problem.minibatch_size={setup.problem.minibatch_size}")
         setup = replace(setup, timed_as=None)
-    for machine in (CHEAPEST, CHEAPEST[:1]):  # model parallelism needs per-operator costs, not fixed ones
+    cluster, fixed_costs = CHEAPEST
+    for machine in ([cluster, fixed_costs], [cluster]):  # model parallelism needs per-operator costs, not fixed ones
         cheap = replace(case, overrides=(*portable, *machine), is_real=False).with_workers(setup.num_workers)
         try:
             other, _ = set_up_trial(cheap.config())
@@ -249,6 +253,7 @@ _MISSING = object()
 
 
 def _get_setting(owner: object, name: str) -> object:
+    """Return a component's field, a dict's entry, or else an entry of its `options`; `_MISSING` if there is none."""
     settings = owner if isinstance(owner, dict) else getattr(owner, "__dict__", {})
     return settings.get(name, settings.get("options", {}).get(name, _MISSING))
 

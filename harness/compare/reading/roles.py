@@ -41,7 +41,10 @@ def assign_roles(runs: Sequence[Run]) -> list[Run]:
 
 
 def change_roles(runs: Sequence[Run], typed_roles: Mapping[str, str], option: str) -> list[Run]:
-    """Return the same runs with the roles that the user has chosen. A component's role holds for its settings too.
+    """Return the same runs with the roles that the user has chosen.
+
+    A role for `algorithm.optimizer` holds for the settings below it too. A role for a whole `algorithm`, `hardware` or
+    `problem`, which are the `COLUMNS` of a table, does not.
 
     Args:
         typed_roles: a role for each of some settings, such as {"algorithm.learning_rate": "condition"}.
@@ -53,14 +56,14 @@ def change_roles(runs: Sequence[Run], typed_roles: Mapping[str, str], option: st
     if not runs:
         return []
     roles = dict(runs[0].roles)
-    for typed, role in typed_roles.items():
-        setting = str(typed).replace("/", ".")
+    for typed_name, role in typed_roles.items():
+        setting = str(typed_name).replace("/", ".")
         affected = [name for name in roles if name == setting]
         if setting not in COLUMNS:
             affected += [name for name in roles if name.startswith(f"{setting}.")]
         mistake = _find_mistake(setting, role, affected, list(roles))
         if mistake:
-            raise UserError(f"{option}{typed}={role}: {mistake}")
+            raise UserError(f"{option}{typed_name}={role}: {mistake}")
         roles |= dict.fromkeys(affected, role)
     return [run.changed(roles=roles) for run in runs]
 
@@ -74,17 +77,17 @@ def get_default_role(setting: str) -> str:
 def list_varied_settings(runs: Sequence[Run]) -> list[str]:
     """Return the settings with several values, or that only some runs of one algorithm, hardware and problem have."""
     values_by_name: dict[str, set] = {}
-    swept_options: dict[str, set[str]] = {}  # two options may have one class, as `adam` and `adamw` have
-    names_by_options: dict[tuple, list[frozenset]] = {}
+    swept_options: dict[str, set[str]] = {}  # as typed: `adam` and `adamw` differ, though their value is the same class
+    names_by_components: dict[tuple, list[frozenset]] = {}  # the names of each run's settings
     for run in runs:
         for name, value in run.settings.items():
             values_by_name.setdefault(name, set()).add(value)
         for name, option in list_swept_settings(run.manifest).items():
             if isinstance(run.settings.get(name), ClassName) and isinstance(option, str):
                 swept_options.setdefault(name, set()).add(option)
-        options = run.kind, run.option, run.machine, run.problem_option
-        names_by_options.setdefault(options, []).append(frozenset(run.settings))
-    for name_sets in names_by_options.values():
+        components = run.kind, run.option, run.machine, run.problem_option  # real or simulated, and the three names
+        names_by_components.setdefault(components, []).append(frozenset(run.settings))
+    for name_sets in names_by_components.values():
         for name in frozenset.union(*name_sets) - frozenset.intersection(*name_sets):
             values_by_name[name].add(_LACKING)
     with_several_options = {name for name, option_names in swept_options.items() if len(option_names) > 1}
@@ -97,17 +100,20 @@ def _is_seed(setting: str) -> bool:
 
 def _follows_seed(setting: str, runs: Sequence[Run]) -> bool:
     """Return whether a setting has the run's seed in it, as with `path=data_${seed}.csv` in a sweep over seeds."""
-    values = set()
+    seeds_and_values = set()
     for run in runs:
         swept = list_swept_settings(run.manifest)
+        # A swept value, a version number of code or data, or a whole component can contain the seed only by chance.
         if setting in swept or setting in run.manifest.get(VERSIONS, {}) or setting in COLUMNS:
             return False
         if setting not in run.settings:
             continue
-        if not ("seed" in swept or _is_seed(setting)) or not _contains_seed(run.settings[setting], run.seed):
+        may_follow_seed = "seed" in swept or _is_seed(setting)
+        if not may_follow_seed or not _contains_seed(run.settings[setting], run.seed):
             return False
-        values.add((run.seed, run.settings[setting]))
-    return len(values) > 1 and len(values) == len(dict(values))  # each of several seeds has exactly one value
+        seeds_and_values.add((run.seed, run.settings[setting]))
+    num_seeds = len({seed for seed, _ in seeds_and_values})
+    return num_seeds > 1 and len(seeds_and_values) == num_seeds  # each of several seeds has exactly one value
 
 
 def _contains_seed(value: Any, seed: int) -> bool:

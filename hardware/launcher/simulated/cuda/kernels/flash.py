@@ -153,9 +153,8 @@ def _attend_to_cache(
     for sample in range(len(query)):
         length = num_new + (capacity if lengths is None else int(lengths[sample]))
         if length > capacity:
-            raise RuntimeError(
-                f"the cache has room for {capacity} keys of a sequence, and cache_seqlens needs {length}"
-            )
+            message = f"the cache has room for {capacity} keys of a sequence, and cache_seqlens needs {length}"
+            raise RuntimeError(message)
         positions = torch.arange(length, device=query.device)
         page = torch.full_like(positions, sample) if pages is None else pages[sample, positions // page_size].long()
         if num_new:
@@ -166,9 +165,8 @@ def _attend_to_cache(
         if (begin := _count_blind_queries(query.size(1), length, options.after)) < query.size(1):
             rows = (sample, slice(begin, None))
             columns = (page, positions % page_size)
-            _write_results(
-                _make_call(query[rows], keys[columns], values[columns], options, sample, 0), rows, output, sums
-            )
+            call = _make_call(query[rows], keys[columns], values[columns], options, sample, seed=0)
+            _write_results(call, rows, output, sums)
     return output, sums
 
 
