@@ -104,14 +104,14 @@ class Server:
         self._asks, self._listens = socket.socketpair()  # the parents' end, and the server's
         self._records = memory_file("spawns")  # each spawn's launcher appends its pickled attempt
 
-    def submit(self, request: Request, parent_end: Connection, launcher_end: Connection) -> None:
-        """Begin a spawn. A parent calls this with both ends of a connection, and the spawn's launcher gets one."""
-        with closing(launcher_end):
+    def submit(self, request: Request, own: Connection, other: Connection) -> None:
+        """Begin a spawn. A parent calls this with both ends of a connection, and the spawn's launcher gets `other`."""
+        with closing(other):
             if not any(child.is_forked for child in request.children):
-                socket.send_fds(self._asks, [b"."], [launcher_end.fileno(), 1, 2])  # 1, 2: stdout and stderr
-                parent_end.send(request)
+                socket.send_fds(self._asks, [b"."], [other.fileno(), 1, 2])  # 1, 2: stdout and stderr
+                own.send(request)
             elif not fork():  # processes that were not pickled exist only in forks of the parent
-                self._launch([request], [launcher_end])
+                self._launch([request], [other])
 
     @contextmanager
     def serving(self) -> Iterator[list[Attempt]]:
