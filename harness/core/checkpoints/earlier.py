@@ -33,7 +33,7 @@ def load_format_1_(model: nn.Module, checkpoint: Path) -> None:
     rank_states = [folder.read(0, rank, CPU)[0] for rank in range(num_ranks)]  # `_Folder` ignores the number 0
     tracked = [state["tracked"] for state in rank_states]
     layout = layout_of(model)
-    # Decentralised algorithms are known by a key: "done" (streaming DiLoCo), "rows" (gossip), "known" (AD-PSGD).
+    # These keys count as decentralised: "done" (rounds, as in local SGD), "rows" (gossip), "known" (AD-PSGD).
     is_decentralised = any(state.keys() & {"done", "rows", "known"} for state in tracked)
     changed = []  # the buffers that each rank has changed in its first model
     for state in rank_states:
