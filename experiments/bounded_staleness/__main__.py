@@ -64,8 +64,9 @@ def speedup(rows: Sequence[Row], situation: str, method: str) -> float:
 
 def throughput(rows: Sequence[Row], situation: str, method: str, epochs: int = EPOCHS) -> float:
     """Return a method's throughput divided by that of BSP, both with the learning rate `SAME` and the seed 0."""
-    runs = where(rows, situation=situation, step=SAME, seed=0, epochs=epochs)
-    return mean(runs, "perf/samples_per_s", method=method) / mean(runs, "perf/samples_per_s", method="SSP 0")
+    labels = {"step": SAME, "seed": 0, "epochs": epochs}
+    samples_per_s = mean(rows, "perf/samples_per_s", situation=situation, method=method, **labels)
+    return samples_per_s / mean(rows, "perf/samples_per_s", situation=situation, method="SSP 0", **labels)
 
 
 def figures(rows: Sequence[Row]) -> Figures:

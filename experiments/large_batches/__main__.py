@@ -7,7 +7,7 @@ from pathlib import Path
 
 import plotly.graph_objects as go
 
-from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short, where
+from experiments.sweeping import SEEDS, TO_TARGET, Case, Experiment, Figures, Row, mean, short
 from harness.compare.plots.lines import Line, lines
 from harness.compare.plots.style import BLUE, GREEN, Axis
 
@@ -42,8 +42,8 @@ CASES = [
 
 def best(rows: Sequence[Row], method: str, period: int) -> tuple[float, float]:
     """Return the fewest epochs to the target, as the mean over seeds, and the learning rate that achieves them."""
-    runs = where(rows, method=method, period=period)
-    epochs_by_rate = {rate: mean(runs, "stat/epochs_to_target", learning_rate=rate) for rate in STEPS[method]}
+    labels = {"method": method, "period": period}
+    epochs_by_rate = {rate: mean(rows, "stat/epochs_to_target", **labels, learning_rate=rate) for rate in STEPS[method]}
     reached = {rate: epochs for rate, epochs in epochs_by_rate.items() if not math.isnan(epochs)}
     return min((epochs, rate) for rate, epochs in reached.items())
 
