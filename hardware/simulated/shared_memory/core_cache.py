@@ -78,9 +78,9 @@ def drop(cached: Any, core: int, number: int, line: int) -> None:
 
 
 @inlined
-def lines_passing(row_size: Any, nonzeros: int) -> int:
-    """Return how many lines pass through the cache for a row that is read; `row_size` is the result of `row_lines`."""
-    return np.int64(math.ceil(row_size[0] + row_size[1] * nonzeros))
+def lines_passing(each: Any, nonzeros: int) -> int:
+    """Return how many lines pass through the cache for a row that is read; `each` is the result of `row_lines`."""
+    return np.int64(math.ceil(each[0] + each[1] * nonzeros))
 
 
 @njit(nogil=True, cache=True)

@@ -40,13 +40,13 @@ class Reads:
         self.found: dict[str, tuple[str, int]] = {}
         self._last = self._last_shape = ""  # for `advice`: the latest read, and the latest read of a made-up shape
 
-    def note(self, description: str) -> None:
-        """Note that the calling code has received a made-up value."""
+    def note(self, given: str) -> None:
+        """Note that the calling code has received a made-up value, which `given` describes."""
         place = _describe_caller(sys._getframe())
-        first, count = self.found.get(place, (description, 0))
+        first, count = self.found.get(place, (given, 0))
         self.found[place] = first, count + 1
-        self._last = f"{place} was given {description}"
-        if description.startswith("shape"):
+        self._last = f"{place} was given {given}"
+        if given.startswith("shape"):
             self._last_shape = self._last
 
     def advice(self, error: Exception) -> str:

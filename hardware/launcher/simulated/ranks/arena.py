@@ -106,8 +106,8 @@ class Parcel:
     """The tensors of one operation of a rank, in its arena.
 
     Args:
-        reads: tensors whose values the operation reads.
-        writes: tensors that it writes.
+        given: tensors whose values the operation reads.
+        got: tensors that it writes.
         shown: tensors of which it needs dtype and shape alone.
 
     Attributes:
@@ -115,21 +115,21 @@ class Parcel:
     """
 
     def __init__(
-        self, arena: Arena, reads: Sequence[torch.Tensor], writes: Sequence[torch.Tensor], shown: Sequence[torch.Tensor]
+        self, arena: Arena, given: Sequence[torch.Tensor], got: Sequence[torch.Tensor], shown: Sequence[torch.Tensor]
     ) -> None:
         self._arena = arena
         self._tensors: list[torch.Tensor] = []
         self._places: dict[int, int] = {}  # each tensor's position in `specs`, by its id
-        self._got = {id(tensor) for tensor in writes}  # the ids of the tensors that the operation writes
+        self._got = {id(tensor) for tensor in got}  # the ids of the tensors that the operation writes
         self.specs: list[Spec] = []
-        self._has_values = not (arena.is_fake and values.UNWRITTEN in map(values.state, (*reads, *writes)))
-        for tensors in (reads, writes, shown):
+        self._has_values = not (arena.is_fake and values.UNWRITTEN in map(values.state, (*given, *got)))
+        for tensors in (given, got, shown):
             for tensor in tensors:
                 if id(tensor) not in self._places:
                     self._places[id(tensor)] = len(self._tensors)
                     self._tensors.append(tensor)
                     self.specs.append(spec := self._make_spec(tensor))
-                    if tensors is reads and isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes:
+                    if tensors is given and isinstance(spec, tuple) and spec[0] >= 0 and tensor.nbytes:
                         arena.copy(tensor, offset=spec[0], into=True)
 
     def places(self, tensors: Iterable[torch.Tensor]) -> list[int]:

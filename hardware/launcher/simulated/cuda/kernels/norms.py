@@ -105,14 +105,14 @@ def rms_norm(batch: Tensor, shape: list[int], weight: Tensor | None, eps: float 
 
 
 def rms_norm_backward(
-    grad: Tensor, batch: Tensor, shape: list[int], inverse: Tensor, weight: Tensor | None, needs_grad: list[bool]
+    grad: Tensor, batch: Tensor, shape: list[int], inverse: Tensor, weight: Tensor | None, wanted: list[bool]
 ) -> tuple[Tensor | None, Tensor | None]:
-    """Return the gradients of the batch and of the weight. `needs_grad` has a flag for each of the two."""
+    """Return the gradients of the batch and of the weight. `wanted` has a flag for each of the two."""
     grad = _widen(grad)
     normalised = _widen(batch) * inverse
     scaled = grad if weight is None else grad * weight
     projection = (scaled * normalised).mean(list(range(-len(shape), 0)), keepdim=True)
-    grad_batch = ((scaled - normalised * projection) * inverse).to(batch.dtype).contiguous() if needs_grad[0] else None
-    if weight is None or not needs_grad[1]:
+    grad_batch = ((scaled - normalised * projection) * inverse).to(batch.dtype).contiguous() if wanted[0] else None
+    if weight is None or not wanted[1]:
         return grad_batch, None
     return grad_batch, (grad * normalised).sum_to_size(weight.shape).to(weight.dtype)

@@ -34,19 +34,19 @@ def refuse_given(instead: str, **arguments: Any) -> None:
 
 
 def attend(
-    tensors: Sequence[Tensor], settings: flash.Options, starts: Tensor | None = None, key_starts: Tensor | None = None,
+    tensors: Sequence[Tensor], chosen: flash.Options, starts: Tensor | None = None, key_starts: Tensor | None = None,
     key_lengths: Tensor | None = None,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Return the output and the log-sum-exp of attention. `starts` are the offsets of sequences, if they are packed."""
     query, key, value = tensors
-    _check_tensors(query, key, value, settings.version, dims=4 if starts is None else 3)
+    _check_tensors(query, key, value, chosen.version, dims=4 if starts is None else 3)
     _check_integers(cu_seqlens_q=starts, cu_seqlens_k=key_starts, seqused_k=key_lengths)
-    return _Function.apply(query, key, value, starts, key_starts, key_lengths, settings)
+    return _Function.apply(query, key, value, starts, key_starts, key_lengths, chosen)
 
 
 def attend_to_cache(
     query: Tensor, keys: Tensor, values: Tensor, key: Tensor | None, value: Tensor | None, lengths: Tensor | int | None,
-    entries: Tensor | None, pages: Tensor | None, settings: flash.Options,
+    entries: Tensor | None, pages: Tensor | None, chosen: flash.Options,
 ) -> tuple[Tensor, Tensor]:  # fmt: skip
     """Append `key` and `value` to the cache `keys`, `values`. Return the output and log-sum-exp of attention over it.
 
@@ -54,14 +54,14 @@ def attend_to_cache(
         entries: the entry of the cache for each sample.
         pages: the entries of a paged cache for each sample.
     """
-    _check_tensors(query, keys, values, settings.version, dims=4)
+    _check_tensors(query, keys, values, chosen.version, dims=4)
     if isinstance(lengths, int):
         lengths = torch.full((len(query),), lengths, dtype=torch.int32, device=query.device)
     _check_integers(cache_seqlens=lengths, cache_batch_idx=entries, block_table=pages)
     if entries is not None:
         pages = entries[:, None] if pages is None else pages[entries]
     with torch.no_grad():
-        return flash.CACHED(query, keys, values, key, value, lengths, pages, *settings)
+        return flash.CACHED(query, keys, values, key, value, lengths, pages, *chosen)
 
 
 def _check_tensors(query: Tensor, key: Tensor, value: Tensor, version: int, dims: int) -> None:

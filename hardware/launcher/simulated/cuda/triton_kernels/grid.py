@@ -45,19 +45,19 @@ class _Sampled:
 _sampled: dict[tuple, _Sampled] = {}  # earlier launches with fake tensors, so that an equal one need not run
 
 
-def call(function: Any, args: tuple, kwargs: Mapping[str, Any]) -> Any:
-    """Call a Triton function from a kernel."""
+def call(function: Any, given: tuple, named: Mapping[str, Any]) -> Any:
+    """Call a Triton function from a kernel, with the positional arguments `given` and the keywords `named`."""
     if _builder.grid_idx is None:
         raise RuntimeError("Cannot call @triton.jit'd outside of the scope of a kernel")
-    return source.rewritten(function.fn)(*args, **kwargs)
+    return source.rewritten(function.fn)(*given, **named)
 
 
-def launch(costs: Costs, kernel: Any, grid: Any, args: tuple, kwargs: Mapping[str, Any]) -> None:
-    """Run `kernel[grid](*args, **kwargs)`, and charge its time to the simulated GPU."""
+def launch(costs: Costs, kernel: Any, grid: Any, given: tuple, named: Mapping[str, Any]) -> None:
+    """Run `kernel[grid](*given, **named)`, and charge its time to the simulated GPU."""
     for hook in kernel.pre_run_hooks:
-        hook(*args, **kwargs)
+        hook(*given, **named)
     signature = inspect.signature(kernel.fn)
-    bound = signature.bind(*args, **{name: kwargs[name] for name in kwargs if name in signature.parameters})
+    bound = signature.bind(*given, **{name: named[name] for name in named if name in signature.parameters})
     bound.apply_defaults()
     sizes = (*map(int, grid(bound.arguments) if callable(grid) else grid), 1, 1)[:3]  # the grid, padded to three axes
     tensors = list(_find_tensors(tuple(bound.arguments.values())))
