@@ -26,7 +26,6 @@ class SyntheticImageNet(Layered):
     Args:
         channels: the number of channels of the first convolution.
         image_size: the number of rows of an image, and of its columns.
-        classes: the number of classes.
         channels_last: whether images, and so all activations, are in `torch.channels_last`.
         samples: the size of the training set.
         seed: the seed of the images.

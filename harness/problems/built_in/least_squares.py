@@ -79,11 +79,11 @@ class LeastSquares(NativeLoss):
 
     @cached_property
     def optimum(self) -> torch.Tensor:
-        """The minimiser of f, float64, shape (features,)."""
+        """The minimiser of f, float64, shape (features,). The regulariser acts as extra rows of A with the label 0."""
         matrix, labels = self._exact
-        penalty = math.sqrt(self.l2 * len(labels)) * torch.eye(self.features, dtype=torch.float64)  # l2 as more rows
+        extra_rows = math.sqrt(self.l2 * len(labels)) * torch.eye(self.features, dtype=torch.float64)
         labels = torch.cat([labels, labels.new_zeros(self.features)])
-        return torch.linalg.lstsq(torch.cat([matrix, penalty]), labels.unsqueeze(1)).solution.squeeze(1)
+        return torch.linalg.lstsq(torch.cat([matrix, extra_rows]), labels.unsqueeze(1)).solution.squeeze(1)
 
     @cached_property
     def optimal_loss(self) -> float:
@@ -93,6 +93,7 @@ class LeastSquares(NativeLoss):
     @cached_property
     @override
     def kernel(self) -> SparseLinearKernel:
+        # The compiled loop reads only sparse rows, so give it A in CSR format, with every entry stored.
         indptr = torch.arange(0, self.matrix.numel() + 1, self.features)
         indices = torch.arange(self.features, dtype=torch.int32).repeat(self.samples)
         rows = SparseRows(indptr, indices, self.matrix.view(-1), self.features)
@@ -112,7 +113,7 @@ class LeastSquares(NativeLoss):
 
     @override
     def data_of_pass(self, rows: tuple[torch.Tensor, ...] | None) -> Sequence[torch.Tensor]:
-        return rows or (self.matrix, self.labels)
+        return rows or (self.matrix, self.labels)  # the compiled pass reads a gathered batch, or else all data
 
     def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
         """Return 1/2 mean (a_i . w - b_i)^2 over the batch, plus the regulariser."""
@@ -133,9 +134,9 @@ class LeastSquares(NativeLoss):
         return {"train/loss": self._compute_objective(weights)}
 
     def _compute_objective(self, weights: torch.Tensor) -> float:
-        """Return the objective at weights of shape (features,), or at the mean of several, shape (models, features)."""
+        """Return f at weights of shape (features,). Several models average their predictions and their regularisers."""
         matrix, labels = self._exact
-        models = torch.atleast_2d(weights)
+        models = torch.atleast_2d(weights)  # (models, features)
         squares = (matrix @ models.mean(0) - labels).square().mean()
         return float(0.5 * squares + 0.5 * self.l2 * models.square().sum(1).mean())
 

@@ -57,16 +57,18 @@ def _add_line(typing_context: Any, sums: Any, number: Any, table: Any, feature: 
     """Compute sums[number] += value * table[feature] on rows of one cache line, which numba would not vectorise."""
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        # This emits LLVM code. `arguments` has the values of a call: 0 sums, 1 number, 2 table, 3 feature, 4 value.
         itemsize = value.bitwidth // 8
-        line = ir.VectorType(context.get_value_type(value), LINE_BYTES // itemsize)
+        line = ir.VectorType(context.get_value_type(value), LINE_BYTES // itemsize)  # a row, as one SIMD vector
 
         def find_line(place: int) -> Any:  # the address of sums[number] for place 0, and of table[feature] for 2
             data = context.make_array(signature.args[place])(context, builder, arguments[place]).data
             row = context.cast(builder, arguments[place + 1], signature.args[place + 1], types.intp)
             return builder.gep(builder.bitcast(data, line.as_pointer()), [row])
 
+        # LLVM's idiom for a vector full of `value`: put it into lane 0, and shuffle with a mask of zeros (`None`).
         first = builder.insert_element(line(None), arguments[4], ir.IntType(32)(0))
-        factors = builder.shuffle_vector(first, first, ir.VectorType(ir.IntType(32), line.count)(None))  # all `value`
+        factors = builder.shuffle_vector(first, first, ir.VectorType(ir.IntType(32), line.count)(None))
         products = builder.fmul(factors, builder.load(find_line(2), align=itemsize))
         total = builder.fadd(builder.load(find_line(0), align=itemsize), products)
         builder.store(total, find_line(0), align=itemsize)
@@ -88,7 +90,7 @@ def _fill_margins(
         whole = indptr[row + 1] - (indptr[row + 1] - start) % _SUMS  # the end of the last full group of nonzeros
         for first in range(start, whole, _SUMS):
             for number in range(_SUMS):
-                position = np.uint64(first + number)
+                position = np.uint64(first + number)  # an unsigned index spares numba's test for a negative one
                 prefetch(table, indices[np.uint64(min(first + number + _AHEAD, len(indices) - 1))] * table.shape[1])
                 _add_line(sums, number, table, indices[position], values[position])
         for rest in range(whole, indptr[row + 1]):

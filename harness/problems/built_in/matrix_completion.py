@@ -36,7 +36,8 @@ from harness.problems.hints import Suggestion
 from harness.problems.native_loss import NativeLoss, NativePass
 from harness.rules import BelowOne, Count, Natural, NonNegative, Several
 
-_Sets = tuple[int, int, tuple[torch.Tensor, torch.Tensor], tuple[torch.Tensor, torch.Tensor]]  # see `_sets`
+_RatingSet = tuple[torch.Tensor, torch.Tensor]  # ratings in the form of `MatrixCompletion.rows` and `.values`
+_Sets = tuple[int, int, _RatingSet, _RatingSet]  # number of users, number of items, training set, held-out set
 _START = 0.1  # standard deviation of the initial L_u . R_v: small, but not so small that learning takes long to begin
 _PRIOR = 9.0  # for a file, l2 defaults to this divided by the number of training ratings; measured on MovieLens 100K
 
@@ -124,13 +125,15 @@ class MatrixCompletion(NativeLoss):
 
     @property
     def rows(self) -> torch.Tensor:
-        """The rows of [L; R] of each training rating: u and num_users + v, int32, shape (samples, 2)."""
-        return self._sets[2][0]
+        """Each training rating's two row numbers in L stacked on R: u and num_users + v, int32, shape (samples, 2)."""
+        _, _, (train_rows, _), _ = self._sets
+        return train_rows
 
     @property
     def values(self) -> torch.Tensor:
         """The value Z_uv of each training rating, of `dtype`, shape (samples,)."""
-        return self._sets[2][1]
+        _, _, (_, train_values), _ = self._sets
+        return train_values
 
     @cached_property
     @override
@@ -193,6 +196,7 @@ class MatrixCompletion(NativeLoss):
 
     @override
     def data_of_pass(self, rows: tuple[torch.Tensor, ...] | None) -> Sequence[torch.Tensor]:
+        # The compiled pass looks up rarities in the whole table, so it takes only the rows and ratings of a batch.
         return (self.rarity, *rows[:2]) if rows else (self.rarity, self.rows, self.values)
 
     def torch_loss(self, model: nn.Module, samples: Samples) -> torch.Tensor:
@@ -203,7 +207,8 @@ class MatrixCompletion(NativeLoss):
         mean = 0.5 * errors.square().mean()
         if not rarities:
             return mean
-        return mean + 0.5 * self.l2 * (rarities[0] * torch.stack([left, right], 1).square().sum(2)).sum(1).mean()
+        squared_norms = torch.stack([left, right], 1).square().sum(2)  # |L_u|^2 and |R_v|^2, shape (batch, 2)
+        return mean + 0.5 * self.l2 * (rarities[0] * squared_norms).sum(1).mean()
 
     def evaluate(self, model: nn.Module) -> dict[str, float]:
         """Return the objective, and for held-out ratings half the mean squared error and its root."""
@@ -213,11 +218,11 @@ class MatrixCompletion(NativeLoss):
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
         flat_models = [torch.cat([part.detach().cpu().reshape(-1) for part in model.parameters()]) for model in models]
-        train, test = self._sets[2:]
+        _, _, train, (test_rows, test_values) = self._sets
         penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in flat_models)
         metrics = {"train/loss": 0.5 * self._compute_mean_square(flat_models, *train) + penalty}
-        if len(test[1]):  # there are held-out ratings
-            square = self._compute_mean_square(flat_models, *test)
+        if len(test_values):
+            square = self._compute_mean_square(flat_models, test_rows, test_values)
             metrics |= {"eval/loss": 0.5 * square, "eval/rmse": square**0.5}
         return metrics
 
@@ -252,12 +257,13 @@ class MatrixCompletion(NativeLoss):
     def _sets(self) -> _Sets:
         """The numbers of users and items, then the training and held-out ratings, each as rows of [L; R] and values."""
         if self.path is not None:
-            all_ratings, self._file_notes[:] = ratings.read_with_notes(self._file)
+            all_ratings, notes = ratings.read_with_notes(self._file)
+            self._file_notes[:] = notes  # in place, since the dataclass is frozen
             return self._divide_ratings(all_ratings)
 
         def generate() -> Arrays:
-            num_users, num_items, train, test = self._divide_ratings(self._generate())
-            parts = {"rows": train[0], "values": train[1], "test_rows": test[0], "test_values": test[1]}
+            num_users, num_items, (rows, values), (test_rows, test_values) = self._divide_ratings(self._generate())
+            parts = {"rows": rows, "values": values, "test_rows": test_rows, "test_values": test_values}
             return {"counts": np.array([num_users, num_items])} | {name: part.numpy() for name, part in parts.items()}
 
         synthetic = [getattr(self, field.name) for field in fields(self) if field.name.startswith("synthetic_")]
@@ -276,28 +282,19 @@ class MatrixCompletion(NativeLoss):
     def _split(self, all_ratings: Ratings) -> tuple[Ratings, Ratings]:
         num_held_out = round(self.test_fraction * len(all_ratings))
         if num_held_out == len(all_ratings):
-            raise UserError(
-                f"problem.test_fraction={self.test_fraction} leaves nothing of {len(all_ratings)} ratings: lower it"
-            )
+            fault = f"problem.test_fraction={self.test_fraction} leaves nothing of {len(all_ratings)} ratings"
+            raise UserError(f"{fault}: lower it")
         is_held_out = np.zeros(len(all_ratings), bool)
         is_held_out[np.random.default_rng(self.seed).permutation(len(all_ratings))[:num_held_out]] = True
         return all_ratings[~is_held_out], all_ratings[is_held_out]
 
-    def _convert_to_rows(
-        self, part: Ratings, users: np.ndarray, items: np.ndarray, mean: float
-    ) -> tuple[torch.Tensor, torch.Tensor]:
+    def _convert_to_rows(self, part: Ratings, users: np.ndarray, items: np.ndarray, mean: float) -> _RatingSet:
+        """Replace the ids of users and items by their row numbers in [L; R], and subtract `mean` from the ratings."""
         columns = [np.searchsorted(users, part.users), len(users) + np.searchsorted(items, part.items)]
         rows = torch.from_numpy(np.stack(columns, axis=1).astype(np.int32))
         return rows, torch.from_numpy(part.values - mean).to(getattr(torch, self.dtype))
 
     def _generate(self) -> Ratings:
-        return low_rank_ratings(
-            self.synthetic_users,
-            self.synthetic_items,
-            self.synthetic_ratings,
-            self.synthetic_rank,
-            self.synthetic_noise,
-            self.synthetic_user_exponent,
-            self.synthetic_item_exponent,
-            self.seed,
-        )
+        sizes = self.synthetic_users, self.synthetic_items, self.synthetic_ratings, self.synthetic_rank
+        exponents = self.synthetic_user_exponent, self.synthetic_item_exponent
+        return low_rank_ratings(*sizes, self.synthetic_noise, *exponents, self.seed)

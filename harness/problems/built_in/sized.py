@@ -53,7 +53,6 @@ class Sized(Problem):
     """A stand-in with fake tensors for a measured model.
 
     Args:
-        parameters: the number of parameters.
         layers: the number of equal layers.
         step_s: the seconds of the forward and backward pass over one batch.
         batch_size: the samples of that batch.

@@ -27,7 +27,7 @@ from harness.problems.built_in.synthetic import Popularity, sparse_rows
 from harness.problems.native_loss import NativeLoss, NativePass
 from harness.rules import BelowOne, Natural, NonNegative, Several, Within
 
-_SORTED = 4  # a file counts as sorted if the held-out rows' class balance is off by this many standard errors
+_SORTED_BEYOND_ERRORS = 4  # a file counts as sorted if the held-out class balance is off by this many standard errors
 _MANY_NONZEROS = 1_000_000  # fewer are evaluated in a millisecond, one model at a time
 _NONZEROS_PER_FEATURE = 32  # with fewer, laying the weights of several models side by side takes longer than it saves
 
@@ -99,12 +99,14 @@ class SparseLinear(NativeLoss):
     @cached_property
     def rows(self) -> SparseRows:
         """The training set."""
-        return self._sets[0][0]
+        train_rows, _ = self._sets[0]
+        return train_rows
 
     @cached_property
     def labels(self) -> torch.Tensor:
         """The labels, -1 or +1, of `dtype`, shape (samples,)."""
-        return self._sets[0][1]
+        _, train_labels = self._sets[0]
+        return train_labels
 
     @cached_property
     @override
@@ -128,12 +130,11 @@ class SparseLinear(NativeLoss):
         (_, train), (_, held_out) = self._sets
         train_share, test_share = (float((labels > 0).double().mean()) for labels in (train, held_out))  # of class +1
         share = (train_share * len(train) + test_share * len(held_out)) / (len(train) + len(held_out))
-        if abs(test_share - train_share) <= _SORTED * sqrt(share * (1 - share) / len(held_out)):
+        if abs(test_share - train_share) <= _SORTED_BEYOND_ERRORS * sqrt(share * (1 - share) / len(held_out)):
             return []
-        return [
-            f"problem.test_fraction={self.test_fraction} holds out the last rows, of which {test_share:.0%} are of the "
-            f"second class, and {train_share:.0%} of the others: the file is sorted, shuffle its lines (`shuf`)"
-        ]
+        fault = f"problem.test_fraction={self.test_fraction} holds out the last rows"
+        balance = f"{test_share:.0%} are of the second class, and {train_share:.0%} of the others"
+        return [f"{fault}, of which {balance}: the file is sorted, shuffle its lines (`shuf`)"]
 
     def build_model(self, device: torch.device, seed: int) -> LinearModel:
         """Return a model of zeros, whatever the seed."""
@@ -144,13 +145,14 @@ class SparseLinear(NativeLoss):
         return *self.rows.gather(samples), self.labels[samples]
 
     def layout(self, samples: torch.Tensor) -> Layout:
-        """Compute the shapes from the row lengths with NumPy, since the simulator charges for torch's operators."""
+        """Compute the shapes and dtypes of `gather` with NumPy, since the simulator charges for torch's operators."""
         indptr = self.rows.indptr.numpy(force=True)
         numbers = samples.numpy(force=True)
         nonzeros = int((indptr[numbers + 1] - indptr[numbers]).sum())
-        indices, values, offsets, labels = (row.dtype for row in self._first_row)
-        size = len(samples)
-        return [((nonzeros,), indices), ((nonzeros,), values), ((size,), offsets), ((size,), labels)]
+        index_dtype, value_dtype, offset_dtype, label_dtype = (tensor.dtype for tensor in self._first_row)
+        per_nonzero = (nonzeros,)
+        per_row = (len(samples),)
+        return [(per_nonzero, index_dtype), (per_nonzero, value_dtype), (per_row, offset_dtype), (per_row, label_dtype)]
 
     @override
     def part(self, rows: tuple[torch.Tensor, ...], start: int, stop: int) -> tuple[torch.Tensor, ...]:
@@ -197,22 +199,25 @@ class SparseLinear(NativeLoss):
 
     @override
     def begin_evaluations(self, models: Sequence[torch.Tensor]) -> list[Callable[[], dict[str, float]]]:
-        set_margins = compute_margins([rows for rows, _ in self._sets], models)
+        set_margins = compute_margins([rows for rows, _ in self._sets], models)  # for each set, shape (models, samples)
         by_model = zip(models, *set_margins, strict=True)
         return [partial(self._compute_metrics, [weights], margins) for weights, *margins in by_model]
 
     def _compute_metrics(self, models: Sequence[torch.Tensor], set_margins: Sequence[torch.Tensor]) -> dict[str, float]:
         """Return the metrics of a model or an ensemble, given its weights and its margins on each set."""
         penalty = 0.5 * self.l2 * fmean(float(weights.double().square().sum()) for weights in models)
-        metrics = {"train/loss": self._compute_mean_loss(set_margins[0], self._sets[0][1]) + penalty}
-        for margins, (_, test_labels) in zip(set_margins[1:], self._sets[1:], strict=True):  # the test set, if any
+        (_, train_labels), *test_sets = self._sets
+        metrics = {"train/loss": self._compute_mean_loss(set_margins[0], train_labels) + penalty}
+        if test_sets:
+            _, margins = set_margins
+            _, test_labels = test_sets[0]
             metrics["eval/loss"] = self._compute_mean_loss(margins, test_labels)
             metrics["eval/accuracy"] = float(((margins >= 0) == (test_labels > 0)).double().mean())
         return metrics
 
     def _compute_joint_margins(self, rows: SparseRows, flat_models: Sequence[torch.Tensor]) -> torch.Tensor:
         """Return the margins of one model, or those of the mean prediction of several, shape (samples,)."""
-        if 1 < len(flat_models) <= self.models_per_pass:
+        if 1 < len(flat_models) <= self.models_per_pass:  # one pass over the rows serves all models
             return self.together(compute_margins([rows], flat_models)[0].double())
         margins = [rows.margins(weights) for weights in flat_models]
         return margins[0] if len(margins) == 1 else self.together(torch.stack(margins).double())
@@ -244,14 +249,8 @@ class SparseLinear(NativeLoss):
         return [datasets.find(path, self.download, field) for field, path in settings if path is not None]
 
     def _generate(self) -> tuple[SparseRows, torch.Tensor]:
-        settings = (
-            self.synthetic_samples,
-            self.synthetic_features,
-            self.synthetic_nonzeros_per_sample,
-            self.synthetic_label_noise,
-            self.seed,
-            self.synthetic_popularity,
-        )
+        sizes = self.synthetic_samples, self.synthetic_features, self.synthetic_nonzeros_per_sample
+        settings = (*sizes, self.synthetic_label_noise, self.seed, self.synthetic_popularity)
 
         def generate() -> Arrays:
             rows, labels = sparse_rows(*settings)

@@ -148,10 +148,9 @@ class CharacterTransformer(LanguageModel):
         text = characters.numbered([self._generate()]) if self.path is None else characters.read(self._file)
         held_out = round(self.test_fraction * len(text))
         if min(held_out, len(text) - held_out) <= self.context:
-            raise UserError(
-                f"problem.context={self.context} is too long for a text of {len(text)} characters, of which {held_out} "
-                "are held out (problem.test_fraction): lower it, or take a longer text"
-            )
+            fault = f"problem.context={self.context} is too long for a text of {len(text)} characters"
+            fix = "lower it, or take a longer text"
+            raise UserError(f"{fault}, of which {held_out} are held out (problem.test_fraction): {fix}")
         return torch.from_numpy(text), 1 + int(text.max())
 
     def _generate(self) -> str:

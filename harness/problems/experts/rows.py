@@ -23,14 +23,12 @@ def sorted_choices(destinations: torch.Tensor, num_destinations: int) -> tuple[t
 
 def copied(tokens: torch.Tensor, sources: torch.Tensor) -> torch.Tensor:
     """Return a copy of the token at each index in `sources`."""
-    rows: torch.Tensor = _Moved.apply(tokens, sources, len(tokens), False)
-    return rows
+    return _Moved.apply(tokens, sources, len(tokens), False)  # adds=False
 
 
 def added_up(rows: torch.Tensor, sources: torch.Tensor, num_tokens: int) -> torch.Tensor:
     """Return the sum of each token's rows. Unlike `index_add`, this does not save the rows for the backward pass."""
-    tokens: torch.Tensor = _Moved.apply(rows, sources, num_tokens, True)
-    return tokens
+    return _Moved.apply(rows, sources, num_tokens, True)  # adds=True
 
 
 def _copy_or_add_rows(tensor: torch.Tensor, sources: torch.Tensor, num_tokens: int, adds: bool) -> torch.Tensor:

@@ -48,7 +48,8 @@ def give_memory_(model: nn.Module, device: torch.device, held: nn.Module | None 
                 replacements[id(tensor)] = tensor, new
 
     def get_replacement(tensor: Any) -> Any:
-        return replacements.get(id(tensor), (None, tensor))[1]
+        _, replacement = replacements.get(id(tensor), (tensor, tensor))  # a tensor without an entry stays as it is
+        return replacement
 
     for module in {*model.modules(), *local_modules}:
         for slots in (module._parameters, module._buffers):
@@ -69,7 +70,7 @@ def _list_direct_tensors(module: nn.Module) -> Iterator[torch.Tensor]:
 
 
 def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
-    """Return whether a module refers to the other modules of its model only as its children."""
+    """Return whether a shallow copy of a module is safe: it has no hook or attribute that may lead to the original."""
     hooks = module._forward_hooks, module._forward_pre_hooks, module._backward_hooks, module._backward_pre_hooks
     if any(hooks):
         return False
@@ -77,7 +78,7 @@ def _is_plain(module: nn.Module, modules: Container[nn.Module]) -> bool:
         for member in _list_members(vars(module)[name]):
             is_outside_module = isinstance(member, nn.Module) and member not in modules
             if is_outside_module and not (member._modules or list(_list_direct_tensors(member))):
-                continue  # transformers wraps functions in such modules if the Hub has kernels for them
+                continue  # a module without children or tensors can be shared; transformers wraps functions in these
             is_unbound = isinstance(member, type) or (isinstance(member, FunctionType) and not member.__closure__)
             if callable(member) and not is_unbound:  # a module, a method or a closure may refer to the original model
                 return False

@@ -36,7 +36,8 @@ def with_one_layer(built: OnMeta, device: torch.device) -> nn.Module:
         if (first := first_of_kind.get(kind)) is None:
             first_of_kind[kind] = torch.empty_like(parameter, device=device).copy_(built.initial(name))
             return first_of_kind[kind]
-        return first.new_empty(0).set_(first.untyped_storage()[:], 0, first.shape, first.stride())  # the same memory
+        same_memory = first.untyped_storage()[:]  # a new storage object, as dry runs tell parameters apart by these
+        return first.new_empty(0).set_(same_memory, 0, first.shape, first.stride())
 
     with torch.no_grad():
         replace_parameters_(built.model, choose_values)
@@ -63,7 +64,7 @@ def with_fake_tensors(built: OnMeta, device: torch.device) -> Iterator[nn.Module
     mode = FakeTensorMode(allow_non_fake_inputs=True)
     log = logging.getLogger(FakeTensor.__module__)
     for parameter in built.model.parameters():
-        if parameter.is_meta:  # the parameter stays the same object, as with `torch.utils.swap_tensors`
+        if parameter.is_meta:  # make it fake in place: the same object gets a fake's class, attributes and contents
             fake = FakeTensor(mode, parameter.detach(), device).requires_grad_(parameter.requires_grad)
             parameter.__class__ = FakeTensor
             vars(parameter).update(vars(fake), _is_param=True)
@@ -82,12 +83,12 @@ class _BesideRealTensors(DispatchMode):
     supports_higher_order_operators = True
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if FakeTensor in types and hasattr(func, "_schema"):
+        if FakeTensor in types and hasattr(func, "_schema"):  # higher-order operators, such as `cond`, have no schema
             arguments = func._schema.arguments
             values = dict(zip((argument.name for argument in arguments), args, strict=False)) | (kwargs or {})
             # Batch norm writes to its running statistics, although its schema does not say so.
             written = [values.get(arg.name) for arg in arguments if arg.is_write or arg.name == "running_mean"]
-            if any(type(leaf) is torch.Tensor for leaf in tree_leaves(written)):
+            if any(type(leaf) is torch.Tensor for leaf in tree_leaves(written)):  # a fake tensor is of a subclass
                 raise RuntimeError(f"{func} writes to a tensor that has values")
             has_dropout = any(argument.name in ("dropout_p", "dropout") for argument in arguments)
             is_dropout_off = has_dropout and not (values.get("dropout_p") or values.get("dropout"))

@@ -26,12 +26,11 @@ from harness.environment.torch_private import (
 _PLAIN = {int, float, bool, str, type(None), torch.dtype, torch.device, torch.layout, torch.memory_format}
 _PLAIN_VIEWS = {getattr(torch.ops.aten, name).default for name in ("view", "as_strided", "detach", "t")}
 _PLAIN_VIEWS |= {torch.ops.aten.slice.Tensor, torch.ops.aten.transpose.int}
-# These operators return several views.
-_SPLITS = ("aten::split_with_sizes", "aten::split.Tensor", "fsdp::all_gather_copy_in")
+_SPLITS = ("aten::split_with_sizes", "aten::split.Tensor", "fsdp::all_gather_copy_in")  # these return several views
 _ITEM = torch.ops.aten._local_scalar_dense.default  # the operator behind `tensor.item()`
-_EACH_SQRT = torch.ops.aten._foreach_sqrt.default
+_FOREACH_SQRT = torch.ops.aten._foreach_sqrt.default
 _FSDP_COPIES = ("split_with_sizes_copy.default", "chunk_cat.default")  # these operators fill existing tensors
-_DEVICE = torch.ops.prim.device.default
+_DEVICE = torch.ops.prim.device.default  # the operator behind `tensor.device`
 _UNKNOWN: Any = object()  # marks a call that is not in the cache yet
 _UNSAFE_VIEW = torch.ops.aten._unsafe_view.default
 _VIEW = torch.ops.aten.view.default
@@ -94,6 +93,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
     ) -> Any:
         """Return an operator's result: by a shortcut for frequent operators, else from the cache, else from torch."""
         if func is _DEVICE and type(args[0]) is FakeTensor:  # two of three calls only ask for the device
+            # A meta kernel must see "meta", and all other code the device that the tensor pretends to be on.
             return torch.device("meta") if args[0].fake_mode.in_kernel_invocation else args[0].fake_device
         kwargs = kwargs or {}
         if func.namespace == "profiler":
@@ -101,7 +101,7 @@ class FakeTensors(DispatchMode, FakeTensorMode):
         if _changes_lists_in_place(func) and all(_has_no_value(tensor) for tensor in args[0]):
             return None  # torch would visit each tensor, and change nothing
         if func.namespace == "fsdp" and func.__name__ in _FSDP_COPIES:
-            return None
+            return None  # there are no values to copy
         if func is _UNSAFE_VIEW:
             func = _VIEW  # below autograd this is the same as `view`, which torch caches
         if func in _PLAIN_VIEWS and _has_no_value(args[0]) and args[0].fake_mode is self:
@@ -109,15 +109,16 @@ class FakeTensors(DispatchMode, FakeTensorMode):
             with in_kernel_invocation_manager(self):
                 view = func(*args, **kwargs)
             return self.wrapped(view, args[0].fake_device)
-        # FSDP's operator splits its second argument, and the others split their first.
-        if _is_split(func) and _has_no_value(whole := args[func.namespace == "fsdp"]) and whole.fake_mode is self:
-            with in_kernel_invocation_manager(self):
-                views = func(*args, **kwargs)
-            return type(views)(view if view is whole else self.wrapped(view, whole.fake_device) for view in views)
+        if _is_split(func):
+            whole = args[1] if func.namespace == "fsdp" else args[0]  # the tensor that the operator splits
+            if _has_no_value(whole) and whole.fake_mode is self:
+                with in_kernel_invocation_manager(self):
+                    views = func(*args, **kwargs)
+                return type(views)(view if view is whole else self.wrapped(view, whole.fake_device) for view in views)
         if func is _ITEM and getattr(args[0], "constant", None) is not None:  # such as an optimizer's step count
             with torch._C._DisableTorchDispatch():
                 return args[0].constant.item()
-        if func is _EACH_SQRT:  # as one `sqrt` for each tensor
+        if func is _FOREACH_SQRT:  # split it into one `sqrt` for each tensor, which the cache below can serve
             return [self.dispatch(torch.ops.aten.sqrt.default, types, (tensor,)) for tensor in args[0]]
         defaults = torch.get_default_dtype(), torch._C._get_default_device(), torch.is_inference_mode_enabled()
         key_parts = [id(func), *defaults]
@@ -136,9 +137,10 @@ class FakeTensors(DispatchMode, FakeTensorMode):
 
     def _dispatch_label(self, func: Any, types: Sequence[type], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Return the result of a profiler label operator. No trace is kept, so all labels share one handle."""
-        if (func,) not in self._cached:
-            self._cached[func,] = super().dispatch(func, types, args, kwargs)
-        return self._cached[func,]
+        key = (func,)  # without the arguments, so that only the first call reaches torch
+        if key not in self._cached:
+            self._cached[key] = super().dispatch(func, types, args, kwargs)
+        return self._cached[key]
 
     def _extend_key(self, arguments: Iterable[Any], key_parts: list) -> bool:
         """Append everything that torch's result depends on to the cache key; return False for unsupported arguments."""

@@ -30,10 +30,8 @@ def build_metrics(setting: Mapping[str, Any]) -> dict[str, Any]:
     if "_target_" in setting:
         metrics = make(imported(dict(setting), "problem.metrics"), "problem.metrics")
     else:
-        metrics = {
-            name: make_object(imported(node, f"problem.metrics.{name}"), f"problem.metrics.{name}")
-            for name, node in setting.items()
-        }
+        fields = {name: f"problem.metrics.{name}" for name in setting}
+        metrics = {name: make_object(imported(setting[name], field), field) for name, field in fields.items()}
     rule = "must give each metric a name, as in {f1: ...}"
     require(hasattr(metrics, "items"), "problem.metrics", rule, type(metrics).__name__)
     for name, metric in metrics.items():
@@ -60,7 +58,7 @@ class Measurement:
             return
         self._batches.append(tree_map(self._keep_on_cpu, (outputs, targets)))
         if self._bytes > KEPT_BYTES // 8 and all(map(_is_accumulating, self._metrics.values())):
-            self._update()  # this frees the batches, which no plain function needs later
+            self._update()  # no metric needs all batches at once, so pass them on and free them well before the limit
         if self._bytes > KEPT_BYTES:
             fix = "lower problem.evaluated_samples, or use metrics of torchmetrics, which keep no outputs"
             raise UserError(f"problem.metrics would need more than {KEPT_BYTES / 1e9:.1f} GB of outputs: {fix}")
@@ -80,7 +78,8 @@ class Measurement:
         if not isinstance(value, Tensor):
             return value
         self._bytes += value.nbytes
-        return value.detach().to("cpu", torch.float32 if value.is_floating_point() and value.itemsize == 2 else None)
+        is_half_precision = value.is_floating_point() and value.itemsize == 2
+        return value.detach().to("cpu", dtype=torch.float32 if is_half_precision else None)
 
     def _update(self) -> tuple[Any, Any]:
         """Join the batches so far, pass them to the torchmetrics objects, and return the joined outputs and targets."""
@@ -91,7 +90,7 @@ class Measurement:
         self._batches = []
         self._bytes = 0
         for name, metric in self._metrics.items():
-            if _is_accumulating(metric):  # in one call, since torchmetrics guesses per call whether it gets logits
+            if _is_accumulating(metric):  # torchmetrics guesses anew in each call whether it gets logits, so call once
                 with reported(f"problem.metrics.{name} fails", "correct its arguments, such as task and num_classes"):
                     metric.update(*_convert_for_torchmetrics(type(metric).__name__, outputs, targets))
         return outputs, targets
@@ -107,7 +106,7 @@ def _copy_and_reset(name: str, metric: Any) -> Any:
         fresh = copy.deepcopy(metric)
         fresh.reset()
     for module in fresh.modules() if isinstance(fresh, torch.nn.Module) else ():
-        vars(module)["distributed_available_fn"] = lambda: False
+        vars(module)["distributed_available_fn"] = lambda: False  # torchmetrics syncs only if this returns True
     return fresh
 
 
@@ -119,7 +118,7 @@ def _convert_for_torchmetrics(class_name: str, outputs: Any, targets: Any) -> tu
         return outputs.softmax(1)[:, 1], targets
     if class_name.startswith("Multiclass") and targets.is_floating_point() and targets.shape == outputs.shape:
         return outputs, targets.argmax(1)  # convert soft labels to classes
-    return outputs, targets.long() if class_name.startswith(("Binary", "Multilabel")) else targets
+    return outputs, (targets.long() if class_name.startswith(("Binary", "Multilabel")) else targets)
 
 
 def _call_metric(metric: Callable, outputs: Any, targets: Any) -> Any:
@@ -128,12 +127,12 @@ def _call_metric(metric: Callable, outputs: Any, targets: Any) -> Any:
     module = getattr(function, "__module__", None) or ""
     if not module.startswith("sklearn."):
         return metric(outputs, targets)
-    takes_scores = list(inspect.signature(function).parameters)[1] in ("y_score", "y_proba")
-    takes_scores |= function.__name__ == "log_loss"
+    prediction_parameter = list(inspect.signature(function).parameters)[1]  # it follows `y_true`
+    takes_scores = prediction_parameter in ("y_score", "y_proba") or function.__name__ == "log_loss"
     if _has_classes(outputs, targets):
         scores = outputs.softmax(1)[:, 1] if outputs.shape[1] == 2 else outputs.softmax(1)
         outputs = scores if takes_scores else outputs.argmax(1)
-    elif "_regression" not in module:  # one logit or probability for each label
+    elif "_regression" not in module:  # a metric of classes, for a model with one logit or probability per label
         scores = _convert_to_probabilities(outputs).reshape(targets.shape).squeeze(-1)
         outputs = scores if takes_scores else (scores > 0.5).long()
         targets = targets.squeeze(-1).long()
@@ -152,7 +151,7 @@ def _has_classes(outputs: Any, targets: Any) -> bool:
     return outputs.dim() == 2 and outputs.shape[1] > 1 and targets.dim() == 1
 
 
-def _flatten_result(name: str, value: Any) -> dict[str, float]:
+def _flatten_result(name: str, value: Any) -> dict[str, float]:  # "f1" and [0.5, 0.7] give {"f1_0": 0.5, "f1_1": 0.7}
     value = value.tolist() if hasattr(value, "tolist") else value
     if not isinstance(value, Mapping | list | tuple):
         return {name: float(value)}

@@ -40,12 +40,12 @@ def make(node: dict[str, Any], field: str) -> Any:
 
 
 def make_object(node: dict[str, Any], field: str) -> Any:
-    """Return the object that a mapping names. A class is called, as is a function that gets all its arguments."""
+    """Return the object that a mapping names: an instance of a class, a function's result, or a partial function."""
     target = _locate(node["_target_"])
     if node.keys() == {"_target_"} and (not callable(target) or hasattr(type(target), "compute")):
-        return target  # an object of a module, such as a metric; one of torchmetrics is callable too
-    # Any other function only gets the mapping's arguments bound, by Hydra's `_partial_`.
-    return make({"_partial_": not (inspect.isclass(target) or _is_complete(target, node)), **node}, field)
+        return target  # it is an instance already; those of torchmetrics are callable, and are known by `compute`
+    is_called_now = inspect.isclass(target) or _is_complete(target, node)  # else Hydra only binds the arguments
+    return make({"_partial_": not is_called_now, **node}, field)
 
 
 def make_function(node: dict[str, Any], field: str) -> Callable:
@@ -63,7 +63,7 @@ def reported(what: str, fix: str) -> Iterator[None]:
     except TwinclockError:
         raise
     except Exception as error:
-        writes.note_failure(error)
+        writes.note_failure(error)  # remember the files that the error has left half written
         cause: BaseException = error
         while cause.__cause__ and (isinstance(cause, InstantiationException | ImportError) or not str(cause).strip()):
             cause = cause.__cause__  # look behind Hydra's wrappers, and behind errors without a message
@@ -76,13 +76,13 @@ def reported(what: str, fix: str) -> Iterator[None]:
         raise UserError(f"{what} ({type(cause).__name__}{where}: {' '.join(str(cause).split())}): {fix}") from error
 
 
-def _import_all(node: Any, field: str) -> None:
+def _import_all(node: Any, field: str) -> None:  # imports each `_target_` in a nesting of dicts and lists
     for key, child in node.items() if isinstance(node, dict) else enumerate(node):
         if key == "_target_":
             fix = "write module.Name, with a module that is installed or in the folder of --config-dir"
             with reported(f"{field}._target_={child} cannot be imported", fix):
-                reads.watch(child)
-                with seed_import(str(child).rpartition(".")[0]):
+                reads.watch(child)  # record the files that the user's code reads from now on
+                with seed_import(str(child).rpartition(".")[0]):  # the argument is the name of the target's module
                     _locate(child)
         elif isinstance(child, dict | list):
             _import_all(child, f"{field}.{key}")

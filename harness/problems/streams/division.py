@@ -48,11 +48,11 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
     Raises:
         UserError: if different workers would get the same samples, or the ranks of a replica different ones.
     """
-    division = Division("rank", shares, min(loaders, 1))  # a first guess, which the dry runs below correct
-    dry_run = _try_part(source, division, 0, 0)
+    division = Division(way="rank", shares=shares, loaders=min(loaders, 1))  # a first guess, which is corrected below
+    dry_run = _try_part(source, division, share=0, loader=0)
     unseeded = f"{source.field} differs each time that it is made"
     if workers > shares:  # several ranks split one model, and read the same share
-        repetitions = (_try_part(source, division, 0, 0) for _ in range(REPETITIONS))
+        repetitions = (_try_part(source, division, share=0, loader=0) for _ in range(REPETITIONS))
         if not is_repeatable or not all(map(dry_run.matches, repetitions)):
             raise UserError(f"{unseeded}, and the ranks that split a model need equal samples: {GIVE_A_SEED}")
     if not is_repeatable and is_of_datasets(dry_run.part.dataset) and max(shares, loaders) > 1:
@@ -62,7 +62,8 @@ def find_division(source: Source, is_repeatable: bool, workers: int, shares: int
         division = replace(division, way=way)
     if loaders > 1 and _divides_among_loaders(source, replace(division, loaders=loaders), is_repeatable):
         division = replace(division, loaders=loaders)
-    dataset = Part(source, division, 0, 0).dataset if division.way == "library" else dry_run.part.dataset
+    # The flags below describe the dataset that a worker reads. If a library splits it, the dry run's is still unsplit.
+    dataset = Part(source, division, share=0, loader=0).dataset if division.way == "library" else dry_run.part.dataset
     return replace(
         division,
         resuming=_choose_resuming(dry_run, is_repeatable),
@@ -80,12 +81,12 @@ def _compare_ways(source: Source, division: Division, dry_run: _DryRun) -> Way:
     ways: list[Way] = ["rank", "library", "worker_info"] if has_library else ["rank", "worker_info"]
     for way in ways:
         tried = replace(division, way=way)
-        first = dry_run if way == "rank" else _try_part(source, tried, 0, 0)
+        first = dry_run if way == "rank" else _try_part(source, tried, share=0, loader=0)  # `dry_run` has tried "rank"
         asks_for_loader = first.part.info is not None and first.part.info.gave_id
         ignores_rank = way == "rank" and not first.asks_for_rank
         if ignores_rank or (way == "worker_info" and not asks_for_loader):
-            continue  # its samples could differ only by chance
-        last = _try_part(source, tried, division.shares - 1, 0)
+            continue  # the dataset never reads the number that tells shares apart, so they could differ only by chance
+        last = _try_part(source, tried, share=division.shares - 1, loader=0)
         if not last.first:
             raise UserError(describe_empty_share(source.field, division.shares - 1, division.shares))
         if not first.matches(last):
@@ -110,9 +111,11 @@ def _guess_way(source: Source, division: Division, dry_run: _DryRun) -> Way:
 
 def _divides_among_loaders(source: Source, division: Division, is_repeatable: bool) -> bool:
     """Return whether the dataset asks for its loader's id and, if repeatable, gives two loaders different samples."""
-    first = _try_part(source, division, 0, 0)
+    first = _try_part(source, division, share=0, loader=0)
     assert first.part.info is not None
-    return first.part.info.gave_id and not (is_repeatable and first.matches(_try_part(source, division, 0, 1)))
+    if first.part.info.gave_id and is_repeatable:
+        return not first.matches(_try_part(source, division, share=0, loader=1))
+    return first.part.info.gave_id
 
 
 def _choose_resuming(dry_run: _DryRun, is_repeatable: bool) -> Resuming:

@@ -69,7 +69,8 @@ def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Itera
         restore = partial(delattr, head, "forward") if earlier is None else partial(setattr, head, "forward", earlier)
         undo.callback(restore)
         head.forward = partial(_compute_head_losses, head, targets, chunks)
-        if hasattr(model, "base_model"):  # a decoder's own `forward` would rescale the losses as if they were logits
+        # A Hugging Face decoder would rescale the losses as if they were logits, so hooks carry them past that code.
+        if hasattr(model, "base_model"):
             undo.enter_context(head.register_forward_hook(lambda _, inputs, losses: head_losses.append(losses)))
             undo.enter_context(model.register_forward_hook(lambda *_: head_losses.pop()))  # this replaces its output
         yield
@@ -77,10 +78,10 @@ def returning_losses(model: nn.Module, targets: Tensor, chunks: Chunks) -> Itera
 
 def _compute_head_losses(head: nn.Linear, targets: Tensor, chunks: Chunks, hidden: Tensor) -> Tensor:
     split = vars(head).get(SPLIT, HeadSplit())
-    targets = targets[: len(hidden)]  # a pipeline may leave out its padding
+    targets = targets[: len(hidden)]  # the hidden states lack the last rows if a pipeline has left out its padding
     hidden = hidden if split.hidden is None else split.hidden(hidden)
     targets = targets if split.targets is None else split.targets(targets)
-    if LATE in vars(head):
+    if LATE in vars(head):  # `postpone_gradients_` has marked this layer
         chunks = chunks._replace(early_gradients=False)
     return of_hidden(hidden, head.weight, head.bias, targets, split.vocabulary, chunks)
 
@@ -99,8 +100,8 @@ def check_head(problem: Problem, rescaling: Rescaling, setting: str) -> None:
     # Let the output layer return known values, and see whether the model's logits are exactly these, rescaled.
     with dry_run_model(problem, needs_values=True) as model, torch.no_grad():
         inputs = problem.gather(first_samples(problem))[0]
-        results = torch.linspace(-64, 64, 9, dtype=head.weight.dtype, device=inputs.device).repeat(*inputs.shape, 1)
-        output_layer(model).forward = lambda hidden: results.clone()
-        logits = getattr(outputs := model(inputs), "logits", outputs)
-    if logits.shape != results.shape or not torch.allclose(logits.double(), rescaling.rescaled(results).double()):
+        probe = torch.linspace(-64, 64, 9, dtype=head.weight.dtype, device=inputs.device).repeat(*inputs.shape, 1)
+        output_layer(model).forward = lambda hidden: probe.clone()  # (batch, context, 9), as for a vocabulary of 9
+        logits = getattr(outputs := model(inputs), "logits", outputs)  # Hugging Face wraps the logits in an object
+    if logits.shape != probe.shape or not torch.allclose(logits.double(), rescaling.rescaled(probe).double()):
         raise UserError(f"{setting} would leave out what the model does to the results of its output layer: {fix}")
