@@ -45,9 +45,10 @@ def to_json(value: Any, indent: int | None = None) -> str:
 
 
 def normalize_manifest(manifest: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a stored manifest in the form in which runs are compared. `complete_settings` then aligns several."""
-    config = manifest["config"]  # a baseline has its budget, target and so on in the section `settings`
-    return upgrade({**manifest, "config": config.get("settings", {}) | config})
+    """Return a stored manifest in today's format, in which runs are compared. `complete_settings` aligns several."""
+    config = manifest["config"]
+    baseline_settings = config.get("settings", {})  # a baseline nests its budget, target and so on; other runs do not
+    return upgrade({**manifest, "config": baseline_settings | config})
 
 
 def state_old_behaviour(manifest: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
@@ -56,7 +57,7 @@ def state_old_behaviour(manifest: Mapping[str, Any], now: Mapping[str, Any]) -> 
 
 
 def list_settings_kept_off(then: Mapping[str, Any], now: Mapping[str, Any]) -> list[str]:
-    """Return the settings that are off in `then` but not in `now`, and that `state_old_behaviour` may turn off."""
+    """Return the settings of `ONCE_OFF` that are off in a resumed run (`then`), although its command turns them on."""
     return [key for key, old, _ in differences(then, now) if key in ONCE_OFF and old is False]
 
 
@@ -86,9 +87,8 @@ def first_difference(then: Mapping[str, Any], now: Mapping[str, Any]) -> str:
     >>> first_difference({"algorithm": {"_target_": "sgd", "batch_size": 1}}, {"algorithm": {"batch_size": 2}})
     'algorithm.batch_size was 1, is 2'
     """
-    for key, old, new in differences(then, now):
-        return f"{key} was {old!r}, is {new!r}"
-    return ""
+    descriptions = (f"{key} was {old!r}, is {new!r}" for key, old, new in differences(then, now))
+    return next(descriptions, "")
 
 
 def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "") -> Iterator[tuple[str, Any, Any]]:
@@ -101,8 +101,10 @@ def differences(then: Mapping[str, Any], now: Mapping[str, Any], path: str = "")
         new = now.get(key)
         if isinstance(old, Mapping) and isinstance(new, Mapping):
             yield from differences(old, new, f"{path}{key}.")
-        elif old != new and (key != "_target_" or (old and new and not is_same_class(old, new))):
-            yield f"{path}{key}", old, new
+        elif old != new:
+            is_same_or_unnamed_class = key == "_target_" and (not old or not new or is_same_class(old, new))
+            if not is_same_or_unnamed_class:
+                yield f"{path}{key}", old, new
 
 
 def digest(value: Any) -> str:

@@ -36,25 +36,23 @@ class FileChanges:
         self._stamps: dict[tuple[str, str], str] = {}  # the current stamps, by entry and recorded stamp
 
     def find(self, folder: Path, content: Mapping[str, Any]) -> list[ChangedFile]:
-        """Return the changed files of the record in a folder; none if it has no stamps.
-
-        Args:
-            content: the record's manifest, which says where its project was.
-        """
-        places = Places.of(folder, content)
+        """Return the changed files of the record in `folder`, whose manifest is `content`; none without stamps."""
+        places = Places.of(folder, content)  # maps the recorded paths to today's, if the project has moved
         changed = []
         for entry, recorded in (read_stamps(folder) or {}).items():  # an entry is "kind:name"; see dependencies.py
-            kind, _, name = unscrubbed(entry).partition(":")
+            kind, _, name = unscrubbed(entry).partition(":")  # put back the environment's values that the record hides
             if not is_path(entry) or (kind == "tree" and recorded == UNKNOWN):  # a huge tree has no stamp
                 continue
             path = places.follow(name)
-            then = unscrubbed(recorded).removeprefix(UNKNOWN)  # the run's first stamp may follow this mark
+            # If code or an input changed during the run, its record is UNKNOWN followed by the stamp from before.
+            then = unscrubbed(recorded).removeprefix(UNKNOWN)
             now = self._stamp_once(f"{kind}:{path}", then)
             has_other_content = get_content(then) != get_content(now)
             if has_entry_changed(entry, then, now, has_moved=path != Path(name)):
                 setting = get_setting(entry)
                 is_output = not setting and reads.is_written_by_command(str(path))
-                changed.append(ChangedFile(path, setting, has_other_content and path.exists() and not is_output))
+                is_edited = has_other_content and path.exists() and not is_output
+                changed.append(ChangedFile(path, setting, is_edited))
         return changed
 
     def _stamp_once(self, entry: str, then: str) -> str:

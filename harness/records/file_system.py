@@ -11,11 +11,7 @@ from harness.errors import NOT_A_BUCKET, UserError, find_remedy
 
 
 def check_file_system(runs_dir: Path, directory: Path) -> None:
-    """Refuse a `runs_dir`, or a run's folder elsewhere, that lacks an operation which the run will need.
-
-    Raises:
-        UserError: that names the operation.
-    """
+    """Refuse a `runs_dir`, or a run's folder elsewhere, that lacks a needed operation. The `UserError` names it."""
     _try_operations(runs_dir, f"runs_dir={runs_dir}")
     if not directory.resolve().is_relative_to(runs_dir.resolve()):
         _try_operations(directory, f"the run's folder {directory}")

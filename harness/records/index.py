@@ -43,11 +43,7 @@ class Entry:
 
 
 class RunIndex:
-    """The index of the runs under one folder.
-
-    Args:
-        root: the folder of `index.jsonl`, created when the first run is added.
-    """
+    """The index of the runs under the folder `root`, which is created when the first run is added."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -117,11 +113,7 @@ def key(parts: dict[str, Any]) -> str:
 
 
 def code_digest(paths: Iterable[Path]) -> str:
-    """Return a hash of the source files that decide a result, so that results of older code are not reused.
-
-    Args:
-        paths: Python files, and folders of them.
-    """
+    """Return a hash of Python files and folders of them, so that the results of older code are not reused."""
     hasher = hashlib.sha256()
     for path in paths:
         for file in sorted(path.rglob("*.py")) if path.is_dir() else [path]:

@@ -43,16 +43,16 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
     jobs = []
     under_torchrun = "TORCHELASTIC_RESTART_COUNT" in environment
     if under_torchrun:
-        # torchrun's run id is "none" by default, so also use the agent's log folder, which is new for each typed
-        # command. In the path of the error file, that folder precedes "/attempt_".
-        log_folder, separator, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
+        # torchrun's run id is "none" by default. Its log folder is new each time the user starts torchrun, and stays
+        # the same across restarts, so it identifies the job. The error file lies in <log folder>/attempt_<number>/.
+        log_folder, has_log_folder, _ = environment.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")
         name = f"torchrun {environment.get('TORCHELASTIC_RUN_ID')}"
         count = environment["TORCHELASTIC_RESTART_COUNT"]
-        jobs.append(Job(f"{name} {platform.node()} {log_folder}") if separator else Job(name, int(count)))
+        jobs.append(Job(f"{name} {platform.node()} {log_folder}") if has_log_folder else Job(name, restarts=int(count)))
     if task := environment.get("SKYPILOT_TASK_ID"):
         jobs.append(Job(f"SkyPilot {task}"))
     elif number := environment.get("SLURM_JOB_ID"):
-        # each Slurm task may be a run of its own
+        # Each Slurm task may be a run of its own, but the tasks that start torchrun form one run.
         task = "0" if under_torchrun else environment.get("SLURM_PROCID", "0")
         name = f"Slurm {environment.get('SLURM_CLUSTER_NAME')} {number} {task}"
         jobs.append(Job(name, int(environment.get("SLURM_RESTART_COUNT") or 0), is_script=True))
@@ -61,14 +61,10 @@ def jobs_of(environment: Mapping[str, str]) -> list[Job]:
 
 @dataclass(frozen=True)
 class Command:
-    """A command line, together with the launchers' jobs that may repeat it.
-
-    Args:
-        identity: everything that distinguishes this command from others, in plain types.
-    """
+    """A command line, together with the launchers' jobs that may repeat it."""
 
     runs_dir: Path
-    identity: Any
+    identity: Any  # everything that distinguishes this command from others, in plain types
     jobs: Sequence[Job]
 
     @property
@@ -79,8 +75,9 @@ class Command:
     def earlier_folder(self) -> Path | None:
         """Return the folder that the command had before the restart, or None."""
         for job in self.jobs:
-            for name, restarts in self._read_folders(job).items():
-                if restarts < job.restarts and (folder := Path(os.path.abspath(self.runs_dir / name))).is_dir():
+            for name, restarts_at_last_use in self._read_folders(job).items():
+                is_from_before_restart = restarts_at_last_use < job.restarts
+                if is_from_before_restart and (folder := Path(os.path.abspath(self.runs_dir / name))).is_dir():
                     return folder
         return None
 
@@ -93,7 +90,7 @@ class Command:
         name = os.path.relpath(folder, self.runs_dir)
         for job in self.jobs:
             folders = self._read_folders(job) if job.is_script else {}  # in a script, a command may have several runs
-            folders[name] = int(job.restarts) if math.isfinite(job.restarts) else 0
+            folders[name] = int(job.restarts) if math.isfinite(job.restarts) else 0  # any later start exceeds this 0
             path = self._path(job)
             try:
                 path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,7 @@
-"""Judges the runs of earlier releases by today's rule for the target, from their recorded curves."""
+"""Judges the runs of earlier releases by today's rule for the target, from their recorded curves.
+
+A *crossing* is the point where a run reaches its target. It is *decided* once later evaluations cannot move it.
+"""
 
 import math
 from collections.abc import Callable, Mapping, Sequence
@@ -40,11 +43,11 @@ def judge_crossing(record: Record, summary: Mapping[str, Any]) -> Mapping[str, A
 
 
 def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Judge a baseline that a run has stored, as `judge_crossing` does. Its rows have a rate, and its probes do not."""
+    """Do what `judge_crossing` does for a baseline whose regular evaluations and probes are stored in one list."""
     rows = list(evaluations[:1])  # the row of the initial model has no rate yet
     probes = []  # the additional evaluations that have located the target
     for row in evaluations[1:]:
-        if "perf/samples_per_s" in row:
+        if "perf/samples_per_s" in row:  # only a regular evaluation records this rate
             rows.append(row)
         else:
             probes.append(row)
@@ -52,7 +55,7 @@ def judge_evaluations(evaluations: Sequence[Row], summary: Mapping[str, Any]) ->
 
 
 def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row], list[Row]]]) -> Mapping[str, Any]:
-    """Return a summary with the crossing that today's rule finds, which is the point where the run reaches its target.
+    """Return a summary with the crossing that today's rule finds. `read_curve` returns the rows and the probes.
 
     If that rule decides none, the target counts as lost if the run has diverged, or if its old crossing was luck.
     Otherwise the old crossing stays, and is marked with `EARLIER_RULE`.
@@ -67,9 +70,9 @@ def _judge(summary: Mapping[str, Any], read_curve: Callable[[], tuple[list[Row],
     target = Target.of(summary)
     rows, probes = read_curve()
     judged = target.summary(rows, probes)  # the entries on the target, by today's rule
-    if judged.get(DECIDED):  # later evaluations could not have moved this crossing
-        updated = without_speedups if has_lost else _move_speedups(summary, judged)
-        return {key: value for key, value in updated.items() if key not in KEYS} | judged
+    if judged.get(DECIDED):
+        updated = without_speedups if has_lost else _move_speedups(summary, judged)  # a lost target has none to scale
+        return {key: value for key, value in updated.items() if key not in KEYS} | judged  # KEYS: those on the target
     if has_lost or (not judged["target/reached"] and _has_missed(target, in_order(rows, probes), summary)):
         return lost_summary
     uncertainty = {key: judged[key] for key in ("target/uncertainty_frac", NOISE) if key in judged}
@@ -89,8 +92,9 @@ def _has_missed(target: Target, evaluations: Sequence[Row], summary: Mapping[str
     curve = [row for row in evaluations if target.metric in row]
     if not curve:
         return False
-    went_on = curve[-1]["progress/epoch"] >= DECIDING_GROWTH * summary[_EPOCHS] and target.gap(curve[-1]) > 0
-    return went_on or target.has_collapsed(curve)
+    trained_past_crossing = curve[-1]["progress/epoch"] >= DECIDING_GROWTH * summary[_EPOCHS]
+    still_misses = trained_past_crossing and target.gap(curve[-1]) > 0
+    return still_misses or target.has_collapsed(curve)
 
 
 def _move_speedups(summary: Mapping[str, Any], judged: Summary) -> Summary:

@@ -132,20 +132,12 @@ def _append_settings(option: str, settings: Mapping[str, Any] | None) -> str:
 
 
 def pair_id(algorithm: Any, problem: Any, data: Any, num_workers: int, seed: int) -> str:
-    """Return the id that a simulated run shares with its real twin. It ignores the hardware.
-
-    Args:
-        algorithm, problem, data: the resolved configurations of these components, in plain types.
-    """
+    """Return the id that a simulated run shares with its real twin: a hash of resolved settings, without hardware."""
     return digest({"algorithm": algorithm, "problem": problem, "data": data, "num_workers": num_workers, "seed": seed})
 
 
 def manifest(info: RunInfo, notices: Sequence[str]) -> dict[str, Any]:
-    """Return the content of `manifest.json`.
-
-    Args:
-        notices: one line for each way in which the run differs from what the user asked for.
-    """
+    """Return the content of `manifest.json`. Each notice says how the run differs from what the user asked for."""
     return {
         "id": info.id,
         "name": info.name,

@@ -36,7 +36,8 @@ class NextToken(Layered):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        if self.has_own_loss or type(self).objective is not NextToken.objective:
+        overrides_objective = type(self).objective is not NextToken.objective
+        if self.has_own_loss or overrides_objective:  # another loss would ignore these two settings
             condition = "if the model or a subclass computes the loss, as with problem.own_loss=true"
             chunk = self.loss_chunk_tokens
             require(chunk is None, "problem.loss_chunk_tokens", f"must be null {condition}", chunk)
@@ -45,11 +46,12 @@ class NextToken(Layered):
     def objective(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
         """Return the mean cross entropy over all tokens. It sums over the vocabulary in float32 at least."""
         logits = getattr(outputs, "logits", outputs)
-        if self.has_chunked_loss and logits.shape == targets.shape:  # the output layer has returned each token's loss
-            return mean_of(logits, targets)
-        if not self.float32_logits and logits.itemsize < 4:
-            return mean_of(of_logits(logits, targets, None, in_float32=False), targets)
-        return cross_entropy(logits_of(logits).flatten(0, 1), targets.flatten())
+        if self.has_chunked_loss and logits.shape == targets.shape:
+            return mean_of(logits, targets)  # within `expecting`, the model returns each token's loss, and no logits
+        if not self.float32_logits and logits.itemsize < 4:  # logits of 16 bits, which are not to be converted
+            token_losses = of_logits(logits, targets, split=None, in_float32=False)
+            return mean_of(token_losses, targets)
+        return cross_entropy(logits_of(logits).flatten(0, 1), targets.flatten())  # `logits_of` converts to float32
 
     def objective_of_part(self, outputs: torch.Tensor, targets: torch.Tensor, split: FeatureSplit) -> torch.Tensor:
         """Return the same as `objective`, from this rank's shard of the logits along the vocabulary."""
@@ -62,6 +64,7 @@ class NextToken(Layered):
 
     @override
     def expecting(self, model: nn.Module, targets: torch.Tensor) -> AbstractContextManager[Any]:
+        """Return a context in which the model's output layer computes the loss in chunks, if that is asked for."""
         if self.loss_chunk_tokens is None:
             return super().expecting(model, targets)
         chunks = Chunks(self.loss_chunk_tokens, self.float32_logits, self.rescaling, early_gradients=True)
@@ -73,12 +76,12 @@ class NextToken(Layered):
 
     @property
     def rescaling(self) -> Rescaling:
-        """How the model rescales the logits of its output layer."""
+        """How the model scales or caps the logits of its output layer. By default it leaves them as they are."""
         return Rescaling()
 
     @override
     def notices(self) -> list[str]:
-        if self.has_chunked_loss:
+        if self.has_chunked_loss:  # before the run, refuse a model whose output layer cannot be computed in chunks
             check_head(self, self.rescaling, f"problem.loss_chunk_tokens={self.loss_chunk_tokens}")
         return super().notices()
 
@@ -146,7 +149,7 @@ class LanguageModel(NextToken):
 
     @override
     def deepened(self, layers: int) -> str:
-        return f"problem.layers={layers - 2}"  # the embedding and the head are layers too
+        return f"problem.layers={layers - 2}"  # `layers` counts the embedding and the head, and the setting does not
 
     @override
     def tensor_plan(self) -> Mapping[str, str]:

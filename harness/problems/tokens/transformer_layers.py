@@ -27,28 +27,16 @@ _EMBEDDED = 0.02  # standard deviation of initial embeddings; small, so that the
 
 @dataclass(frozen=True)
 class Sizes:
-    """The sizes of a transformer.
+    """The sizes of a transformer. `LanguageModel` in next_token.py has the settings that they come from."""
 
-    Args:
-        vocabulary: the number of distinct tokens.
-        layers: the number of transformer blocks.
-        width: the size of the hidden states between blocks.
-        hidden: the number of hidden units of a feed-forward layer.
-        heads: the number of attention heads; width / heads must be even.
-        key_value_heads: the number of key and value heads, a divisor of `heads`.
-        context: the number of tokens per sample.
-        rotary_base: the base of rotary embeddings, whose wavelengths go from 2 pi up to nearly 2 pi times this.
-        norm_epsilon: the epsilon of RMSNorm.
-    """
-
-    vocabulary: int
-    layers: int
-    width: int
-    hidden: int
-    heads: int
-    key_value_heads: int
-    context: int
-    rotary_base: float
+    vocabulary: int  # the number of distinct tokens
+    layers: int  # the number of transformer blocks
+    width: int  # the size of the hidden states between blocks
+    hidden: int  # the number of hidden units of a feed-forward layer
+    heads: int  # width / heads must be even
+    key_value_heads: int  # a divisor of `heads`
+    context: int  # the number of tokens per sample
+    rotary_base: float  # the wavelengths of rotary embeddings go from 2 pi up to nearly 2 pi times this
     norm_epsilon: float
 
     @property

@@ -32,11 +32,7 @@ class _Buffer(NamedTuple):
 
 
 class Caster:
-    """Casts new models of one problem, and remembers which of their buffers keep their dtype.
-
-    Args:
-        results: the dict in which these decisions are stored.
-    """
+    """Casts new models of one problem. `decide` stores in `results` which of their buffers keep their dtype."""
 
     def __init__(self, dtype: str, results: dict[tuple, Any] | None = None) -> None:
         self._dtype = dtype
@@ -44,12 +40,13 @@ class Caster:
 
     @property
     def _kept(self) -> tuple[Kind, ...] | None:
-        return self._results.get(_KEPT)  # None until `decide` has run
+        """The kinds of buffers that keep their dtype; None until `decide` has run."""
+        return self._results.get(_KEPT)
 
     def cast_(self, model: nn.Module) -> nn.Module:
         """Cast the model to the dtype. Before `decide`, all of its floating-point buffers are cast too."""
         buffers = self._list_keepable_buffers(model)
-        getattr(model, CASTS[self._dtype])()
+        getattr(model, CASTS[self._dtype])()  # such as `model.bfloat16()`, which casts in place
         for buffer in buffers:
             if buffer.kind in (self._kept or ()):
                 buffer.module._buffers[buffer.name] = buffer.original
@@ -74,9 +71,10 @@ class Caster:
             whether the model has completed a pass with the chosen dtypes.
         """
         buffers = self._list_keepable_buffers(model)
-        prepare_(getattr(model, CASTS[self._dtype])())  # such as `model.bfloat16()`, which casts in place
+        prepare_(getattr(model, CASTS[self._dtype])())
 
         def trains_with(uncast: Collection[Kind]) -> bool:
+            """Return whether the model trains if these kinds of buffers keep their dtype, and the others are cast."""
             for buffer in buffers:
                 dtype = buffer.original.dtype if buffer.kind in uncast else getattr(torch, self._dtype)
                 device = next(model.parameters()).device
@@ -85,23 +83,25 @@ class Caster:
 
         kinds = dict.fromkeys(buffer.kind for buffer in buffers)
         uncast = set[Kind]()
-        if trains_with(kinds):  # try to keep all buffers at once, and else one kind after another
+        if trains_with(kinds):
             uncast.update(kinds)
-        for kind in kinds:
-            if kind not in uncast and trains_with({*uncast, kind}):
-                uncast.add(kind)
+        else:  # not all can keep their dtype, so find those that can, one kind at a time
+            for kind in kinds:
+                if trains_with({*uncast, kind}):
+                    uncast.add(kind)
         self._results[_KEPT] = tuple(sorted(uncast))
-        return bool(uncast) or trains_with(uncast)  # if no buffer is kept, no pass has succeeded so far
+        return bool(uncast) or trains_with(uncast)  # a kept kind proves a pass; without one, try with all buffers cast
 
     def _list_keepable_buffers(self, model: nn.Module) -> list[_Buffer]:
         """Return the buffers that a cast would round; if the parameters need no cast, all that a cast would change."""
         dtype = getattr(torch, self._dtype)
-        is_cast = all(parameter.dtype == dtype for parameter in model.parameters() if parameter.is_floating_point())
+        has_dtype = all(weight.dtype == dtype for weight in model.parameters() if weight.is_floating_point())
         keepable = []
         for module in model.modules():
             for name, buffer in module.named_buffers(recurse=False, remove_duplicate=False):
                 would_change = buffer.is_floating_point() and buffer.dtype != dtype and not nn.parameter.is_lazy(buffer)
-                if would_change and (is_cast or buffer.itemsize >= dtype.itemsize):
+                # A cast to a wider dtype rounds nothing. So a narrower buffer is cast whenever the parameters are.
+                if would_change and (has_dtype or buffer.itemsize >= dtype.itemsize):
                     keepable.append(_Buffer(module, name, buffer))
         return keepable
 

@@ -25,13 +25,15 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
     try:
         dataset = make(node, field)
     except UserError as error:
-        if "process group" not in str(error) and not lacks_variables(error):
+        # A dataset may ask for its rank before any worker exists: from the process group, or from torchrun's variables.
+        reads_environment = lacks_variables(error)
+        if "process group" not in str(error) and not reads_environment:
             raise
-        # The dataset has asked for its rank, so make it again as the only rank.
-        with act_as_reader(OneRank(), None) if lacks_variables(error) else alone(OneRank()):
+        # Make it again as rank 0 of 1. Both contexts provide a process group, and `act_as_reader` sets the variables.
+        with act_as_reader(OneRank(), info=None) if reads_environment else alone(OneRank()):
             dataset = make(node, field)
-        if lacks_variables(error) and not is_stream(dataset):
-            raise  # only a stream may rely on the pretended variables
+        if reads_environment and not is_stream(dataset):
+            raise  # only a stream may rely on these pretended variables, so report the first error
     if is_stream(dataset):
         return Stream(partial(make, node, field), field, seed, head_samples, epoch_samples)
     require(epoch_samples is None, "problem.epoch_samples", f"must be null, since {field} is no stream", epoch_samples)
@@ -39,7 +41,7 @@ def open_dataset(node: dict[str, Any], field: str, seed: int, head_samples: int,
 
 
 def extreme_targets(dataset: Any, column: int = -1) -> torch.Tensor:
-    """Return the samples with the smallest and the largest target; none unless the dataset lists its targets.
+    """Return the indices of the samples with the smallest and the largest target; none unless targets are listed.
 
     Labels that a loss ignores, such as -100 or 255, are among these extremes, however rare they are.
 
@@ -63,9 +65,11 @@ def _read_listed_targets(dataset: Any, column: int) -> torch.Tensor:
 
 
 def tokens_in(batch: tuple) -> int:
-    """Return the number of tokens in a batch's first input of integer sequences; 0 if there is no such input."""
-    inputs = tree_leaves(batch[:2])  # the positional and the keyword arguments that `Batches.read` returns
-    return next((tensor.numel() for tensor in inputs if tensor.dtype == torch.int64 and tensor.dim() == 2), 0)
+    """Return the number of tokens in a batch of `Batches.read`: the size of its first int64 matrix among the inputs."""
+    for tensor in tree_leaves(batch[:2]):  # the model's positional and keyword arguments, without the target
+        if tensor.dtype == torch.int64 and tensor.dim() == 2:
+            return tensor.numel()
+    return 0
 
 
 def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bool]) -> int | None:
@@ -74,19 +78,20 @@ def samples_with(tokens: float, batches: Batches, has_one_shape: Callable[[], bo
     Returns:
         None if samples have no tokens, or if their number depends on the order of a map-style dataset.
     """
-    pair_tokens = tokens_in(batches.read([0, 1 % len(batches.dataset)]))
+    pair_tokens = tokens_in(batches.read([0, 1 % len(batches.dataset)]))  # samples 0 and 1, or the only one twice
     if not pair_tokens:
         return None
     if has_one_shape():
         return math.ceil(tokens / (pair_tokens // 2))
     if not isinstance(batches.dataset, Stream):
         return None
-    size = 2  # the number of samples that are collated together for counting
-    with suppress(UserError):  # a collate_fn may need pairs, whose padding then counts
+    size = 2  # count pairs of samples, with their padding, only if `collate_fn` cannot handle a single one
+    with suppress(UserError):
         size = 1 if tokens_in(batches.read([0])) else 2
     samples = chain.from_iterable(batches.dataset.batches(_AT_ONCE))
     position = 0
     while tokens > 0:
-        tokens -= tokens_in(batches.collate(list(islice(samples, size)), list(range(position, position + size))))
+        indices = list(range(position, position + size))
+        tokens -= tokens_in(batches.collate(list(islice(samples, size)), indices))
         position += size
     return position

@@ -1,7 +1,7 @@
 """Tests whether the loss can be computed in eval mode, which a script that only trains has never tried.
 
 A model with an auxiliary head returns two tensors in train mode, and one in eval mode. A loss that expects two then
-fails, or takes the first samples of the batch for them.
+fails, or unpacks the one tensor along its batch dimension, and so mistakes two samples for the two outputs.
 """
 
 import warnings
@@ -58,27 +58,28 @@ def try_eval_mode(problem: Problem) -> EvalMode:
     """Find out how a problem can be evaluated, by a dry run in train mode and one in eval mode."""
     if problem.is_fake:
         return EvalMode()
-    _ = problem.loss_terms  # its dry runs must not run inside this one
+    _ = problem.loss_terms  # this cached property does dry runs of its own, which must not nest in the one below
     with suppress(torch.OutOfMemoryError), dry_run_model(problem, needs_values=True) as model:
         trained = _take_pass(problem, model)
         model.eval()
         with torch.no_grad(), use_eval_mode():
             evaluated = _take_pass(problem, model)
-        if not evaluated.is_finite:  # try again with only the model in eval mode
+        if not evaluated.is_finite:  # the loss's own eval mode may be the cause, so leave the loss in train mode
             with torch.no_grad(), use_eval_mode(loss_trains=True):
                 again = _take_pass(problem, model)
             if again.is_finite:
                 return EvalMode(loss_trains=True, refusal=_explain_refusal(trained, again))
         return EvalMode(refusal=_explain_refusal(trained, evaluated))
-    return EvalMode()
+    return EvalMode()  # the dry run ran out of memory, so nothing is known against evaluating
 
 
 def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
     """Return why the pass in eval mode is wrong or has failed, given the pass in train mode; "" if it is sound."""
     if trained.error is not None:  # the mode is not the cause
         return ""
-    if evaluated.form not in ("", trained.form):
-        is_misread = evaluated.broadcasts or not evaluated.unpacked_ndims <= trained.unpacked_ndims
+    if evaluated.form and evaluated.form != trained.form:
+        # The loss misreads the outputs if it unpacks a tensor of another `ndim` than in training, or broadcasts.
+        is_misread = evaluated.broadcasts or bool(evaluated.unpacked_ndims - trained.unpacked_ndims)
         if is_misread or evaluated.error is not None:
             forms = f"problem.model returns {trained.form} in train mode and {evaluated.form} in eval mode"
             return f"{forms}, so its loss cannot be evaluated: {_FIX}"
@@ -92,6 +93,7 @@ def _explain_refusal(trained: _Pass, evaluated: _Pass) -> str:
 
 
 def _take_pass(problem: Problem, model: nn.Module) -> _Pass:
+    """Compute the loss of the first samples, and record what happens. The model's plain attributes are restored."""
     watcher = _OutputWatcher()
     is_scripted = isinstance(model, torch.jit.ScriptModule)  # such a module takes no hooks
     is_finite = False

@@ -32,14 +32,16 @@ def evaluate_set(problem: "Supervised", model: nn.Module, name: str, metrics: Ma
     device = next(model.parameters()).device
 
     def compute(part: torch.Tensor) -> tuple[torch.Tensor, Any, Any]:
-        batch = outside_of_loss(batches.read, part.tolist())
-        return problem._compute_batch(model, *tree_map(lambda row: unwrap_row(row.to(device)), batch))
+        batch = outside_of_loss(batches.read, part.tolist())  # a mean in the dataset's code is no term of the loss
+        args, kwargs, targets = tree_map(lambda row: unwrap_row(row.to(device)), batch)
+        return problem._compute_batch(model, args, kwargs, targets)
 
     batch_size = max(_choose_batch_size(problem), 2 if problem.traits.fails_on_one else 1)
     parts = list(samples.split(batch_size))
     if len(parts[-1]) < problem.traits.min_batch_size:  # join a last batch that is too small to the one before it
         parts[-2:] = [torch.cat(parts[-2:])]
-    # A *mixed* loss has both a mean and a sum over samples. Only resumed work of old releases pools it in one batch.
+    # A *mixed* loss has both a mean and a sum over samples, and is averaged over batches. A resumed run of release 0.12
+    # or earlier must go on pooling all samples as if they were one batch, which is how any other loss is treated.
     terms = replace(problem.loss_terms, is_mixed=False) if problem._pools_mixed_loss else problem.loss_terms
     with problem._use_eval_mode():
         return measure(compute, parts, terms, metrics, batches.field)
@@ -53,8 +55,8 @@ def list_test_set_notes(problem: "Supervised") -> list[str]:
     size = len(dataset)
     most = problem.evaluated_samples
     notes = []
-    if size and problem.has_test_target:
-        is_cut = isinstance(dataset, Stream) and size == most  # `len` counts only a stream's first samples
+    if size and problem.has_test_target:  # the run's target is a test metric, for which more than `most` are evaluated
+        is_cut = isinstance(dataset, Stream) and size == most  # a stream's `len` stops at `most`: its size is unknown
         notes += note_untested_samples(problem, most, None if is_cut else size)
     elif size > most:
         warning = f"eval/* are measured on {most:,} of the {size:,} samples of problem.test_dataset"
@@ -71,7 +73,8 @@ def _choose_batch_size(problem: "Supervised") -> int:
         return problem.mixed_loss_batch_size or size
     if problem.loss_terms.difference:  # a dry run has shown that two halves of a batch do not add up to the whole
         return size
-    if problem._batches_may_grow and not problem.loss_terms.is_untested:
+    if problem._batches_may_grow and not problem.loss_terms.is_untested:  # the halves were compared, and do add up
         names = ("dataset", "test_dataset") if problem.test_dataset else ("dataset",)
-        size = max(size, EVALUATION_BYTES // max(try_first_batch(problem, name) for name in names))  # bytes per sample
-    return min(size, current_share().batch_size)
+        bytes_per_sample = max(try_first_batch(problem, name) for name in names)
+        size = max(size, EVALUATION_BYTES // bytes_per_sample)
+    return min(size, current_share().batch_size)  # the largest batch that is known to fit on the device

@@ -27,21 +27,25 @@ def measure(
         field: the setting that names the dataset.
     """
     measurement = Measurement(metrics)
-    last_batch = list[Any]()  # its outputs and its targets, which `compute_loss` leaves for `count_batch`
+    outputs: Any = None  # those of the latest batch, which `compute_loss` leaves for `count_batch`
+    targets: Any = None
     num_correct = 0
     num_labels = 0
 
     def compute_loss(batch: Tensor) -> Tensor:
-        loss, *last_batch[:] = compute(batch)
+        nonlocal outputs, targets
+        loss, outputs, targets = compute(batch)
         return loss
 
-    def count_batch(watcher: Reductions) -> None:  # `whole_loss` calls this after each batch's first `compute_loss`
+    def count_batch(watcher: Reductions) -> None:  # `whole_loss` may compute a batch twice, but calls this only once
         nonlocal num_correct, num_labels
-        if classified := _extract_classification(last_batch[0], last_batch[1], watcher.labelled):
+        if classified := _extract_classification(outputs, targets, watcher.labelled):
             scores, labels = classified
             num_correct += int((scores.argmax(1) == labels).sum())
             num_labels += len(labels)
-        measurement.add(*(classified or last_batch))  # a classifier's metrics get only the labels that count
+            measurement.add(scores, labels)  # without the ignored labels
+        else:
+            measurement.add(outputs, targets)
 
     if (loss := whole_loss(terms, batches, compute_loss, count_batch)) is None:
         fix = "correct its labels, or raise problem.evaluated_samples"
@@ -59,12 +63,12 @@ def _extract_classification(outputs: Any, targets: Any, losses: list[Labelled]) 
     if not (isinstance(outputs, Tensor) and isinstance(targets, Tensor)) or targets.is_floating_point():
         return None
     ignored = losses[0].ignored if losses else -1
-    if outputs.dim() == 2 and targets.shape == outputs.shape[:1]:
+    if outputs.dim() == 2 and targets.shape == outputs.shape[:1]:  # one label per sample
         scores = outputs
         labels = targets
     elif matching := next((loss for loss in losses if _has_all_labels(loss, targets)), None):
         assert matching.scores is not None
-        scores = matching.scores.movedim(1, -1).flatten(0, -2)
+        scores = matching.scores.movedim(1, -1).flatten(0, -2)  # (batch, classes, ...) -> (labels, classes)
         labels = matching.labels.flatten()
         ignored = matching.ignored
     else:
@@ -79,7 +83,7 @@ def _has_all_labels(loss: Labelled, targets: Tensor) -> bool:
         return False
     loss_labels = loss.labels.long()
     classes = loss.scores.shape[1]
-    for expected in (targets.long(), targets[:, 1:].long()):
+    for expected in (targets.long(), targets[:, 1:].long()):  # a language model does not predict its first token
         counted = (expected >= 0) & (expected < classes) & (expected != loss.ignored)
         if torch.equal(loss_labels[loss_labels != loss.ignored], expected[counted]):
             return True

@@ -20,6 +20,7 @@ from harness.state.loss_state import RankLoss, get_rank_loss, keep_state, may_ha
 from harness.state.random_streams import forked_generators
 
 _SHARED_BYTES = 4096  # ranks share the memory of frozen parameters from this size on
+# Within `use_eval_mode` this holds its argument `loss_trains`, and outside of it None.
 _evaluation_mode: ContextVar[bool | None] = ContextVar("`training` of the loss that is being evaluated", default=None)
 
 
@@ -57,10 +58,11 @@ class Losses:
         return None if self._is_shared else RankLoss(self._build_copy(), self._setting, self._device)
 
     def find_shared_object(self) -> Callable | None:
-        """Return the loss if it has state and the setting always gives that same object, so that ranks share it."""
-        if isinstance(self.first, partial):
+        """Return the loss if it has state but cannot be copied, since each build gives the same object; else None."""
+        if isinstance(self.first, partial):  # each build makes a new `partial`, but around the same function
             return self.first.func if may_have_state(self.first.func) else None
-        return self.first if not self._is_shared and self._get_evaluated() is self.first else None
+        builds_are_one_object = not self._is_shared and self._get_evaluated() is self.first
+        return self.first if builds_are_one_object else None
 
     def compute(self, outputs: Any, targets: Any) -> torch.Tensor:
         """Return the loss of a batch. Only a rank that trains changes the state of its copy."""
@@ -98,23 +100,24 @@ class Losses:
         if isinstance(loss, nn.Module):
             with _disable_current_modes():
                 self._share_parameters_(loss)
-            if self._frozen:  # each simulated rank is a thread, whose own heap would keep the copy's first values
+            # Sharing has freed the copy's own values, but glibc would keep that memory in each simulated rank's heap.
+            if self._frozen:
                 return_freed_memory()
         return loss
 
     def _share_parameters_(self, loss: nn.Module) -> None:
         """Let a new copy's parameters use the memory of the other copies, until they are written to."""
-        addresses: set[int] = set()  # of the loss's NumPy arrays
+        addresses: set[int] = set()  # where the data of the NumPy arrays among the loss's attributes begin
         for module in loss.modules():
             addresses.update(value.ctypes.data for value in vars(module).values() if type(value) is np.ndarray)
         for name, parameter in loss.named_parameters():
             if not (is_ordinary(parameter) and parameter.is_cpu and parameter.nbytes >= _SHARED_BYTES):
                 continue
-            # A view or an array would keep the old memory, and its writes would be lost.
+            # Skip a parameter that a view or an array aliases: writes through the alias would no longer reach it.
             if has_views(parameter) or (addresses and parameter.data_ptr() in addresses):
                 continue
             if name not in self._frozen:
-                self._frozen[name] = parameter.detach().clone()  # the memory of a loaded tensor cannot be shared
+                self._frozen[name] = parameter.detach().clone()  # `copy_lazily` refuses memory of NumPy or of a file
             shared = copy_lazily(self._frozen[name])
             if shared is not None and torch.equal(shared, parameter):
                 parameter.data = shared

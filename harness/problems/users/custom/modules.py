@@ -37,7 +37,8 @@ def build_on_cpu(
 
     Args:
         forward: passes a batch through the model, if lazy layers need that to get their shapes.
-        caster, loss: if both are given, buffers keep their dtype as long as a batch's loss can still be computed.
+        caster: casts the model, and remembers which buffers keep their dtype.
+        loss: computes a batch's loss. If it is given, buffers keep their dtype as long as it still succeeds.
         problem: decides whether the model is large, and on which other device the loss can be tried.
     """
     model = _instantiate_model(node, problem)
@@ -45,9 +46,10 @@ def build_on_cpu(
     if loss and caster.is_undecided(model):  # find out on throw-away models which buffers can keep their dtype
         is_large = problem is not None and sum(map(bytes_of, model.parameters())) >= problem._large_bytes
         with _disable_current_modes(), forked_generators():
-            has_run = not is_large and caster.decide(_instantiate_model(node, problem).cpu(), loss)
-            # A model that is large, or that has failed on the CPU, is tried on the run's device.
-            if problem is not None and (is_large or (not has_run and problem._run_device != "cpu")):
+            has_run_on_cpu = not is_large and caster.decide(_instantiate_model(node, problem).cpu(), loss)
+            has_other_device = problem is not None and problem._run_device != "cpu"
+            # A large model is tried only on the run's device. One that has failed on the CPU may still work there.
+            if problem is not None and (is_large or (has_other_device and not has_run_on_cpu)):
                 _decide_on_run_device(problem, node, caster, loss)
     model = caster.cast_(model).cpu()
     if _is_lazy(model):
@@ -73,10 +75,11 @@ def build_on_meta(
         model = build_on_cpu(node, dtype, forward, caster, loss, problem)
     if all(tensor.is_meta for tensor in (*model.parameters(), *model.buffers())):
         return model
+    # `model.to("meta")` would untie weights. So copy the model, with a memo that maps each tensor to one on "meta".
     copies = {id(buffer): buffer.to("meta") for buffer in model.buffers()}
     for parameter in model.parameters():
         copies[id(parameter)] = nn.Parameter(parameter.to("meta"), parameter.requires_grad)
-    return copy.deepcopy(model, copies)  # `to("meta")` would untie weights
+    return copy.deepcopy(model, memo=copies)
 
 
 def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callable:
@@ -96,15 +99,15 @@ def build_loss(node: dict[str, Any], dtype: str, device: torch.device) -> Callab
 
 
 def _decide_on_run_device(problem: Problem, node: dict[str, Any], caster: Caster, loss: Pass) -> None:
-    """Call `caster.decide` on the run's device, with a stand-in whose equal layers share their memory."""
+    """Call `caster.decide` on the run's device. To fit there, equal layers share their weights and activations."""
     device = torch.device(problem._run_device)
-    try:
-        built = deferred(lambda: _instantiate_model(node, problem).cpu(), hollow_from(problem))  # without large values
-    except (UserError, NotRecorded):
-        built = OnMeta(_instantiate_model(node, problem).cpu(), None)  # with all its values
+    try:  # large tensors stay on "meta": the operators that would fill them are only recorded
+        built = deferred(lambda: _instantiate_model(node, problem).cpu(), min_bytes=hollow_from(problem))
+    except (UserError, NotRecorded):  # the constructor cannot be recorded, so build the model with all its values
+        built = OnMeta(_instantiate_model(node, problem).cpu(), recording=None)
     with dry_run_on(problem, device), sharing_activations():
-        built.move_others_(device)
-        caster.decide(built.model, loss, lambda _: with_one_layer(built, device))
+        built.move_others_(device)  # all tensors but the parameters on "meta", which get their values after the cast
+        caster.decide(built.model, loss, prepare_=lambda _: with_one_layer(built, device))
 
 
 def _instantiate_model(node: dict[str, Any], problem: Problem | None) -> nn.Module:

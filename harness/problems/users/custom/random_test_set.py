@@ -12,7 +12,7 @@ from harness.state.fingerprints import take_fingerprint
 from harness.state.lazy_copies import is_ordinary
 from harness.state.random_streams import GeneratorStates, forked_generators
 
-_SAMPLES = 4
+_SAMPLES = 4  # the size of the batch that is tried; its samples are spread evenly over the test set
 _TRIES = 16  # an augmentation may apply only to some batches
 
 
@@ -23,7 +23,8 @@ def find_random_setting(batches: Batches) -> str:
         return ""
     with forked_generators(0):
         samples = batches.read_samples(indices)
-    return "collate_fn" if _is_random(lambda: batches.collate(list(map(copied, samples)), indices)) else "test_dataset"
+    is_collating_random = _is_random(lambda: batches.collate(list(map(copied, samples)), indices))  # of fixed samples
+    return "collate_fn" if is_collating_random else "test_dataset"
 
 
 def _is_random(read: Callable[[], Any]) -> bool:
@@ -33,7 +34,8 @@ def _is_random(read: Callable[[], Any]) -> bool:
         with forked_generators(seed):
             generators = GeneratorStates.now()
             fingerprints.add(tuple(map(_fingerprint_rows, find_tensors(read()))))
-            if len(fingerprints) > 1 or (seed > 0 and not generators.have_advanced()):  # random, or it draws nothing
+            # The first read may only have set things up. If a later one draws no number, no seed can matter.
+            if len(fingerprints) > 1 or (seed > 0 and not generators.have_advanced()):
                 break
     return len(fingerprints) > 1
 
@@ -42,5 +44,5 @@ def _fingerprint_rows(tensor: torch.Tensor) -> int:
     """Return a fingerprint that does not depend on the order of the samples, which a `collate_fn` may shuffle."""
     if not is_ordinary(tensor):
         return 0
-    has_rows = tensor.dim() > 0 and len(tensor) <= _SAMPLES
+    has_rows = tensor.dim() > 0 and len(tensor) <= _SAMPLES  # whether the first dimension may be that of the samples
     return sum(map(take_fingerprint, tensor)) if has_rows else take_fingerprint(tensor)

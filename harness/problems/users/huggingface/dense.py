@@ -13,13 +13,14 @@ from harness.problems.users.huggingface.fused_attention import FUSED
 
 _RECURRENT = "Mamba|DeltaNet|(Linear|Lightning)Attention|Rwkv|Rglru|LSTM"  # matched against modules' class names
 _ROUTED = "Experts|MoE$|Moe$|Mo[eE]Block|Router"  # likewise, for mixtures of experts
+# The names that families of models use in their configurations for the number of experts per token.
 _CHOICES = ("num_experts_per_tok", "top_k_experts", "moe_topk", "moe_k", "num_experts_per_token", "top_k")
 
 
 def check_dense(model: nn.Module, name: str) -> None:
     """Refuse a model whose step cannot be predicted from its shapes."""
     unpriced = {_RECURRENT: "recurrent layers, whose kernels have no cost model"}  # class name pattern -> complaint
-    if not experts_in(model):
+    if not experts_in(model):  # it finds the experts that can be predicted, so any others are known only by class name
         unpriced[_ROUTED] = "experts with code of their own, whose tokens cannot be routed evenly"
     for class_name in dict.fromkeys(type(module).__name__ for module in model.modules()):
         for pattern, description in unpriced.items():
@@ -36,11 +37,12 @@ def flops_per_token(model: nn.Module, config: Any, context: int) -> float:
     """
     matrices: list[tuple[Any, float]] = []  # each weight, and the fraction of the tokens that go through it
     for module in model.modules():
-        if type(module).__name__ == "Conv1D" or isinstance(module, nn.Linear) or _is_router(module):
+        if type(module).__name__ == "Conv1D" or isinstance(module, nn.Linear) or _is_router(module):  # GPT-2's Conv1D
             matrices.append((module.weight, 1.0))
     for name, experts in experts_in(model).items():
-        share = _count_chosen_experts(model.get_submodule(name.rpartition(".")[0]), config) / experts.num_experts
-        matrices += [(weight, share) for weight in experts.parameters() if weight.dim() == 3]
+        layer = model.get_submodule(name.rpartition(".")[0])  # the parent of the experts
+        share = _count_chosen_experts(layer, config) / experts.num_experts
+        matrices += [(weight, share) for weight in experts.parameters() if weight.dim() == 3]  # one matrix per expert
     matmul_flops = sum((6 if weight.requires_grad else 4) * weight.numel() * share for weight, share in matrices)
     return float(_count_attention_flops(config, context) + matmul_flops)
 
@@ -52,7 +54,7 @@ def _is_router(module: Any) -> bool:
 def _count_chosen_experts(layer: nn.Module, config: Any) -> int:
     """Return the number of experts that a token goes through in a layer."""
     candidates = [getattr(module, "top_k", None) for module in layer.modules()]
-    candidates += [getattr(config, key, None) for key in _CHOICES]  # each family has its own name for this setting
+    candidates += [getattr(config, key, None) for key in _CHOICES]
     return next(count for count in candidates if isinstance(count, int))
 
 
@@ -66,7 +68,8 @@ def _sum_head_sizes(config: Any) -> int:
 
 def _count_attention_flops(config: Any, context: int) -> int:
     """Return the flops of one query's scores and of its sum of values, in both passes of all layers."""
-    kinds = getattr(config, "layer_types", None) or ["sliding_attention"] * config.num_hidden_layers  # per layer
+    # Without `layer_types`, each layer slides if its configuration has a window. One configuration may serve them all.
+    kinds = getattr(config, "layer_types", None) or ["sliding_attention"] * config.num_hidden_layers
     flops = 0
     for kind, layer in zip(kinds[: config.num_hidden_layers], cycle(list_layer_configs(config))):
         skips_keys = kind == "sliding_attention" and config._attn_implementation == FUSED

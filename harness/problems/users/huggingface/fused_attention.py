@@ -1,4 +1,4 @@
-"""Attention with sinks, capped scores or a sliding window as one kernel, for fake tensors.
+"""Attention with sinks, capped scores or a sliding window as one kernel, for predictions of cost with fake tensors.
 
 Transformers computes these from a matrix of all scores, or with a mask that skips no key, unless it may load a kernel
 from the Hub. Training frameworks use FlashAttention, cuDNN or FlexAttention, so a prediction does too.
@@ -54,21 +54,26 @@ def _compute_attention(
     s_aux: torch.Tensor | None = None,
     **_: Any,
 ) -> tuple[torch.Tensor, None]:
-    """Map tensors of shape (batch, heads, positions, size) to (batch, positions, heads, size)."""
+    """Map tensors of shape (batch, heads, positions, size) to (batch, positions, heads, size).
+
+    Only shapes and costs matter, so the scores get no scale or cap. `s_aux` has each head's *sink*: an extra score in
+    the softmax that has no value. The second result would be the attention weights, which transformers may ask for.
+    """
     length = query.shape[2]
     if sliding_window and sliding_window < length:
         size = value.shape[-1]
         if size != query.shape[-1]:  # FlashAttention has one size of head, to which smaller ones are padded
             widest = max(size, query.shape[-1])
             query, key, value = (_pad_heads(heads, widest) for heads in (query, key, value))
-        # No sequences are packed, so the two arguments for their offsets are None.
-        arguments = *(heads.transpose(1, 2) for heads in (query, key, value)), None, None, length, length, dropout
-        window = {"window_size_left": sliding_window, "window_size_right": 0}
-        output = torch.ops.aten._flash_attention_forward(*arguments, True, False, **window)[0]  # causal, no debug mask
-        output = output if output.shape[-1] == size else output[..., :size]
+        inputs = [heads.transpose(1, 2) for heads in (query, key, value)]  # (batch, positions, heads, size)
+        lengths = {"cum_seq_q": None, "cum_seq_k": None, "max_q": length, "max_k": length}  # no packed sequences
+        window = {"is_causal": True, "window_size_left": sliding_window, "window_size_right": 0}
+        flash_attention = torch.ops.aten._flash_attention_forward
+        output = flash_attention(*inputs, **lengths, **window, dropout_p=dropout, return_debug_mask=False)[0]
+        output = output if output.shape[-1] == size else output[..., :size]  # remove the padding
     else:
         options: dict[str, Any] = {"is_causal": mask is None, "enable_gqa": query.shape[1] != key.shape[1]}
         output = scaled_dot_product_attention(query, key, value, mask, dropout, **options).transpose(1, 2)
-    if s_aux is not None:  # a sink scales a head's output by the sigmoid of the scores' log-sum-exp minus the sink
+    if s_aux is not None:  # the true factor is sigmoid(log-sum-exp of the scores - sink); this one stands in for it
         output = output * torch.sigmoid(-s_aux)[:, None].to(output.dtype)
     return output.contiguous(), None

@@ -13,11 +13,7 @@ if TYPE_CHECKING:
 
 
 def load_tokenizer(problem: "CausalLM") -> Any:
-    """Return the tokenizer; None if the tokens are the bytes of UTF-8.
-
-    Raises:
-        UserError: if the tokenizer cannot be loaded.
-    """
+    """Return the tokenizer; None if the tokens are the bytes of UTF-8. A failure to load it is a `UserError`."""
     if problem.tokenizer == "bytes":
         return None
     field = "problem.tokenizer" if problem.tokenizer else "the tokenizer of problem.model"

@@ -85,22 +85,24 @@ class Table(MLP):
         device = next(model.parameters()).device
         scores = dict[str, float]()
         encoded = self._encoded
-        sets = {"train": encoded.train} | ({"eval": encoded.test} if len(encoded.test[1]) else {})  # (features, labels)
+        has_test = len(encoded.test[1]) > 0
+        sets = {"train": encoded.train, "eval": encoded.test} if has_test else {"train": encoded.train}
         for name, (features, labels) in sets.items():
             most = count_tested_samples(self, self.evaluated_samples) if name == "eval" else self.evaluated_samples
             rows = subset(len(labels), most, self.seed)
             outputs = torch.cat([model(features[part].to(device)).cpu() for part in rows.split(AT_ONCE)])
             targets = labels[rows].cpu()
             scores[f"{name}/loss"] = float(self.objective(outputs, targets))
-        # The other metrics are those of the last set, which is the test set if there is one.
+        # The other metrics use the `outputs` and `targets` that the loop has left: the test set's, if there is one.
         if targets.is_floating_point():  # a regression: go back from standardised labels to their own unit
             outputs, targets = (values * encoded.scale + encoded.mean for values in (outputs[:, 0], targets))
-            scores |= {"eval/rmse": encoded.scale * scores["eval/loss"] ** 0.5} if name == "eval" else {}
-        elif name == "eval":
+            if has_test:
+                scores["eval/rmse"] = encoded.scale * scores["eval/loss"] ** 0.5
+        elif has_test:
             scores["eval/accuracy"] = float((outputs.argmax(1) == targets).double().mean())
         measurement = Measurement(build_metrics(self.metrics))
         measurement.add(outputs, targets)
-        return scores | measurement.values(f"{name}/")
+        return scores | measurement.values("eval/" if has_test else "train/")
 
     @override
     def evaluate_ensemble(self, models: Sequence[nn.Module]) -> dict[str, float]:
@@ -117,7 +119,7 @@ class Table(MLP):
     @property
     @override
     def _inert_settings(self) -> tuple[str, ...]:
-        return () if self._encoded.row_numbers else ("keep_row_numbers",)
+        return () if self._encoded.row_numbers else ("keep_row_numbers",)  # no column was left out as a row number
 
     @property
     def _encoded(self) -> Encoded:
