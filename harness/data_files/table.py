@@ -83,6 +83,6 @@ def _find_named_columns(names: Sequence[str]) -> tuple[int, int, int] | None:
             return None
         if candidates:  # prefer item_id to item, and item to facebook_id or item_name
             columns[kind] = min(exact or candidates, key=lambda place: not names[place].endswith("id"))
-    if columns.get("rating", -1) - columns.get("user", 0) == 2:
+    if "user" in columns and columns.get("rating") == columns["user"] + 2:
         columns.setdefault("item", columns["user"] + 1)  # the column between user and rating
     return (columns["user"], columns["item"], columns["rating"]) if len(columns) == 3 else None

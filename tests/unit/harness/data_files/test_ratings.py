@@ -123,6 +123,7 @@ DAMAGED = [
     ("Netflix's own format", "1:\n1488844,3,2005-09-06\n", "line 1: .* got '1:'"),
     ("a web page", "<html>\n<p>not found</p>\n", "line 1: .* a header like userId,movieId,rating, got '<html>'"),
     ("a title without a header", "Ratings\n1,2,3\n", "line 1: .* a header like userId,movieId,rating, got 'Ratings'"),
+    ("a header that names no user", "source,target,rating\n1,2,3\n", "line 1: .* a header like userId,movieId,rating"),
     ("thousands or fractions", "1;2;1,234\n1;3;2,345\n", "such as 1,234, which may be 1234 or 1.234"),
     ("no lines", "", "holds no ratings"),
     ("nothing but a header", "userId,movieId,rating,timestamp\n", "holds no ratings"),
