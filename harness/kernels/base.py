@@ -43,11 +43,12 @@ class Kernel(ABC):
         relative_cost: the time per parameter that is in the cache. The unit is the time that `SparseLinearKernel`
             takes for one nonzero (experiments/benchmarks/relative_costs.py).
         relative_sample_cost: the time per sample beyond that of `SparseLinearKernel`, in the same unit.
-        scratch_bytes: the size of `Step.scratch`, for an update whose `read` finds more than one number.
+        scratch_bytes: the size of `Step.scratch`, in which `read` leaves further results for `write` (functions.py).
         block: the number of contiguous parameters that form a coordinate.
         rows_name: the word for the kernel's samples, such as "rows" or "columns".
         model_name: the word for the vector that the kernel updates, if that is not the run's model.
-        adds_beyond_model: whether it also updates a value per sample, which two workers on the same sample share.
+        adds_beyond_model: whether an update also adds to a value of its sample, such as a dual variable. Two workers
+            that visit the same sample share that value.
     """
 
     name: ClassVar[str]
@@ -95,11 +96,7 @@ class Kernel(ABC):
         return {f"{self.rows_name}: {name}": array for name, array in arrays.items()}
 
     def over(self, data: RowData) -> "Kernel":
-        """Return the same updates over other rows with the same coordinates.
-
-        Args:
-            data: the other rows. Their arrays have the same names as those of `row_data`.
-        """
+        """Return the same updates over other rows, which have the coordinates and the array names of `row_data`."""
         raise NotImplementedError
 
     def renumbered(self, places: torch.Tensor, num_coordinates: int) -> "Kernel":
@@ -136,17 +133,11 @@ class Kernel(ABC):
         scratch = np.empty(self.scratch_bytes, np.uint8) if self.scratch_bytes else None
         try:
             loop = run if self.is_cached else run_uncached
-            return loop(
-                self.native(),
-                native_model(model),
-                samples.numpy(),
-                native_step(learning_rate, access, 0 if scratch is None else scratch.ctypes.data),
-                np.uint64(salt),
-                access.code,
-                access.words.numpy() if access.code > ATOMIC or access.delay_s else None,  # None: no locks or delays
-                float(access.delay_s),
-                lane,
-            )
+            data = (self.native(), native_model(model), samples.numpy())
+            step = native_step(learning_rate, access, scratch=0 if scratch is None else scratch.ctypes.data)
+            has_locks = access.code > ATOMIC  # only "none" and "atomic" have none
+            words = access.words.numpy() if has_locks or access.delay_s else None  # None selects the plain loop
+            return loop(*data, step, np.uint64(salt), access.code, words, float(access.delay_s), lane)
         except Exception:
             abandon_locks(access.words)
             raise
@@ -189,8 +180,8 @@ def _list_addresses(native: tuple) -> list[Any]:
 def native_model(model: Model) -> np.ndarray | Hot:
     """Return a model in the form that compiled code takes."""
     if isinstance(model, SplitModel):
-        parts = (model.cold.data_ptr(), model.hot.data_ptr(), model.slots.data_ptr())
-        return Hot(*parts, model.cold[:0].numpy(), model.prefix)
+        addresses = (model.cold.data_ptr(), model.hot.data_ptr(), model.slots.data_ptr())
+        return Hot(*addresses, number=model.cold[:0].numpy(), prefix=model.prefix)  # `number` only carries the dtype
     return model.numpy()
 
 

@@ -158,13 +158,15 @@ def _find_best_dual(loss_code: int, old: float, margin: float, label: float, qua
     return (label - margin + quadratic * old) / (1.0 + quadratic)
 
 
+# The functions below implement prefetch, `read` and `write` of functions.py, and numba requires their parameter names.
+# In the dual, `weights` is w, `sample` is i, and `slope` is the change of a_i that `read` has returned.
 def _prefetch_sample(kernel, weights, sample):
     for array in (kernel.labels, kernel.squared_norms, kernel.dual):
         prefetch(array, np.uint32(sample))
     prefetch_row(kernel.indptr, kernel.indices, kernel.values, sample)
 
 
-def _compute_dual_change(kernel, weights, sample, step):  # implements `read` of functions.py
+def _compute_dual_change(kernel, weights, sample, step):
     start, stop = row_of(kernel.indptr, sample)
     margin = np.float64(dot(kernel.indices, kernel.values, weights, start, stop, step))
     old = np.float64(kernel.dual[sample])
@@ -173,34 +175,36 @@ def _compute_dual_change(kernel, weights, sample, step):  # implements `read` of
     return step.learning_rate * (best - old)
 
 
-def _apply_dual_change(kernel, weights, sample, slope, step, salt):  # implements `write`; `slope` is the change of a_i
-    number = kernel.values.dtype.type
+def _apply_dual_change(kernel, weights, sample, slope, step, salt):
+    number = kernel.values.dtype.type  # converts to the precision of the data
     start, stop = row_of(kernel.indptr, sample)
     add(kernel.dual, np.uint32(sample), number(slope), step, salt)
-    signed = slope if kernel.loss_code == SQUARES else slope * kernel.labels[sample]
+    signed = slope if kernel.loss_code == SQUARES else slope * kernel.labels[sample]  # w has a_i x_i, or a_i y_i x_i
     scale = number(signed * kernel.scale)
     for position in range(start, stop):
         add(weights, np.uint32(kernel.indices[position]), scale * kernel.values[position], step, salt)
 
 
+# In the primal, `weights` holds the margins z, and w is `kernel.weights`. `sample` is a feature j, its "row" is column
+# j of X, and `slope` is the change of w_j.
 def _prefetch_feature(kernel, weights, sample):
     for array in (kernel.squared_norms, kernel.weights):
         prefetch(array, np.uint32(sample))
     prefetch_row(kernel.indptr, kernel.indices, kernel.values, sample)
 
 
-def _compute_primal_change(kernel, weights, sample, step):  # `weights` are margins, `sample` is a feature
+def _compute_primal_change(kernel, weights, sample, step):
     start, stop = row_of(kernel.indptr, sample)
     gradient = 0.0
     for position in range(start, stop):
         i = np.uint32(kernel.indices[position])
         gradient += slope_of(kernel.loss_code, weights[i], kernel.labels[i]) * kernel.values[position]
     gradient = gradient / len(kernel.labels) + kernel.l2 * kernel.weights[sample]
-    bound = kernel.curvature / len(kernel.labels) * kernel.squared_norms[sample] + kernel.l2
+    bound = kernel.curvature / len(kernel.labels) * kernel.squared_norms[sample] + kernel.l2  # L_j
     return -step.learning_rate * gradient / max(bound, _TINY)
 
 
-def _apply_primal_change(kernel, weights, sample, slope, step, salt):  # `slope` is the change of the feature's w_j
+def _apply_primal_change(kernel, weights, sample, slope, step, salt):
     change = kernel.values.dtype.type(slope)
     start, stop = row_of(kernel.indptr, sample)
     add(kernel.weights, np.uint32(sample), change, step, salt)

@@ -19,14 +19,7 @@ from harness.kernels.numbers import add, load
 
 
 class CountingKernel(Kernel):
-    """Adds the learning rate to every parameter that a sample touches.
-
-    Args:
-        indptr: int64, shape (samples + 1,): the position in `indices` at which the coordinates of each sample begin.
-        indices: int32, shape (touched,): coordinates, ascending within a sample.
-        num_coordinates: the number of coordinates of the model.
-        block: parameters in a coordinate.
-    """
+    """Adds the learning rate to every parameter that a sample touches. `Kernel` describes the arguments."""
 
     name: ClassVar[str] = "counting"
 

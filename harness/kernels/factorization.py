@@ -26,7 +26,7 @@ from harness.kernels.numbers import Step, add, load
 # On that core a rating took 11.1, 18.9, 13.8 and 20.2 ns at widths 16, 30, 32 and 64, with float32 in its caches.
 _ROW_COST = 1.5
 _PARAMETER_COST = 0.035
-_NUMBERS = Step(0.0, False, 0.0)  # the settings with which `load` reads a model of floats
+_NUMBERS = Step(learning_rate=0.0, atomic=False, quantum=0.0)  # `load` needs a `Step`, but ignores it for floats
 
 
 class FactorizationKernel(Kernel):
@@ -87,22 +87,13 @@ class _Factors(NamedTuple):
 
 
 def rarity(rows: torch.Tensor, num_rows: int) -> torch.Tensor:
-    """Return for each row the number of all entries divided by its own, float64, shape (num_rows,); 0 without any.
-
-    Args:
-        rows: shape (entries, 2).
-    """
+    """Return r_u and r_v, float64, shape (num_rows,), given `rows` of shape (entries, 2); 0 for a row without any."""
     counts = np.bincount(rows.view(-1).numpy(), minlength=num_rows)
     return torch.from_numpy(np.where(counts > 0, len(rows) / np.maximum(counts, 1), 0.0))
 
 
 def predictions(rows: torch.Tensor, weights: torch.Tensor, width: int) -> torch.Tensor:
-    """Return L_u . R_v of all entries, computed natively, shape (entries,), of the dtype of `weights`.
-
-    Args:
-        rows: as `FactorizationKernel` takes them, shape (entries, 2).
-        weights: [L; R], shape (rows * width,).
-    """
+    """Return L_u . R_v, shape (entries,), from `rows` as the kernel takes them and the flat [L; R], in its dtype."""
     out = torch.empty(len(rows), dtype=weights.dtype)
     _predict(rows.view(-1).numpy(), weights.numpy(), width, out.numpy())
     return out

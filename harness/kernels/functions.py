@@ -42,12 +42,13 @@ def prefetch_sample(kernel: Any, weights: Any, sample: int) -> None:
 
 
 def prefetch_data(kernel: Any, sample: int) -> None:
-    """Prefetch what `prefetch_sample` will read: where the row begins, unless `kernel` has a method of this name."""
+    """Prefetch the data with which `prefetch_sample` will later find a sample's row."""
     raise NotImplementedError
 
 
 @overload(prefetch_data, jit_options=INLINE)
 def _prefetch_data(kernel, sample):
+    """Return the method `prefetch_data` of the kernel's NamedTuple if it has one, and else the default below."""
     return getattr(kernel.instance_class, "prefetch_data", _prefetch_row_start)
 
 
@@ -62,16 +63,19 @@ def define(native: type, ask: Any, slope: Any, update: Any, ask_hot: Any = None)
         ask: the implementation of `prefetch_sample`.
         slope: the implementation of `read`.
         update: the implementation of `write`.
-        ask_hot: the implementation of `prefetch_sample` for a `Hot` model, if `ask` does not work for its addresses.
+        ask_hot: replaces `ask` for a `Hot` model (numbers.py), which is no array that `ask` could index.
     """
 
-    # Numba skips an overload that returns None, and so finds the function of the kernel's own class.
-    def chosen(kernel: Any, function: Any) -> Any:  # `kernel` is numba's type of that argument, and not its value
-        return function if isinstance(kernel, types.NamedTuple) and kernel.instance_class is native else None
+    # Numba calls each overload while it compiles, with the types of the arguments in place of their values. The
+    # overload returns an implementation, or None to make numba try those of other kinds of kernel.
+    def offer(kernel_type: Any, implementation: Any) -> Any:
+        is_this_kind = isinstance(kernel_type, types.NamedTuple) and kernel_type.instance_class is native
+        return implementation if is_this_kind else None
 
-    def asked(weights: Any) -> Any:  # returns the implementation of `prefetch_sample` for this kind of model
-        return ask if ask_hot is None or isinstance(weights, types.Array) else ask_hot
+    def offer_prefetch(kernel, weights, sample):
+        is_plain_array = isinstance(weights, types.Array)
+        return offer(kernel, ask if ask_hot is None or is_plain_array else ask_hot)
 
-    overload(prefetch_sample, jit_options=INLINE)(lambda kernel, weights, sample: chosen(kernel, asked(weights)))
-    overload(read, jit_options=INLINE)(lambda kernel, weights, sample, step: chosen(kernel, slope))
-    overload(write, jit_options=INLINE)(lambda kernel, weights, sample, slope, step, salt: chosen(kernel, update))
+    overload(prefetch_sample, jit_options=INLINE)(offer_prefetch)
+    overload(read, jit_options=INLINE)(lambda kernel, weights, sample, step: offer(kernel, slope))
+    overload(write, jit_options=INLINE)(lambda kernel, weights, sample, slope, step, salt: offer(kernel, update))

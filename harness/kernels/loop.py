@@ -13,7 +13,7 @@ from harness.kernels.native import INLINE, borrowed, call_address, cast_to_point
 from harness.kernels.numbers import Step
 
 AHEAD = 4  # a row is prefetched this many samples before its use
-FURTHER_AHEAD = 12  # and this many before its use, the data that `prefetch_sample` needs to find the row
+FURTHER_AHEAD = 12  # that prefetch reads where the row begins, which is prefetched this many samples before the use
 
 
 @njit(nogil=True, cache=True)
@@ -38,21 +38,21 @@ def run(
         delay_s: seconds by which each gradient is delayed.
         lane_address: 0, or the worker's record (`lanes.py`), through which it gets further chunks until all stop.
     """
-    kernel = borrowed(kernel)
-    waited = np.zeros(WAITED_NS + 1, np.int64)  # keeps the memory of `clock` alive; locks.py describes its elements
-    clock = borrowed(waited)
+    kernel = borrowed(kernel)  # the same arrays without numba's reference counting, which is slow
+    clock_memory = np.zeros(WAITED_NS + 1, np.int64)  # sums the time waited for locks; locks.py describes its elements
+    clock = borrowed(clock_memory)  # valid only while `clock_memory` is alive
     samples = borrowed(samples)
     salt = np.uint64(salt)  # selects the random numbers of an update
     lane = open_lane(lane_address)  # without an address, neither `lane` nor `flags` is read
-    flags = open_words(lane.words if lane_address else 0, STOP + 1)
-    while True:  # one chunk in each turn
+    flags = open_words(lane.words if lane_address else 0, STOP + 1)  # any worker may set flags[STOP] to stop all
+    while True:  # one chunk in each turn; without a lane, `samples` is the only chunk
         last = len(samples) - 1
         visit = 0
         while visit <= last and not (lane_address and load_acquire(flags, STOP)):
             prefetch_data(kernel, samples[min(visit + FURTHER_AHEAD, last)])
             ahead = samples[min(visit + AHEAD, last)]
             sample = samples[visit]
-            if words is None:
+            if words is None:  # no locks and no delay
                 slope = read(kernel, weights, sample, step)
                 # prefetch here, since the processor has to wait for the slope anyway
                 prefetch_sample(kernel, weights, ahead)
@@ -71,9 +71,10 @@ def run(
             raise RuntimeError("the compiled code between two chunks has failed, and has printed its error")
         if status == IS_OVER:
             break
+        # `advance` has left the address and the length of the next chunk in the lane. Its first indices may be done.
         samples = carray(cast_to_pointer(lane.indices), lane.length, samples.dtype)[lane.position :]
         step = Step(lane.learning_rate, step.atomic, step.quantum, step.scratch)
-    return 1e-9 * waited[WAITED_NS]
+    return 1e-9 * clock_memory[WAITED_NS]
 
 
 run_uncached = njit(nogil=True)(run.py_func)  # for users' kernels, see `Kernel.is_cached`

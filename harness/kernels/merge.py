@@ -21,8 +21,7 @@ def merge(model: torch.Tensor, known: torch.Tensor, common: torch.Tensor, share:
 
     Args:
         model: the replica, float32 or float64, shape (parameters,), contiguous; the others have the same form.
-        known: the common model as it was after the last merge.
-        common: the common model.
+        known: the model `common` as it was after the last merge.
         share: the fraction of the replica's changes that the common model takes, in (0, 1].
     """
     replica = model.numpy()

@@ -33,7 +33,7 @@ _RATING_COST = 30.0  # to find a rating and its two rows, besides their elements
 
 _DTYPES = {torch.float32: np.dtype(np.float32), torch.float64: np.dtype(np.float64)}
 _LINEAR_SOFTPLUS = 20.0  # torch's softplus(x) is x above this
-_NUMBERS = Step(0.0, False, 0.0)  # the settings with which `load` reads a model of floats
+_NUMBERS = Step(learning_rate=0.0, atomic=False, quantum=0.0)  # `dot` needs a `Step`, but ignores it for floats
 _ARGUMENTS = "Tensor[] weights, Tensor(a!)[] gradients, Tensor[] data, Tensor? samples, int loss_code, float l2"
 _LIBRARY = torch.library.Library("twinclock", "FRAGMENT")
 _WORK: dict[Any, Callable[..., float]] = {}  # for each operator, the function that returns the cost of its loop
@@ -107,7 +107,7 @@ def _define_pass(name: str, run: Callable[..., float], work: Callable[..., float
 
 
 def _view_flat(tensor: Tensor) -> np.ndarray:
-    """Return a contiguous tensor's memory as a flat array. After `Tensor.numpy`, FSDP could no longer free it."""
+    """Return a contiguous tensor's memory as a flat array. `Tensor.numpy` would keep FSDP from freeing that memory."""
     memory = (ctypes.c_char * tensor.nbytes).from_address(tensor.data_ptr())
     return np.frombuffer(memory, _DTYPES[tensor.dtype])
 
@@ -129,7 +129,7 @@ def _compute_loss_and_slope(loss_code: int, margin: float, label: float) -> tupl
         odds = math.exp(-agreement)
         return math.log1p(odds), -label * odds / (1.0 + odds)
     hinge = 0.0 if agreement > 1.0 else 1.0 - agreement
-    return hinge if loss_code == HINGE else hinge * hinge, slope_of(loss_code, margin, label)
+    return (hinge if loss_code == HINGE else hinge * hinge), slope_of(loss_code, margin, label)
 
 
 @njit(**INLINE, fastmath={"reassoc"})  # lets the compiler sum with vector instructions
@@ -191,16 +191,18 @@ def _run_sparse(
     labels: np.ndarray,
     *others: Any,
 ) -> float:
-    """Run the loop over stored rows, or over gathered ones, whose offsets lack the end of the last row."""
-    indptr = starts if len(starts) > len(labels) else np.append(starts, np.int64(len(indices)))
+    """Run the sparse loop. `starts` is `indptr` for the stored rows, but for gathered ones it lacks the final end."""
+    has_final_end = len(starts) > len(labels)
+    indptr = starts if has_final_end else np.append(starts, np.int64(len(indices)))
     return _run_sparse_loop(weights, gradient, indices, values, indptr, labels, *others)
 
 
 def _count_sparse_work(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
-    nonzeros = len(data[0])  # `data` is indices, values, indptr and labels
+    indices, _values, indptr, _labels = data
+    nonzeros = len(indices)
     if samples is not None:
-        indptr = data[2].numpy()
-        nonzeros = int((indptr[1:][samples.numpy()] - indptr[samples.numpy()]).sum())
+        starts = indptr.numpy()
+        nonzeros = int((starts[1:][samples.numpy()] - starts[samples.numpy()]).sum())  # the rows' ends minus starts
     return _NONZERO_COST * nonzeros + (_DENSE_COST * weights[0].numel() if l2 else 0.0)
 
 
@@ -214,6 +216,7 @@ def _run_dense_loop(
     loss_code: int,
     l2: float,
 ) -> float:
+    """Add the gradient of least squares on a batch to `gradient`, and return the batch's loss. `matrix` is flat."""
     _check_samples(samples, len(labels))
     size = len(samples)
     width = np.uint64(len(weights))
@@ -234,7 +237,8 @@ def _run_dense(weights: np.ndarray, gradient: np.ndarray, matrix: np.ndarray, *o
 
 
 def _count_dense_work(weights: list[Tensor], data: list[Tensor], samples: Tensor | None, l2: float) -> float:
-    rows = len(data[-1] if samples is None else samples) + bool(l2)  # the regulariser costs as much as one more row
+    batch_size = len(data[-1] if samples is None else samples)
+    rows = batch_size + 1 if l2 else batch_size  # the regulariser costs as much as one more row
     return _DENSE_COST * rows * weights[0].numel()
 
 
@@ -258,7 +262,10 @@ def _run_factor_loop(
     loss_code: int,
     l2: float,
 ) -> float:
-    """Add the gradients of the factors L (`users`) and R (`items`) on a batch of ratings, and return its loss."""
+    """Add the gradients of a factorization Z = L R' (factorization.py) on a batch of ratings, and return its loss.
+
+    `users` is L and `items` is R, both flat. `rows` has each rating's user and item as row numbers of the stack [L; R].
+    """
     _check_samples(samples, len(values))
     size = len(samples)
     number = values.dtype.type
@@ -269,8 +276,8 @@ def _run_factor_loop(
         prefetch(rows, 2 * ahead)
         prefetch(values, ahead)
         user, item = rows[samples[min(visit + AHEAD, size - 1)]]  # a later rating, whose rows are prefetched
-        left = np.uint64(user) * width
-        right = np.uint64(item) * width - np.uint64(len(users))  # `item` is a row of [L; R], so L is subtracted
+        left = np.uint64(user) * width  # where the row begins in `users`
+        right = np.uint64(item) * width - np.uint64(len(users))  # and in `items`, which follows `users` in the stack
         _prefetch_block(users, left, width)
         _prefetch_block(items, right, width)
         _prefetch_block(user_gradient, left, width)

@@ -23,16 +23,12 @@ _SLOT = np.empty(0, np.int32)  # tells `_read_at` the type of the elements of `H
 
 
 class Step(NamedTuple):
-    """The settings that all updates of a chunk share.
-
-    Args:
-        scratch: the address of the worker's own `Kernel.scratch_bytes`, which last from a `read` to its `write`.
-    """
+    """The settings that all updates of a chunk share."""
 
     learning_rate: float
     atomic: bool  # whether additions to the model are atomic
     quantum: float  # the value of one step of an int8 model; 0 for other models
-    scratch: int = 0
+    scratch: int = 0  # the address of the worker's own `Kernel.scratch_bytes`, which last from a `read` to its `write`
 
 
 class Hot(NamedTuple):

@@ -8,11 +8,7 @@ from harness.kernels.sparse_rows import SparseRows
 
 
 class OnRows(Kernel):
-    """A kernel whose samples are sparse rows.
-
-    Attributes:
-        rows: the rows that it visits.
-    """
+    """A kernel whose samples are the sparse rows in its attribute `rows`."""
 
     rows: SparseRows
 

@@ -19,7 +19,8 @@ from harness.kernels.native import INLINE, borrowed, inlined, prefetch
 from harness.kernels.skip_gram import SkipGramKernel, define_skip_gram
 
 GROUP = 64  # the number of consecutive samples whose positions are counted from the same start
-_PREFETCHED_WORDS = (0, 14, 28)  # from a group's start; at the default window these cache lines hold all its words
+# The positions after a group's start that are prefetched. At the default window, their cache lines hold all its words.
+_PREFETCHED_WORDS = (0, 14, 28)
 
 
 @dataclass(frozen=True)
@@ -52,8 +53,9 @@ class PackedPairs:
         """Return the rows of [U; V] that samples touch, and the index of the context word among those of V."""
         samples = samples + self.first
         pairs = self.words[self.starts[samples // GROUP, None] + self.offsets[samples]]  # (batch, 2)
-        drawn = self.pool[samples % len(self.pool)]  # (batch, negatives + 1), with the spare last
-        negatives = torch.where(drawn[:, :-1] == pairs[:, 1:], drawn[:, -1:], drawn[:, :-1])
+        drawn = self.pool[samples % len(self.pool)]  # (batch, negatives + 1)
+        candidates, spare = drawn[:, :-1], drawn[:, -1:]
+        negatives = torch.where(candidates == pairs[:, 1:], spare, candidates)  # the spare replaces the context word
         rows = torch.cat([pairs, negatives], dim=1)
         rows[:, 1:] += self.vocabulary_size  # all but the word itself are rows of V
         return rows, rows.new_zeros(len(rows), dtype=torch.uint8)  # the context word always comes first
@@ -75,7 +77,7 @@ class PackedSkipGramKernel(SkipGramKernel):
     @override
     def indices(self) -> torch.Tensor:
         rows = np.empty((self._num_samples, self.sample_rows), np.int32)
-        _unpack(self.native().indices, rows)  # the simulator would charge for the operators of `gather`
+        _unpack(self.native().indices, rows)  # `gather` would use torch's operators, whose time the simulator charges
         return torch.from_numpy(rows.reshape(-1))
 
     @property
@@ -89,14 +91,14 @@ class PackedSkipGramKernel(SkipGramKernel):
         views = (part.numpy().reshape(-1) for part in (pairs.words, pairs.starts, pairs.offsets, pairs.pool))
         indices = _Indices(*views, len(pairs.pool) - 1, pairs.vocabulary_size, self.sample_rows)
         number = self._number.numpy()
-        return _Packed(_Indptr(self.sample_rows, None), indices, number, self.sample_rows, self.block)
+        return _Packed(_Indptr(self.sample_rows, unused=None), indices, number, self.sample_rows, self.block)
 
 
 class _Indptr(NamedTuple):
     """Stands for the array `indptr` in compiled code, and computes an element when it is indexed."""
 
     sample_rows: int
-    unused: None  # numba has its own indexing for tuples whose fields all have one type
+    unused: None  # if all fields had one type, numba would use its own indexing and not `_compile_indexing`
 
 
 class _Indices(NamedTuple):
@@ -117,16 +119,17 @@ def _locate_sample(data, sample):
     start = np.uint64(data.starts[np.uint64(sample) // np.uint64(GROUP)])
     word = data.words[start + np.uint64(data.offsets[np.uint64(2 * sample)])]
     context = data.words[start + np.uint64(data.offsets[np.uint64(2 * sample + 1)])]
-    first = (sample & data.pool_mask) * (data.sample_rows - 1)
-    return word, context, first, data.pool[np.uint64(first + data.sample_rows - 2)]
+    set_start = (sample & data.pool_mask) * (data.sample_rows - 1)
+    return word, context, set_start, data.pool[np.uint64(set_start + data.sample_rows - 2)]  # the set's last word
 
 
 @inlined
-def _find_coordinate(data, location, column):  # column 0 is the word, 1 its context word, and the others are negatives
-    word, context, first, spare = location
+def _find_coordinate(data, location, column):
+    """Return a row of [U; V]: the word's in U for column 0, the context word's in V for 1, else a negative's in V."""
+    word, context, set_start, spare = location
     if column < 2:
-        return data.vocabulary_size + context if column else word
-    negative = data.pool[np.uint64(first + column - 2)]
+        return (data.vocabulary_size + context) if column else word
+    negative = data.pool[np.uint64(set_start + column - 2)]
     return data.vocabulary_size + (spare if negative == context else negative)
 
 
@@ -137,11 +140,11 @@ class _Packed(NamedTuple):  # the kernel's data in compiled code, with the metho
     sample_rows: int
     width: int
 
-    def prefetch_data(kernel, sample):
+    def prefetch_data(kernel, sample):  # prefetches all that `_locate_sample` will read
         data = kernel.indices
-        first = (sample & data.pool_mask) * (data.sample_rows - 1)
-        prefetch(data.pool, first)
-        prefetch(data.pool, first + data.sample_rows - 2)
+        set_start = (sample & data.pool_mask) * (data.sample_rows - 1)
+        prefetch(data.pool, set_start)
+        prefetch(data.pool, set_start + data.sample_rows - 2)
         prefetch(data.offsets, 2 * sample)
         start = data.starts[np.uint64(sample) // np.uint64(GROUP)]
         for offset in _PREFETCHED_WORDS:
@@ -154,11 +157,12 @@ class _Packed(NamedTuple):  # the kernel's data in compiled code, with the metho
         return _find_coordinate(kernel.indices, location, column)
 
     def find_context(kernel, sample):
-        return 0
+        return 0  # the context word is always the first of a sample's rows of V
 
 
 @overload(operator.getitem, jit_options=INLINE)
-def _compile_indexing(data, index):  # makes `indptr[i]` and `indices[start:stop]` work on the two stand-ins
+def _compile_indexing(data, index):
+    """Return the implementation of `indptr[i]` or `indices[start:stop]` for a stand-in; None for any other type."""
     return {_Indptr: _find_start, _Indices: _list_coordinates}.get(getattr(data, "instance_class", None))
 
 

@@ -115,7 +115,7 @@ class ListedSkipGramKernel(SkipGramKernel):
         return _Pairs(*views, self.sample_rows, self.block)
 
 
-class _Pairs(NamedTuple):  # the kernel's data in compiled code; the overloads below make its methods callable there
+class _Pairs(NamedTuple):  # the kernel's data in compiled code; the stubs below describe its last three methods
     indptr: np.ndarray
     indices: np.ndarray
     contexts: np.ndarray
@@ -139,6 +139,8 @@ class _Pairs(NamedTuple):  # the kernel's data in compiled code; the overloads b
         return kernel.contexts[sample]
 
 
+# Numba cannot call a NamedTuple's methods. So compiled code calls these stubs, and their overloads put the method of
+# the kernel's class in their place. A sample's `column` 0 is its word, and the later ones are its *other* words c.
 def _locate_sample(kernel, sample):
     """Return what `_find_coordinate` needs to know of a sample, so that it is looked up once for all columns."""
     raise NotImplementedError
@@ -177,7 +179,7 @@ def _find_row(kernel, location, column):
 
 @inlined
 def _view_scratch(kernel, step):
-    """Return room for the change of U_w, followed by each g_c."""
+    """Return the worker's scratch memory: `width` numbers for the change of U_w, followed by each g_c."""
     return carray(cast_to_pointer(step.scratch), (kernel.width + kernel.sample_rows,), kernel.number.dtype)
 
 
@@ -223,6 +225,7 @@ def _descend(kernel, weights, sample, slope, step, salt):  # implements `write`:
     _update_word(weights, word, width, scratch, step, salt)
 
 
+# For these two stubs, the overloads choose a fast version for an array of floats, or one for any model of numbers.py.
 def _update_other(weights, word, row, width, scale, change, step, salt):
     """Add `scale` times a row of V to `change`, and `scale` times the word's row of U to that row."""
     raise NotImplementedError
@@ -239,27 +242,27 @@ def _is_of_floats(weights):
 
 @overload(_update_other, jit_options=INLINE)
 def _compile_update_other(weights, word, row, width, scale, change, step, salt):
-    return _update_other_floats if _is_of_floats(weights) else _update_other_numbers
+    return _update_other_floats if _is_of_floats(weights) else _update_other_any
 
 
 @overload(_update_word, jit_options=INLINE)
 def _compile_update_word(weights, word, width, change, step, salt):
-    return _update_word_floats if _is_of_floats(weights) else _update_word_numbers
+    return _update_word_floats if _is_of_floats(weights) else _update_word_any
 
 
-def _update_other_numbers(weights, word, row, width, scale, change, step, salt):  # for any model of numbers.py
+def _update_other_any(weights, word, row, width, scale, change, step, salt):
     for k in range(width):
         change[k] += scale * load(weights, row + k, step)
         add(weights, row + k, scale * load(weights, word + k, step), step, salt)
 
 
-def _update_word_numbers(weights, word, width, change, step, salt):
+def _update_word_any(weights, word, width, change, step, salt):
     for k in range(width):
         add(weights, word + k, change[k], step, salt)
 
 
-_update_other_one_by_one = njit(**INLINE)(_update_other_numbers)
-_update_word_one_by_one = njit(**INLINE)(_update_word_numbers)
+_update_other_one_by_one = njit(**INLINE)(_update_other_any)  # compiled, so that the fast version can call it
+_update_word_one_by_one = njit(**INLINE)(_update_word_any)
 
 
 def _update_other_floats(weights, word, row, width, scale, change, step, salt):

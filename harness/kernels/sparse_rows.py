@@ -11,7 +11,7 @@ from numba import njit
 from harness.kernels.native import inlined
 from harness.kernels.numbers import Step, load
 
-_NUMBERS = Step(0.0, False, 0.0)  # the settings with which `load` reads a model of floats
+_NUMBERS = Step(learning_rate=0.0, atomic=False, quantum=0.0)  # `load` needs a `Step`, but ignores it for floats
 
 
 @dataclass(frozen=True)
@@ -34,10 +34,7 @@ class SparseRows:
         return len(self.indptr) - 1
 
     def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
-        """Return the rows of a batch, one after the other.
-
-        Args:
-            samples: integers, shape (batch,).
+        """Return the rows of a batch, one after the other. `samples` has integers, shape (batch,).
 
         Returns:
             indices int32 (n,), values (n,), and offsets int32 (batch,), at which each row begins.
@@ -69,11 +66,7 @@ class SparseRows:
         return SparseRows(self.indptr, indices, values, num_features)
 
     def normalized(self, dtype: torch.dtype | None = None) -> "SparseRows":
-        """Return each row divided by its Euclidean norm; empty rows do not change.
-
-        Args:
-            dtype: the result's dtype, if not that of the values.
-        """
+        """Return each row divided by its Euclidean norm, in `dtype` if one is given. Empty rows do not change."""
         norms = self.values.new_empty(len(self))
         _sum_squares(self.indptr.numpy(), self.values.numpy(), norms.numpy())
         norms = norms.sqrt_().clamp_min(torch.finfo(norms.dtype).tiny)

@@ -65,7 +65,7 @@ def advance(lane_address: int, clock_address: int) -> int:
         return HAS_WORK
     if not is_late:
         lane.end_ns = read_clock_ns(clock)
-    _sleep_until_all_arrive(lane, words, LEFT, clock)  # in Python it would take a core from a worker that still trains
+    _sleep_until_all_arrive(lane, words, LEFT, clock)  # back in Python, it would take a core from a worker that trains
     return IS_OVER
 
 
@@ -75,10 +75,10 @@ def _start_together(lane: Any, words: np.ndarray, clock: np.ndarray) -> None:
     _sleep_until_all_arrive(lane, words, ENTERED, clock)
     if atomic_add(words, AWAKE, 1) == lane.num_workers - 1:  # the last worker to wake up starts the clock
         store_release(words, START_NS, read_clock_ns(clock))
-    turn = 0
+    polls = 0  # `wait_a_little` yields the core once this is large
     while load_acquire(words, START_NS) == 0 and load_acquire(words, STOP) == 0:
-        wait_a_little(turn)
-        turn += lane.spare_workers > 0  # with a core for each worker, none yields it, since it might miss the start
+        wait_a_little(polls)
+        polls += lane.spare_workers > 0  # stays 0 if each worker has a core, since one that yields might miss the start
     lane.begin_ns = read_clock_ns(clock)
     if lane.lag > 0:
         lane.paid_cpu_ns = read_clock_ns(clock, _CPU_TIME)
@@ -90,7 +90,7 @@ def _sleep_until_all_arrive(lane: Any, words: np.ndarray, counter: int, clock: n
     if atomic_add(words, counter, 1) == lane.num_workers - 1:  # the last to arrive writes a byte for each sleeper
         _write(lane.pipe_in, lane.words, lane.num_workers - 1)  # any bytes will do
         return
-    while _read(lane.pipe_out, clock.ctypes.data, 1) < 0:  # a signal has interrupted the call
+    while _read(lane.pipe_out, clock.ctypes.data, 1) < 0:  # retries after a signal; `clock` is only room for the byte
         pass
 
 
@@ -119,12 +119,14 @@ def _find_work(lane: Any, words: np.ndarray, clock: np.ndarray) -> bool:
 
 @called
 def _count_samples(lane: Any, words: np.ndarray) -> bool:
-    """Count the finished samples, and return whether a snapshot is due."""
+    """Add the worker's finished samples to COUNTED, and return whether a snapshot is due."""
     if lane.uncounted_samples == 0:
         return False
     before = atomic_add(words, COUNTED, lane.uncounted_samples)
     after = before + lane.uncounted_samples
-    if before < lane.due_samples:  # later samples wait for the next stretch, so that no evaluation point is skipped
+    # If another worker has already reached the snapshot, these samples stay uncounted until the next stretch, in which
+    # COUNTED begins at 0 again. So no evaluation point is skipped.
+    if before < lane.due_samples:
         lane.counted_samples += lane.uncounted_samples
         lane.counted_updates += lane.uncounted_updates
         lane.uncounted_samples = 0
@@ -141,8 +143,9 @@ def _claim_chunk(lane: Any, words: np.ndarray, clock: np.ndarray) -> bool:
     ticket = atomic_add(words, lane.tickets, 1)
     if ticket >= lane.queue_length:
         lane.is_idle = 1
-        starved = lane.queue_workers if ticket == lane.queue_length else 0  # only the first failed claim counts them
-        if atomic_add(words, STARVED, starved) + starved > lane.spare_workers:  # a core would be left without work
+        # The queue's workers now starve until Python refills it. The first claim that fails counts all of them.
+        starved = lane.queue_workers if ticket == lane.queue_length else 0
+        if atomic_add(words, STARVED, starved) + starved > lane.spare_workers:  # fewer busy workers than cores remain
             store_release(words, STOP, 1)
         return False
     chunk = carray(cast_to_pointer(lane.queue), lane.queue_length, CHUNK)[ticket]
@@ -165,9 +168,10 @@ def _merge_if_due(lane: Any, clock: np.ndarray) -> bool:
     if lane.unmerged_samples < lane.merge_every and not lane.must_merge:
         return False
     lock = carray(cast_to_pointer(lane.merge_lock), COORDINATES, np.int32)
-    locking = GLOBAL_MUTEX if lane.spare_workers else GLOBAL_SPIN
+    locking = GLOBAL_MUTEX if lane.spare_workers else GLOBAL_SPIN  # workers that share cores sleep, and do not spin
     ticket = locks.begin(locking, lock, clock)
-    turn = open_words(lane.turn, 1)  # which replica has the token of the ring; without a ring the address is 0
+    # Replicas may take turns to merge, by passing a token round a ring. If they do not, the address `lane.turn` is 0.
+    turn = open_words(lane.turn, 1)  # holds the index of the replica that has the token
     has_token = lane.turn != 0 and turn[0] == lane.member
     may_merge = lane.turn == 0 or has_token or lane.must_merge != 0
     if may_merge and lane.parameter_bytes == 8:

@@ -18,16 +18,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Batch:
-    """Samples whose rows came from a data server. Algorithms can use a `Batch` like a tensor of indices.
-
-    Args:
-        rows: the result of `problem.gather`.
-        size: the number of samples.
-    """
+    """Samples whose rows came from a data server. Algorithms can use a `Batch` like a tensor of indices."""
 
     problem: "Problem"
-    rows: tuple[torch.Tensor, ...]
-    size: int
+    rows: tuple[torch.Tensor, ...]  # the result of `problem.gather`
+    size: int  # the number of samples
 
     def __len__(self) -> int:
         return self.size

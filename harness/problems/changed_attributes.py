@@ -58,11 +58,11 @@ def find_changed_attributes(problem: Problem) -> ChangedAttributes:
     _ = problem.loss_terms  # its dry runs must not run inside this one
     with guard_optional_check(), dry_run_model(problem, needs_values=True) as model:
         device = next(model.parameters()).device
-        loss = problem._build_rank_loss(device)
-        shared = problem._find_shared_loss(device)
-        with use_rank_loss(loss), warnings.catch_warnings(action="ignore"):
-            attributes = _train_and_restore(problem, model, shared if loss is None else loss.function)
-        return attributes._replace(is_loss_shared=shared is not None)
+        rank_loss = problem._build_rank_loss(device)  # a loss object is either copied for each rank, or shared by all
+        shared_loss = problem._find_shared_loss(device)
+        with use_rank_loss(rank_loss), warnings.catch_warnings(action="ignore"):
+            attributes = _train_and_restore(problem, model, shared_loss if rank_loss is None else rank_loss.function)
+        return attributes._replace(is_loss_shared=shared_loss is not None)
     return ChangedAttributes()  # the dry run has failed, and the guard has suppressed its error
 
 
@@ -72,8 +72,8 @@ def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None
     model_attributes = _Attributes(modules, tensors_too=False)
     loss_attributes = _Attributes(list_owners(loss, LOSS_PATH), tensors_too=True)
     with model_attributes.keep() as initial_model, loss_attributes.keep() as initial_loss:
-        for number in range(_PASSES + 1):  # a reading before the first pass, and one after each
-            if number > 0:
+        for passes_done in range(_PASSES + 1):  # a reading before the first pass, and one after each
+            if passes_done > 0:
                 problem.loss(model, first_samples(problem))
             model_attributes.take_reading()
             loss_attributes.take_reading()
@@ -86,17 +86,19 @@ def _train_and_restore(problem: Problem, model: nn.Module, loss: Callable | None
         missed = _find_missed(model_attributes, initial_model, evaluate)
         missed = missed + _find_missed(loss_attributes, initial_loss, evaluate)
     changed = model_attributes.list_changed() + loss_attributes.list_changed()
-    # A stored activation matters only if a later pass reads it, as that of a stateful LSTM does.
-    unsaved = [".".join(attribute) for attribute in lost if attribute in missed or attribute not in activations]
+    # A checkpoint may lose a stored activation without harm, unless a later pass reads it, as in a stateful LSTM.
+    harmless = [attribute for attribute in activations if attribute not in missed]
+    unsaved = [".".join(attribute) for attribute in lost if attribute not in harmless]
     return ChangedAttributes(tuple(map(".".join, changed)), tuple(map(".".join, missed)), unsaved=tuple(unsaved))
 
 
 def _is_lost_on_resume(modules: Mapping[str, nn.Module], path: str, name: str) -> bool:
-    """Return whether neither `ModuleAttributes` nor `get_extra_state` saves an attribute of the model."""
+    """Return whether a checkpoint lacks an attribute: neither `ModuleAttributes` nor `get_extra_state` saves it."""
     value = vars(modules[path])[name]
     if type(value) in (bool, int, float, torch.Tensor, torch.Generator) and not _has_activation(modules, path, name):
-        return False
-    return not any(has_extra_state(module) for outer, module in modules.items() if f"{path}.".startswith(f"{outer}."))
+        return False  # `ModuleAttributes` saves these types
+    owner_and_parents = [module for outer, module in modules.items() if path == outer or path.startswith(f"{outer}.")]
+    return not any(map(has_extra_state, owner_and_parents))
 
 
 def _has_activation(modules: Mapping[str, nn.Module], path: str, name: str) -> bool:
@@ -133,11 +135,11 @@ class _Attributes:
 
     def list_changed(self) -> list[Attribute]:
         changed = []
-        for attribute in self._readings[-1]:
-            values = {repr(reading.get(attribute)) for reading in self._readings}  # as a text, nan equals itself
-            if len(values) > 1 and attribute[1] != "training":  # evaluation sets the mode itself
-                changed.append(attribute)
-        # Numbers come first, since tensors are mostly stored activations.
+        for path, name in self._readings[-1]:
+            values = {repr(reading.get((path, name))) for reading in self._readings}  # as a text, nan equals itself
+            if len(values) > 1 and name != "training":  # evaluation sets the mode itself
+                changed.append((path, name))
+        # Only the first `_TRIED` are restored singly. So numbers go before hashed values, which are mostly activations.
         return sorted(changed, key=lambda attribute: isinstance(self._readings[-1][attribute], str))
 
 
@@ -167,9 +169,10 @@ def _find_missed(attributes: _Attributes, initial: KeptAttributes, evaluate: Cal
             missed.append(attribute)
     for attribute in changed[_TRIED:]:
         initial.restore(*attribute)
-    if not _are_close(trained, evaluate()):  # only the end counts, since a half-restored cache gives wrong values too
-        return missed or changed[_TRIED:]  # if no single one has moved the loss, those restored at once have
-    return []
+    # A half-restored cache moves the loss too. So nothing is missed if the loss is as before once all are restored.
+    if _are_close(trained, evaluate()):
+        return []
+    return missed or changed[_TRIED:]  # if no single one has moved the loss, those restored at once have
 
 
 def _evaluate(problem: Problem, model: nn.Module, model_attributes: _Attributes, loss_attributes: _Attributes) -> float:

@@ -96,11 +96,13 @@ def dry_run_model(problem: "Problem", needs_values: bool = False, seed: int = 0)
 def choose_dry_run_mode(problem: "Problem") -> DryRunMode:
     """Return the cheapest way in which the model completes a pass. If none works, a later dry run raises the error."""
     devices = list(dict.fromkeys(["cpu", problem._run_device]))  # the CPU, and then the run's device if that differs
-    fake = [DryRunMode(device, is_fake=True) for device in devices]
-    sharing = [DryRunMode(device, shares_activations=True) for device in devices[1:]]
-    modes_if_large = [*fake, *sharing, DryRunMode(devices[-1])]
-    *cheap, last = modes_if_large if problem.is_large else map(DryRunMode, devices)
-    return next((mode for mode in cheap if _can_complete_pass(problem, mode)), last)  # `last` is taken without a test
+    if problem.is_large:
+        modes = [DryRunMode(device, is_fake=True) for device in devices]
+        modes += [DryRunMode(device, shares_activations=True) for device in devices if device != "cpu"]
+    else:
+        modes = [DryRunMode("cpu")] if problem._run_device != "cpu" else []
+    last_resort = DryRunMode(problem._run_device)  # real tensors on the run's device; it is not tried here
+    return next((mode for mode in modes if _can_complete_pass(problem, mode)), last_resort)
 
 
 def throw_away_model(problem: "Problem", device: torch.device, seed: int) -> nn.Module:
@@ -126,13 +128,15 @@ def on_dry_run_device(tensor: torch.Tensor) -> torch.Tensor:
 def dry_run_on(problem: "Problem", device: torch.device) -> Iterator[None]:
     """Return a context for a dry run, in which the problem's data are on `device`."""
     with ExitStack() as undo:
-        undo.callback(_device.reset, _device.set(device))  # sets the device now, and resets it at the end
+        token = _device.set(device)
+        undo.callback(_device.reset, token)
         if device.type != "cpu":
             torch.cuda.init()  # initialise CUDA before its generator is forked
             undo.callback(torch.cuda.empty_cache)  # a worker is going to need the memory
             data_on_device = problem._data_on(device)
-            undo.callback(vars(problem).update, {name: getattr(problem, name) for name in data_on_device})
-            vars(problem).update(data_on_device)  # the callback above puts the original data back
+            original_data = {name: getattr(problem, name) for name in data_on_device}
+            undo.callback(vars(problem).update, original_data)
+            vars(problem).update(data_on_device)  # a problem is frozen, so its attributes are replaced through `vars`
         yield
 
 
@@ -167,6 +171,7 @@ def _provide_model(problem: "Problem", mode: DryRunMode, seed: int) -> Iterator[
 
 
 def _can_complete_pass(problem: "Problem", mode: DryRunMode) -> bool:
+    """Return whether a forward and backward pass works in this mode, and leaves no fake tensor in a buffer."""
     try:
         with _provide_model(problem, mode, 0) as model, warnings.catch_warnings(action="ignore"):
             samples = on_dry_run_device(problem._pick_first(DRY_RUN_SAMPLES))

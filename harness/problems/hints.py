@@ -11,16 +11,11 @@ from harness.rules import Component, Positive, UpToOne
 
 
 class Suggestion(NamedTuple):
-    """A value that replaces the default of a setting, unless the user has chosen that setting.
+    """A value that replaces the default of a setting, unless the user has chosen that setting."""
 
-    Args:
-        key: the setting as the user types it, such as "problem.l2".
-        reason: the end of the note "... replaces the default, since ...".
-    """
-
-    key: str
+    key: str  # the setting as the user types it, such as "problem.l2"
     value: Any
-    reason: str
+    reason: str  # the end of the note "... replaces the default, since ..."
 
 
 @dataclass(frozen=True)

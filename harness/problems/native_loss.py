@@ -52,15 +52,11 @@ def note_passes() -> Iterator[PassesTaken]:
 
 
 class NativePass(NamedTuple):
-    """An operator of harness/kernels/minibatch.py, and the models for which it computes a problem's loss.
-
-    Args:
-        shapes: the shapes of the model's parameters, in their order.
-    """
+    """An operator of harness/kernels/minibatch.py, and the models for which it computes a problem's loss."""
 
     operator: Any
     model_class: type[nn.Module]
-    shapes: list[tuple[int, ...]]
+    shapes: list[tuple[int, ...]]  # of the model's parameters, in their order
     loss_code: int  # one of the constants of harness/kernels/sparse_linear.py, such as LOGISTIC
     l2: float
 

@@ -1,4 +1,7 @@
-"""Builds a problem's model with its parameters on "meta", and finds out how large it is."""
+"""Builds a problem's model with its parameters on "meta", and finds out how large it is.
+
+During such a build, large tensors are *hollow*: a `Recording` notes the operators on them, and does not compute them.
+"""
 
 import gc
 import secrets
@@ -24,7 +27,7 @@ if TYPE_CHECKING:
 
 CPU = torch.device("cpu")
 META = torch.device("meta")
-_SMALL = 1024  # tensors below the size of a large model divided by this are computed while the model is built
+_HOLLOW_DIVISOR = 1024  # a tensor is hollow if it has at least 1/1024 of the bytes from which a model counts as large
 
 
 class ModelFacts(NamedTuple):
@@ -56,8 +59,8 @@ def on_meta(problem: "Problem", seed: int, device: torch.device) -> OnMeta:
         if not facts.why_whole:
             built = deferred(build, hollow_from(problem))
         else:
-            model = once_a_host(f"{facts.key}-{seed}", build, problem) if facts.key else build()
-            built = OnMeta(model, None, facts.is_reused)
+            model = once_a_host(f"{facts.key}-{seed}", build, owner=problem) if facts.key else build()
+            built = OnMeta(model, recording=None, is_reused=facts.is_reused)
     built.move_others_(device, attributes_too=not is_ours(type(problem).build_model.__module__))
     return built
 
@@ -78,8 +81,8 @@ def without_large_values(problem: "Problem") -> Iterator[None]:
 
 
 def hollow_from(problem: "Problem") -> int:
-    """Return the bytes from which a tensor is hollow: a build records its operators, and does not compute it."""
-    return max(problem._large_bytes // _SMALL, 64)
+    """Return the size in bytes from which a tensor is hollow."""
+    return max(problem._large_bytes // _HOLLOW_DIVISOR, 64)
 
 
 def examine(problem: "Problem") -> ModelFacts:
@@ -88,11 +91,11 @@ def examine(problem: "Problem") -> ModelFacts:
         try:
             with recorded(hollow_from(problem)) as recording:
                 return _measure_model(problem, recording)
-        except Exception as error:  # an error in the model itself is raised again below
+        except Exception as error:  # the whole model is built below, which raises again if the model itself is wrong
             if isinstance(error, UserError) and problem._weights_file is not None:
-                fresh = examine(problem.starting_from(None))  # the same model without the file of `weights.load`
-                if fresh.total_bytes >= problem._large_bytes and not fresh.why_whole:
-                    raise  # the file does not fit the model, and building the whole model would not help
+                without_file = examine(problem.starting_from(None))
+                if without_file.total_bytes >= problem._large_bytes and not without_file.why_whole:
+                    raise  # the large model works on "meta" without the file of `weights.load`, so the file is at fault
             reason = summarize_error(error)
         return _measure_model(problem, None)._replace(why_whole=f"its constructor fails on meta tensors ({reason})")
 
@@ -107,22 +110,24 @@ def _measure_model(problem: "Problem", recording: Recording | None) -> ModelFact
     parameters = list(model.parameters()) if isinstance(model, nn.Module) else []
     sizes = list(map(bytes_of, parameters))
     trained_bytes = sum(bytes_of(parameter) for parameter in parameters if parameter.requires_grad)
-    unrecorded_sizes = [bytes_of(weight) for weight in parameters if not (recording and recording.view_of(weight))]
-    facts = ModelFacts(sum(sizes), trained_bytes, max(sizes, default=0))
+    facts = ModelFacts(sum(sizes), trained_bytes, largest_bytes=max(sizes, default=0))
     is_large = facts.total_bytes >= problem._large_bytes
+
+    # A build on "meta" saves too little if over a quarter of the bytes should have been hollow, but were not recorded.
+    unrecorded_sizes = [bytes_of(weight) for weight in parameters if not (recording and recording.view_of(weight))]
     unrecorded_bytes = sum(size for size in unrecorded_sizes if size >= hollow_from(problem))
-    is_unrecorded = is_large and 4 * unrecorded_bytes > facts.total_bytes  # over a quarter has escaped the recording
+    is_unrecorded = is_large and 4 * unrecorded_bytes > facts.total_bytes
     facts_with_key = facts._replace(key=secrets.token_hex(16) if is_large and can_be_shared(model) else "")
 
-    # Find out whether any parameter outlives its model.
+    # Find out whether any parameter outlives its model. Reference cycles may keep one alive until they are collected.
     references = list(map(weakref.ref, parameters))
     del model, parameters
-    for generation in (1, 2):  # the model is young, and a search of all objects takes a second
+    for generation in (1, 2):  # collecting the young objects may suffice, and collecting all takes a second
         if any(reference() is not None for reference in references):
             gc.collect(generation)
     if any(reference() is not None for reference in references):
         return facts_with_key._replace(why_whole="other objects keep its parameters", is_reused=True)
-    if is_unrecorded and problem._model_copies.shared:  # two builds have had layers in common
+    if is_unrecorded and problem._model_copies.shared:  # `build_model` returns some of the same layers in every call
         return facts_with_key._replace(why_whole="other objects keep its parameters")
     if is_unrecorded:
         return facts_with_key._replace(why_whole="its constructor makes its weights outside of torch")

@@ -27,24 +27,19 @@ META = torch.device("meta")
 
 @dataclass(frozen=True)
 class Outline:
-    """The output and the cost of a layer, for a batch of some size.
-
-    Args:
-        shape: the shape of the layer's output.
-        dtype: the dtype of the layer's output; None if the output is not one tensor.
-        flops: the floating-point operations of the layer's forward pass, by torch's flop counter.
-        in_place: whether the layer overwrites its input.
-    """
+    """The shape and dtype of a layer's output, and the layer's cost, for a batch of some size."""
 
     shape: torch.Size
-    dtype: torch.dtype | None
-    flops: float
-    in_place: bool = False
+    dtype: torch.dtype | None  # None if the output is not one tensor
+    flops: float  # of the layer's forward pass, by torch's flop counter
+    in_place: bool = False  # whether the layer overwrites its input
 
 
 def shapes_of(problem: Problem) -> Any:
     """Return the model on the device "meta", where tensors have only shapes."""
-    return load_evenly_(copy_of(_template(problem))) if problem.is_fake else _build_on_meta(problem)
+    if problem.is_fake:
+        return load_evenly_(copy_of(_template(problem)))  # fake tokens cannot be routed, so experts get equal loads
+    return _build_on_meta(problem)
 
 
 @cached_on_problem
@@ -88,52 +83,52 @@ def _template(problem: Problem) -> nn.Module:
 
 
 def outlines(problem: "Layered", samples: int, autocast: str | None = None) -> list[Outline]:
-    """Return the outlines of all layers of the chain, for a batch of this many samples.
-
-    Args:
-        autocast: the dtype of `torch.autocast`; None without it.
-    """
-    by_batch_size = {} if autocast else problem.outlines  # that cache has only the outlines without autocast
-    opened = problem.opened_layers
-    if samples not in by_batch_size:
-        if problem.is_fake and not autocast:
-            by_batch_size[samples] = _on_meta(problem, samples, opened)
+    """Return the outlines of the chain's layers for a batch of this size. `autocast` names a dtype, or is None."""
+    if autocast:  # `problem.outlines` caches only the outlines without autocast
+        return _extrapolate_outlines(problem, samples, autocast)
+    if samples not in problem.outlines:
+        if problem.is_fake:
+            problem.outlines[samples] = _trace_on_meta(problem, samples, problem.opened_layers)
         else:
-            pairs = _of_two_and_three(problem, autocast, opened)
-            by_batch_size[samples] = [_extrapolate_outline(two, three, samples) for two, three in pairs]
-    return by_batch_size[samples]
+            problem.outlines[samples] = _extrapolate_outlines(problem, samples, autocast)
+    return problem.outlines[samples]
 
 
 @cached_on_problem
-def _on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> list[Outline]:
+def _trace_on_meta(problem: "Layered", samples: int, opened: frozenset[str]) -> list[Outline]:
     """Return each layer's outline for a batch of this many samples, from a pass over tensors without values."""
     shape, dtype = problem.layout(torch.zeros(samples, dtype=torch.int32))[0]  # of the model's input
     with _disable_current_modes():
-        return _trace_layers(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), True, opened)
+        return _trace_layers(shapes_of(problem), torch.zeros(shape, dtype=dtype, device=META), opened, skips_equal=True)
 
 
 @cached_on_problem
-def _of_two_and_three(
+def _trace_two_and_three(
     problem: "Layered", autocast: str | None, opened: frozenset[str]
 ) -> list[tuple[Outline, Outline]]:
     """Return each layer's outlines for batches of two and three samples, from a dry run that may read values."""
-    # The flop counter misses the CPU's fused attention.
+    # Attention runs unfused, since the flop counter misses the CPU's fused operator.
     with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH):
-        inputs = problem.gather(first_samples(problem, 4))[0][:3]  # four are read, since a collate_fn may need pairs
+        inputs = problem.gather(first_samples(problem, 4))[0][:3]  # three of four, as a collate_fn may need pairs
         precision = torch.autocast(inputs.device.type, getattr(torch, autocast)) if autocast else nullcontext()
         with precision, torch.set_grad_enabled(problem.traits.differentiates):
-            two = _trace_layers(model, inputs[:2].clone(), problem.is_large, opened)
-            three = _trace_layers(model, inputs, problem.is_large, opened)
+            two = _trace_layers(model, inputs[:2].clone(), opened, skips_equal=problem.is_large)
+            three = _trace_layers(model, inputs, opened, skips_equal=problem.is_large)
             return list(zip(two, three, strict=True))
 
 
-def _extrapolate_outline(two: Outline, three: Outline, samples: int) -> Outline:  # sizes are linear in the samples
-    shape = [small + (samples - 2) * (large - small) for small, large in zip(two.shape, three.shape, strict=True)]
-    return replace(two, shape=torch.Size(shape), flops=max(two.flops / 2, three.flops / 3) * samples)
+def _extrapolate_outlines(problem: "Layered", samples: int, autocast: str | None) -> list[Outline]:
+    """Return each layer's outline for any batch, assuming that its sizes and its cost are linear in the samples."""
+    extrapolated = []
+    for two, three in _trace_two_and_three(problem, autocast, problem.opened_layers):
+        shape = [small + (samples - 2) * (large - small) for small, large in zip(two.shape, three.shape, strict=True)]
+        flops_per_sample = max(two.flops / 2, three.flops / 3)
+        extrapolated.append(replace(two, shape=torch.Size(shape), flops=flops_per_sample * samples))
+    return extrapolated
 
 
 def kind_of(layer: nn.Module) -> list[Any]:
-    """Return the classes, settings and weights' shapes of a layer's modules, without their position in a model."""
+    """Return the classes, settings and weights' shapes of a layer's modules, without their position, `layer_idx`."""
     kinds = []
     for module in layer.modules():
         shapes = [parameter.shape for parameter in module.parameters(recurse=False)]
@@ -146,20 +141,24 @@ def _is_setting(value: object) -> bool:
     return all(map(_is_setting, value)) if isinstance(value, tuple | list) else isinstance(value, int | float | str)
 
 
-def _keeps_shape(inputs: Outline, outputs: Outline) -> bool:
-    return (inputs.shape, inputs.dtype) == (outputs.shape, outputs.dtype)
+def _have_same_form(first: Outline, second: Outline) -> bool:
+    return (first.shape, first.dtype) == (second.shape, second.dtype)
 
 
-def _trace_layers(model: nn.Module, inputs: Any, skips_equal: bool, opened: frozenset[str]) -> list[Outline]:
-    """Run a chain's layers in turn, and return their outlines. With `skips_equal`, repeats of a layer do not run."""
+def _trace_layers(model: nn.Module, inputs: Any, opened: frozenset[str], skips_equal: bool) -> list[Outline]:
+    """Run a chain's layers in turn, and return their outlines. With `skips_equal`, repeats of a layer do not run.
+
+    `opened` names the nested `nn.Sequential`s whose children count as layers of the chain.
+    """
     layer_outlines: list[Outline] = []
     kind = None
     for layer in chain_of(model, inputs.shape[1:], opened):
         previous_kind = kind
         kind = kind_of(layer) if skips_equal and isinstance(inputs, torch.Tensor) else None
         is_repeated = kind is not None and previous_kind == kind
-        if is_repeated and len(layer_outlines) > 1 and _keeps_shape(*layer_outlines[-2:]):
-            layer_outlines.append(layer_outlines[-1])  # an equal layer with an equal input has the same outline
+        # If the previous layer's input and output have the same form, this equal layer gets an input of that form too.
+        if is_repeated and len(layer_outlines) > 1 and _have_same_form(layer_outlines[-2], layer_outlines[-1]):
+            layer_outlines.append(layer_outlines[-1])
             continue
         version = getattr(inputs, "_version", 0)  # torch counts the writes to a tensor there
         with FlopCounterMode(display=False) as counter:

@@ -36,25 +36,25 @@ def make_rebuilder(problem: Problem) -> Callable[[], Problem]:
     return partial(type(problem), **settings)
 
 
-def _build_without_values(kind: Any, settings: dict[str, Any]) -> Problem:
-    return _derive_class_without_values(kind)(**settings)
+def _build_without_values(problem_class: Any, settings: dict[str, Any]) -> Problem:
+    return _derive_class_without_values(problem_class)(**settings)
 
 
 @cache
-def _derive_class_without_values(kind: Any) -> Any:  # noqa: C901 - it counts the methods of the class
+def _derive_class_without_values(problem_class: Any) -> Any:  # noqa: C901 - it counts the methods of the class
     """Return a subclass of a problem's class, with the same name, whose model and rows are fake tensors."""
 
-    class WithoutValues(kind):
+    class WithoutValues(problem_class):
         """The same problem with fake tensors in place of its weights and its rows."""
 
-        class_with_values = kind  # for `make_rebuilder`
+        class_with_values = problem_class  # for `make_rebuilder`
         is_fake = True
         kernel = None
 
         def build_model(self, device: torch.device, seed: int) -> nn.Module:
             if device.type == "meta":
                 return super().build_model(device, seed)
-            return give_memory_(shapes_of(self), device)
+            return give_memory_(shapes_of(self), device)  # replaces the tensors on "meta" by uninitialized ones
 
         def gather(self, samples: torch.Tensor) -> tuple[torch.Tensor, ...]:
             return empty_rows(self.layout(samples), samples.device)
@@ -72,24 +72,24 @@ def _derive_class_without_values(kind: Any) -> Any:  # noqa: C901 - it counts th
 
         @property
         def has_rows(self) -> bool:
-            return kind.gather is not Problem.gather
+            return problem_class.gather is not Problem.gather  # the `gather` of this subclass does not count
 
         @property
         def flops_per_sample(self) -> float:
-            return super().flops_per_sample or check_fake_step(self)
+            return super().flops_per_sample or check_fake_step(self)  # the problem's own figure, or else a count
 
         @property
         def _first_row(self) -> tuple[torch.Tensor, ...]:
-            return self._real_row
+            return self._real_row  # the base class would call `gather`, which returns no data here
 
         @cached_property
         def _real_row(self) -> tuple[torch.Tensor, ...]:  # real data, from which all fake rows take their shapes
-            with _disable_current_modes():
+            with _disable_current_modes():  # leaves the mode in which new tensors are fake
                 return super().gather(self._pick_first(2))
 
-    WithoutValues.__module__ = kind.__module__
-    WithoutValues.__name__ = kind.__name__
-    WithoutValues.__qualname__ = f"{kind.__qualname__} without values"
+    WithoutValues.__module__ = problem_class.__module__
+    WithoutValues.__name__ = problem_class.__name__
+    WithoutValues.__qualname__ = f"{problem_class.__qualname__} without values"
     return WithoutValues
 
 
@@ -108,7 +108,8 @@ def check_fake_step(problem: Problem) -> float:
     counter = FlopCounterMode(display=False, custom_mapping=GROUPED_FLOPS)
     try:
         with dry_run_model(problem) as model, sdpa_kernel(SDPBackend.MATH), counter:
-            problem.loss(model, samples := first_samples(problem)).backward()
+            samples = first_samples(problem)
+            problem.loss(model, samples).backward()
     except UserError:
         raise
     except Exception as error:

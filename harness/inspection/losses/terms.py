@@ -101,7 +101,8 @@ class LossTerms:
             return site
         if site in self.sites:  # the dry runs have seen it, and it is no term
             return None
-        # A line may sum any number of chunks, so a further call from that line belongs to the last of its sums.
+        # A loss may sum a batch in chunks, and a larger batch has more chunks than the dry runs saw. Such a further
+        # call belongs to the last known sum with the same file, line and function, which are `site[:3]`.
         for term_site, term in reversed(list(self.terms.items())):
             if term.kind == "sum" and term_site[:3] == site[:3]:
                 return term_site
@@ -109,10 +110,12 @@ class LossTerms:
 
     def list_weighted_nodes(self, reductions: Mapping[Site, Reduction]) -> set[Any]:
         """Return the autograd nodes of the sums and the counted means among the reductions of a part."""
+        if not self.is_weighted:
+            return set()
         nodes = set()
-        candidates = reductions if self.is_weighted else {}
-        for site, reduction in candidates.items():
-            term = self.terms.get(self.site_of(site) or site)
+        for site, reduction in reductions.items():
+            term_site = self.site_of(site)
+            term = self.terms[term_site] if term_site else None
             if term and (term.kind == "sum" or (term.kind == "mean" and term.is_counted)):
                 nodes.add(reduction.node)
         return nodes
@@ -140,10 +143,9 @@ class LossTerms:
 
 def _compute_count_share(used: Any, total: Any) -> Any:
     """Return d / D, or 1 if D is 0. Both may be scalars on a GPU, for which an `if` would make the host wait."""
-    return used / (total + (total == 0) * used)
+    return used / (total + (total == 0) * used)  # the divisor is `used if total == 0 else total`, without a branch
 
 
-def _scale_gradients(
-    factor: float | torch.Tensor, gradients: tuple[torch.Tensor | None, ...]
-) -> tuple[torch.Tensor | None, ...]:
+def _scale_gradients(factor: Any, gradients: tuple[torch.Tensor | None, ...]) -> tuple[torch.Tensor | None, ...]:
+    """Multiply the gradients that enter an autograd node by a number or a scalar tensor, and keep their dtypes."""
     return tuple(gradient if gradient is None else (gradient * factor).to(gradient.dtype) for gradient in gradients)
