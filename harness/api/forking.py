@@ -26,7 +26,8 @@ from harness.records.manifest import folder_stamps
 from twinclock_imports import ROOT
 from twinclock_imports.shared_names import BEGIN
 
-_idle: dict[str, "_Server | None"] = {}  # the idle server by the stamp of its surroundings; None if it is yet to start
+# A key is the `surroundings` stamp of a finished run. Its value is the idle server, or None if the next run starts one.
+_idle: dict[str, "_Server | None"] = {}
 
 
 def surroundings(path: list[str]) -> str:
@@ -34,10 +35,11 @@ def surroundings(path: list[str]) -> str:
     if not is_linux():
         return ""
     inherited = [os.getpid(), os.getcwd(), path, dict(os.environ), sorted(os.sched_getaffinity(0)), os.nice(0)]
-    # Search all of `path`, since the user's packages may have the same names as ours.
+    # `OWN` names Twinclock's packages. Search all of `path`, since the user's packages may have the same names.
     packages = [os.path.join(folder, name) for folder in dict.fromkeys([ROOT, *path]) for name in OWN]
-    code = [tree_stamp(package, skipped=os.devnull) for package in packages]
-    return joined([json.dumps(inherited), *code, folder_stamps(FOLDERS)])
+    code_stamps = [tree_stamp(package, skipped=os.devnull) for package in packages]  # no folder is skipped
+    libraries_stamp = folder_stamps(FOLDERS)  # changes when a package is installed or removed
+    return joined([json.dumps(inherited), *code_stamps, libraries_stamp])
 
 
 def note_finished(stamp: str) -> None:
@@ -74,7 +76,9 @@ def forked(stamp: str, request: str, environment: dict[str, str]) -> Iterator["F
         if process:
             process.close()
         is_reusable = process is not None and process.returncode is not None  # the server has reported the run's end
-        if not is_reusable or _idle.setdefault(stamp, server) is not server:  # keep it, unless the stamp has an entry
+        # Another run may have made an entry for this stamp in the meantime. That entry stays, and this server ends.
+        is_stored = is_reusable and _idle.setdefault(stamp, server) is server
+        if not is_stored:
             server.end()
 
 

@@ -1,7 +1,7 @@
 """Turns a model and datasets that are Python objects into settings of `problem=custom`.
 
-Each object is pickled into a file that is named by its content. Workers load it from there, and a run with the same
-objects finds its baseline and its twin. cloudpickle also stores the classes that a notebook or a script defines.
+Workers load each object from a pickle that is named by its content. So equal objects give equal settings, and a run can
+find its baseline and its real or simulated twin. cloudpickle also stores the classes that a notebook or script defines.
 """
 
 import hashlib
@@ -39,14 +39,16 @@ def as_settings(objects: Mapping[str, Any], folder: Path) -> list[str]:
     assert isinstance(model, nn.Module)
     settings = ["problem=custom", f"problem.loss={__name__}.usual_loss"]
     dtypes = {str(parameter.dtype).removeprefix("torch.") for parameter in model.parameters()}
-    settings += [f"problem.dtype={dtype}" for dtype in ("bfloat16", "float64") if dtypes == {dtype}]
+    if dtypes in ({"bfloat16"}, {"float64"}):  # all parameters have the same dtype, and it is not the default
+        settings.append(f"problem.dtype={dtypes.pop()}")
     for name, argument in objects.items():
         if name == "loss" and isinstance(argument, str):  # "model", or a dotted name
             settings.append(f"problem.loss={argument}")
             continue
         reader = "iterated" if isgeneratorfunction(argument) else "loaded"  # the function below that loads the file
-        path = QuotedString(str(write_object(name, argument, folder)).replace("${", r"\${"), Quote.single).with_quotes()
-        settings.append(f"++problem.{name}={{_target_:{__name__}.{reader},path:{path}}}")
+        path = str(write_object(name, argument, folder)).replace("${", r"\${")  # OmegaConf would interpolate "${"
+        quoted_path = QuotedString(path, Quote.single).with_quotes()
+        settings.append(f"++problem.{name}={{_target_:{__name__}.{reader},path:{quoted_path}}}")
     return settings
 
 
@@ -63,7 +65,8 @@ def iterated(path: str) -> Any:
 def usual_loss(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
     """Return the mean squared error for floating-point targets, and the cross entropy for classes."""
     loss = nn.functional.mse_loss if targets.is_floating_point() else nn.functional.cross_entropy
-    if outputs.dim() > 2 and outputs.shape[:-1] == targets.shape != outputs[:, 0].shape:  # (batch, tokens, classes)
+    fits_classes_last = outputs.dim() > 2 and outputs.shape[:-1] == targets.shape  # as in (batch, tokens, classes)
+    if fits_classes_last and outputs[:, 0].shape != targets.shape:  # torch's (batch, classes, ...) wins if it fits too
         outputs = outputs.flatten(0, -2)
         targets = targets.flatten()
     return loss(outputs, targets)

@@ -1,4 +1,4 @@
-"""Adapts cloudpickle: it writes parametrized modules, which torch refuses, and changes no class of the caller's."""
+"""Adapts cloudpickle to write parametrized modules, which torch refuses, and to load without changing any class."""
 
 import dataclasses
 from collections.abc import Iterator
@@ -21,10 +21,13 @@ class Pickler(cloudpickle.Pickler):
         """Return how to rebuild a parametrized module. Other objects are left to cloudpickle."""
         if obj is dataclasses.MISSING:  # a copy would count as the default of a dataclass's field
             return getattr, (dataclasses, "MISSING")
-        if not (isinstance(obj, nn.Module) and "parametrizations" in vars(obj).get("_modules", ())):
+        is_parametrized = isinstance(obj, nn.Module) and "parametrizations" in vars(obj).get("_modules", ())
+        if not is_parametrized:
             return super().reducer_override(obj)
-        original: Any = parametrize.type_before_parametrizations(obj)
-        return parametrized, (original, list(vars(obj)["_modules"]["parametrizations"])), original.__getstate__(obj)
+        original_class: Any = parametrize.type_before_parametrizations(obj)
+        tensor_names = list(vars(obj)["_modules"]["parametrizations"])
+        # Unpickling calls `parametrized` with these two arguments, and then sets the state of the result.
+        return parametrized, (original_class, tensor_names), original_class.__getstate__(obj)
 
 
 def parametrized(original: type[nn.Module], names: list[str]) -> nn.Module:
@@ -46,11 +49,11 @@ def protect_classes() -> Iterator[None]:
     """
     by_id = internals._DYNAMIC_CLASS_TRACKER_BY_ID
     existing = dict(by_id)
-    original = internals._class_setstate
+    overwrite_class = internals._class_setstate
 
     def set_state(kind: type, state: Any) -> type:
         is_existing = any(kind is cls for cls in existing.values())
-        return kind if is_existing else original(kind, state)
+        return kind if is_existing else overwrite_class(kind, state)
 
     try:
         with patch(internals, "_class_setstate", set_state):

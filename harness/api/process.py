@@ -26,8 +26,8 @@ from harness.terminal.calls import advise_python_caller
 
 @advise_python_caller()
 def main() -> None:
-    """Do the run, the sweep or the tuning that the JSON of the first argument asks for."""
-    end_quickly()
+    """Do the run, the sweep or the tuning that `sys.argv[1]` asks for. `running.in_own_process` writes that JSON."""
+    end_quickly()  # at exit, skip the destruction of objects
     request = json.loads(sys.argv[1])
     sys.path += [folder for folder in request["path"] if folder not in sys.path]
     sys.argv[:] = ["twinclock", *request["arguments"]]
@@ -35,13 +35,14 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the caller sends it, and may itself ignore it
     handle_interrupts()
     terminate_with_caller()
-    Report.owns_process = True
+    Report.owns_process = True  # lets this Hydra callback hide the GPUs that the runs do not need
     answer: dict[str, Any] = {}
+    is_tuning = request.get("task") == "tuning"
     try:
-        if is_tuning := request.get("task") == "tuning":
+        if is_tuning:
             from harness.commands.tune.arguments import tuned_as_typed  # noqa: PLC0415 - a run needs nothing of it
 
-            answer["entries"] = tuned_as_typed(request["arguments"])[0]
+            answer["entries"], _ = tuned_as_typed(request["arguments"])
         elif request.get("task") == "sweep":
             sys.argv[1:] = for_hydra(request["arguments"])
             hydra.main(str(CONF), "config", version_base="1.3")(run_task)()
@@ -62,6 +63,7 @@ def _run(config: DictConfig, answer: dict[str, Any]) -> None:
     """Do the run, and put its folder or its error into `answer`. Hydra would also print an error that reached it."""
     if Invocation.current().is_job:
         raise UserError("twinclock.run does one run: give the settings to twinclock.sweep, which runs several")
+    # SIGUSR1 and SIGUSR2 act as SIGTERM here, and a Ctrl-C before the run has begun deletes the run's folder.
     with as_sigterm(), beginning(config):
         from harness.commands.run.start import start  # noqa: PLC0415 - imports torch, which a typing mistake must not wait for
 
@@ -73,10 +75,11 @@ def _run(config: DictConfig, answer: dict[str, Any]) -> None:
 
 
 def _describe_error(error: Exception) -> dict[str, str]:
-    if isinstance(error, OSError) and (error.filename or error.errno in REMEDIES):
+    """Return the class name, the message and the details from which the caller raises an error again."""
+    if isinstance(error, OSError) and (error.filename or error.errno in REMEDIES):  # a bad path, or no room to write
         error = UserError(unwritable(error.filename or "the folder of the run", error))
-    if not isinstance(error, MISTAKES):
+    if not isinstance(error, MISTAKES):  # neither Twinclock's own error nor a mistake in the settings
         error = Unexpected.of(error)
     kind = type(error).__name__ if isinstance(error, TwinclockError) else UserError.__name__
-    message = sentence(error).replace(": add -m", ": call twinclock.sweep")
+    message = sentence(error).replace(": add -m", ": call twinclock.sweep")  # a caller in Python cannot pass flags
     return {"kind": kind, "error": scrubbed(message), "details": scrubbed(getattr(error, "details", ""))}

@@ -104,7 +104,7 @@ def make_arguments(
         require(isinstance(setting, str) and setting[:1] != "-", function, 'takes settings such as "seed=1"', setting)
     arguments = list(settings)
     temporary = None
-    if _find_value(settings, "tracking") == "none":
+    if _find_value(settings, "tracking") == "none":  # a result is read from files, so the run still has to write them
         if _find_value(settings, "resume") == "last":
             raise UserError("resume=last needs the files of a sweep, and tracking=none keeps none: use tracking=files")
         temporary = _Temporary()
@@ -133,11 +133,11 @@ def add_algorithm(
     from harness.api.algorithm_option import find_class, write_option  # noqa: PLC0415 - imports torch
 
     name = find_class(algorithm).__name__
-    options = _find_value(settings, "algorithm")
-    if options and name not in re.findall(r"\w+", options):
-        warnings.warn(f'algorithm={name} has no effect, since "algorithm={options}" chooses another one', stacklevel=2)
+    names = _find_value(settings, "algorithm")  # such as "ddp", or "ddp,Mine" in a sweep
+    if names and name not in re.findall(r"\w+", names):
+        warnings.warn(f'algorithm={name} has no effect, since "algorithm={names}" chooses another one', stacklevel=2)
     folder = write_option(algorithm, _find_objects_dir(settings, runs_dir), config_dir)
-    choice = [] if options else [f"algorithm={name}"]
+    choice = [] if names else [f"algorithm={name}"]
     return [*choice, *settings, f"--config-dir={folder}"]
 
 
@@ -166,7 +166,7 @@ def in_own_process(task: str, arguments: Sequence[str], quiet: bool) -> dict[str
     if "error" not in answer:
         forking.note_finished(stamp)
         return answer
-    error = getattr(errors, answer["kind"], UserError)(answer["error"])
+    error = getattr(errors, answer["kind"], UserError)(answer["error"])  # "kind" names the class of the process's error
     if answer["details"]:
         error.add_note(answer["details"])
     raise error
@@ -191,7 +191,7 @@ def _wait_for_process(process: Process, quiet: bool) -> tuple[int, str]:
     """Relay a process's output to `sys.stdout` until it ends. Return its exit status and the end of the output."""
     try:
         output = _relay_output(process, quiet)
-    except BaseException:
+    except BaseException:  # usually Ctrl-C: let the run write its files, and kill it after a second Ctrl-C or `STOP_S`
         process.send_signal(signal.SIGINT)
         try:
             process.wait(STOP_S)

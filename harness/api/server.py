@@ -12,21 +12,21 @@ from typing import NoReturn
 
 from harness.environment.importing import import_without_collecting
 
-IDLE_S = 600.0
-IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine")
+IDLE_S = 600.0  # the server ends after this long without a request
+IMPORTED = ("harness.commands.run.start", "hardware.simulated.machine")  # slow imports, which every fork inherits
 
 
 def serve(descriptor: int) -> NoReturn:
-    """Fork a process for each request, and answer with its pid and later its exit status."""
+    """Fork a process for each request on the socket `descriptor`, and answer with its pid and later its exit status."""
     sys.path += [folder for folder in json.loads(sys.argv[1])["path"] if folder not in sys.path]
     for module in ("harness.api.process", *IMPORTED):
         import_without_collecting(module)
     with Connection(descriptor) as connection, suppress(EOFError, ConnectionError):
         while connection.poll(IDLE_S):
-            sys.argv[1] = connection.recv()
+            sys.argv[1] = connection.recv()  # `process.main` reads its request from there
             # Ignore Python's warning about forking with threads, which are only numpy's idle ones.
             with as_socket(connection) as unix_socket, warnings.catch_warnings(action="ignore"):
-                streams = socket.recv_fds(unix_socket, 1, 2)[1]  # the file descriptors of the run's input and output
+                _, streams, _, _ = socket.recv_fds(unix_socket, bufsize=1, maxfds=2)  # the run's input and output
                 pid = os.fork()
             if pid == 0:
                 connection.close()
@@ -41,11 +41,12 @@ def serve(descriptor: int) -> NoReturn:
 def _run(input_: int, output: int) -> NoReturn:
     """Do a run in the forked process, after resetting it to the state of a new process."""
     os.setsid()
-    for source, number in ((input_, 0), (output, 1), (output, 2)):
+    for source, number in ((input_, 0), (output, 1), (output, 2)):  # standard input, output and error
         os.dup2(source, number)
     os.close(input_)
     os.close(output)
-    invalidate_caches()
+    invalidate_caches()  # the user may have written new modules since the server has started
+    # `serve` has imported both modules. Without a new seed, every fork would draw the same numbers from numpy.
     sys.modules["numpy"].random.seed()
     sys.modules["harness.api.process"].main()
     sys.exit()

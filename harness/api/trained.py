@@ -33,8 +33,10 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
     if checkpoint is None and not file_in(folder).exists():
         reason = "a run writes that file if it trains one model to the end, with weights.save=true"
         raise UserError(f"{folder} has no {FILE} and no checkpoint: {reason}")
+    # Checkpoints of the old format 1 are loaded while the model is built. All other weights are loaded afterwards.
     with forked_generators(), protect_classes():
-        problem = build(OmegaConf.create(read_again(config, "problem")), "problem")
+        problem_settings = read_again(config, "problem")  # with hidden values taken from the current environment
+        problem = build(OmegaConf.create(problem_settings), "problem")
         warning = warn_about_callers_samples(problem, manifest or {})
         if checkpoint is not None and is_of_format_1(checkpoint):
             model = load_format_1(problem, checkpoint)
@@ -42,9 +44,9 @@ def trained_model(folder: Path, config: Mapping[str, Any], manifest: Mapping[str
             model = problem.build_model(torch.device("cpu"), config["seed"])
     if warning:
         warnings.warn(warning, stacklevel=4)  # the line that reads `result.model`
-    if checkpoint is None:
+    if checkpoint is None:  # the run has left its final weights
         load_weights_(model, file_in(folder), "the run's file")
-    elif not is_of_format_1(checkpoint):
+    elif not is_of_format_1(checkpoint):  # convert the checkpoint into a file like that of final weights
         with TemporaryDirectory() as temporary:
             export(checkpoint, Path(temporary, FILE))
             load_weights_(model, Path(temporary, FILE), f"the model of {checkpoint}, as a file")

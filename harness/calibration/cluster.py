@@ -23,7 +23,7 @@ from harness.records.accuracy import signed
 from harness.sampling.policies import Partitioned
 from harness.terminal.progress import Progress
 
-# Workers of a cluster share no memory, and those of one host talk over gloo too.
+# The parts measured on the first host. A cluster's workers share no memory, so even those of one host talk over gloo.
 HOST_PARTS = frozenset((parts.CORES, parts.STEPS, parts.MESSAGES, *parts.LIBRARIES, parts.KERNELS))
 
 
@@ -42,9 +42,9 @@ class Cluster(NamedTuple):
 
 def assist_calibration(world: World) -> int:
     """Take part in the measurements of the link as rank 1, and return the exit status of rank 0."""
-    store_of(world).put(f"host {world.rank}", _describe_host())
+    store_of(world).put(f"host {world.rank}", _describe_host())  # rank 0 reads this in `_check_hosts`
     components = _make_components()
-    return follow(world, lambda job: job.program(world.rank, **components))
+    return follow(world, lambda job: job.program(world.rank, **components))  # waits for rank 0's job, and runs it
 
 
 def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress) -> Cluster:
@@ -53,16 +53,17 @@ def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress)
     Raises:
         TwinclockError: if the ranks are not on two equal hosts, or a measurement fails.
     """
-    store_of(world)  # once this rank has connected to the store, rank 1 waits however long the preparations take
+    store_of(world)  # connect first: rank 1 gives up on an unreachable store, but not on slow preparations after that
     cluster_files.check_name(folder, name)
     hardware = twins.option("hardware/torchrun")
     hosts = _check_hosts(world, hardware.timeout_s)
     progress.say(f"measuring the link between {hosts}, and then one host, in about four minutes")
     components = _make_components()
-    metrics = twins.measured(hardware, components["algorithm"], components["problem"], loops.ENDLESS)
+    metrics = twins.measured(hardware, components["algorithm"], components["problem"], samples=loops.ENDLESS)
     with closing(Deadlines(progress.say)) as deadlines:
         fit_link = partial(link.fit_link, link.read_timings(metrics))
         link_constants, error = deadlines.call("fitting the link", fit_link, FIT_S)
+    # The host's calibration goes into a temporary file, so that it does not replace the user's stored one.
     with TemporaryDirectory(prefix="twinclock-") as temporary, stored_calibration.at(Path(temporary, "host.yaml")):
         host_constants = calibrate(progress, chosen=HOST_PARTS)
     origin = f"{processor()}, measured on {hosts} on {datetime.date.today()}"
@@ -73,7 +74,7 @@ def calibrate_cluster(world: World, folder: Path, name: str, progress: Progress)
 
 def _check_hosts(world: World, timeout_s: float) -> str:
     """Return the names of the two hosts. A network namespace with an address of its own counts as a host."""
-    first, second = cards_of(world, timeout_s)
+    first, second = cards_of(world, timeout_s)  # a card is a rank's report of its host
     if (first.machine, first.address) == (second.machine, second.address):
         fix = "start one on each of two hosts, as `srun -N 2 -n 2` does, or leave out `cluster` to calibrate one"
         raise UserError(f"both ranks are on the host {first.host}, so there is no network to measure: {fix}")
@@ -90,5 +91,7 @@ def _describe_host() -> str:
 
 
 def _make_components() -> dict[str, Any]:
-    algorithm = link.LinkLoops(1.0, loops.BATCH)
-    return {"algorithm": algorithm, "problem": twins.small_network(0, 1), "data": Partitioned("index")}
+    """Return the components of the job that times the link. Each rank builds them itself."""
+    algorithm = link.LinkLoops(learning_rate=1.0, batch_size=loops.BATCH)
+    problem = twins.small_network(hidden_layers=0, units=1)
+    return {"algorithm": algorithm, "problem": problem, "data": Partitioned("index")}

@@ -1,4 +1,4 @@
-"""Writes the hardware files of a calibrated cluster, and finds them again. They refer to no calibration."""
+"""Writes the hardware files of a calibrated cluster, with all constants as plain numbers, and finds them again."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -49,6 +49,7 @@ def list_clusters(folders: Sequence[str]) -> list[str]:
     for path in sorted(paths, key=lambda path: path.stem):
         with suppress(OSError, LookupError, TypeError, ValueError, yaml.YAMLError):  # it is another kind of file
             settings = yaml.safe_load(path.read_text(encoding="utf-8"))
+            # Recognise a file of `_format_cluster` by its class of network, and by the file that it extends.
             if settings["network"]["_target_"] == NETWORK and "sim_ethernet" in settings["defaults"]:
                 names.append(path.stem)
     return names
@@ -60,7 +61,8 @@ def _format_cluster(
     constants = [replace(constant, how="measured", misfit=None) for constant in link_constants]
     for constant in host_constants:
         if constant.name.startswith("network."):  # the network that one host has measured is the one inside a host
-            constants.append(Constant(constant.name.replace(".", ".inside_"), constant.value, "measured"))
+            inside_name = constant.name.replace(".", ".inside_")  # such as network.inside_latency_s
+            constants.append(Constant(inside_name, constant.value, "measured"))
     return [
         f"# Hosts with {origin}",
         "defaults:",
@@ -80,13 +82,13 @@ def _format_cluster(
 
 
 def _format_core(origin: str, host_constants: Sequence[Constant]) -> list[str]:
-    # `host_bytes_per_s` is left out, since the workers of all hosts would have to share it.
+    # The simulator would make the workers of all hosts share `host_bytes_per_s`, one host's memory bandwidth.
     core_constants = [constant for constant in host_constants if constant.name != "host_bytes_per_s"]
     rate = next(constant.value for constant in host_constants if constant.name == "flops_per_s.float32")
     for dtype in ("float16", "bfloat16"):
         core_constants.append(Constant(f"flops_per_s.{dtype}", rate, "assumed: as float32"))
     head = [f"# One core of {origin}", "defaults:", "  - shared/roofline@_here_", "  - _self_"]
-    return head + [line.removeprefix("  ") for line in files.format_group("compute", core_constants)]
+    return head + [line.removeprefix("  ") for line in files.format_group("compute", core_constants)]  # not indented
 
 
 def _list_paths(folder: Path, name: str) -> list[Path]:

@@ -30,11 +30,7 @@ LARGE = 1 << 25  # elements of the largest operator that is timed
 
 
 def constants(cpu: int) -> Iterator[Constant]:
-    """Measure all constants of one core, in a few seconds.
-
-    Yields:
-        the constants of `Roofline`, then the constants of `SharedMemory`.
-    """
+    """Measure one core in a few seconds, and yield the constants of `Roofline`, then those of `SharedMemory`."""
     yield from repeated(partial(peaks, cpu), TRIALS)
     yield from repeated(kernels(cpu), REPETITIONS)
 

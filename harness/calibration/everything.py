@@ -86,7 +86,6 @@ def calibrate(
     """Measure everything, and write it to the file that `hardware=sim_here` reads.
 
     Args:
-        progress: shows the progress.
         show: a callback that gets each constant.
         chosen: the parts to measure.
 
@@ -97,10 +96,8 @@ def calibrate(
     memory.check_system()
     files.check_stored_path(stored_calibration.path())
     begin_s = time.monotonic()
-    with (
-        closing(Deadlines(progress.say, starts_workers=True)) as deadlines,
-        progress.phase("calibrating this machine", 100, of="%", rate="") as update,
-    ):
+    progress_bar = progress.phase("calibrating this machine", 100, of="%", rate="")
+    with closing(Deadlines(progress.say, starts_workers=True)) as deadlines, progress_bar as update:
         update(0)
         calibration = Calibration(deadlines, chosen)
         rounds = calibration.rounds
@@ -122,10 +119,8 @@ def calibrate_parts(lacking: Set[str], earlier: Stored, progress: Progress) -> N
     Raises:
         Overdue: if a measurement of the first round, or a fit, does not end.
     """
-    with (
-        closing(Deadlines(progress.say, starts_workers=True)) as deadlines,
-        progress.phase("calibrating this machine", 100, of="%", rate="") as update,
-    ):
+    progress_bar = progress.phase("calibrating this machine", 100, of="%", rate="")
+    with closing(Deadlines(progress.say, starts_workers=True)) as deadlines, progress_bar as update:
         update(0)
         calibration = Calibration(deadlines, parts.add_companions(lacking), earlier)
         percents = count(25, 8)  # the start takes about a quarter of the time, and so do the fits

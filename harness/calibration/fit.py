@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from scipy.optimize import least_squares
+from scipy.optimize import OptimizeResult, least_squares
 
 from harness.calibration.constant import Constant, middle_half
 
@@ -80,26 +80,25 @@ def fit(
     measured = np.array([[times[case] for case in cases] for times in rounds])  # (rounds, cases)
     limits = np.array([(most or {}).get(name, np.inf) for name in names]) / scale
 
-    def constants(scaled: np.ndarray) -> dict[str, float]:
+    def unscale(scaled: np.ndarray) -> dict[str, float]:  # the solver sees constants in units of their typical values
         return dict(zip(names, (scaled * scale).tolist(), strict=True))
 
-    def errors(scaled: np.ndarray, log_times: np.ndarray) -> np.ndarray:
-        predicted = model(constants(scaled))
+    def compute_log_errors(scaled: np.ndarray, log_times: np.ndarray) -> np.ndarray:
+        predicted = model(unscale(scaled))
         return np.log(np.maximum([predicted[case] for case in cases], np.finfo(float).tiny)) - log_times
 
-    # The constants are solved in units of their typical values: for all rounds together, and for each round alone.
-    repeated = list(measured) if len(rounds) >= SPREAD_ROUNDS else []  # the fits of single rounds give the spreads
-    solution, *round_solutions = (
-        least_squares(errors, np.ones(len(names)), bounds=(0.0, limits), args=(log_times,))
-        for log_times in np.log([usual(measured), *repeated])
-    )
-    round_values = np.transpose([round_solution.x for round_solution in round_solutions])  # (constants, rounds)
+    def solve(times_s: np.ndarray) -> OptimizeResult:  # its `x` holds the scaled constants, and `fun` the log errors
+        return least_squares(compute_log_errors, np.ones(len(names)), bounds=(0.0, limits), args=(np.log(times_s),))
+
+    solution = solve(usual(measured))
     spreads: dict[str, float | None] = dict.fromkeys(names)
-    for name, values, scaled in zip(names, round_values, solution.x, strict=False):  # empty without such fits
-        if scaled > NOTHING:
-            spreads[name] = middle_half(values) / float(scaled)
+    if len(rounds) >= SPREAD_ROUNDS:  # fit each round alone, to see how much each constant varies
+        round_values = np.transpose([solve(times_s).x for times_s in measured])  # (constants, rounds)
+        for name, values, scaled in zip(names, round_values, solution.x, strict=True):
+            if scaled > NOTHING:
+                spreads[name] = middle_half(values) / float(scaled)
     case_errors = dict(zip(cases, np.expm1(solution.fun).tolist(), strict=True))
-    return Fit(constants(np.where(solution.x > NOTHING, solution.x, 0.0)), spreads, case_errors)
+    return Fit(unscale(np.where(solution.x > NOTHING, solution.x, 0.0)), spreads, case_errors)
 
 
 def linear(model: Model, around: Mapping[str, float], usual: Mapping[str, float]) -> Model:

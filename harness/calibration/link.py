@@ -7,7 +7,7 @@ larger messages. Small messages then show the latency, and what an exchange cost
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import count, takewhile
+from itertools import count
 from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
@@ -28,14 +28,14 @@ from harness.problems.base import Problem
 
 SMALL_BYTES = 256
 LARGE_SIZES_BYTES = tuple(2**power for power in range(12, 25))
-LARGE_S = 0.02  # a large message takes longer than a small one by this time, and by at least thrice the small one's
+LARGE_S = 0.02  # the least time by which a message must be slower than a small one, to count as large
 MEASURING_S = 30.0  # no further round begins after this time
 UNTIMED_TURNS = 3
 TIMED_TURNS = 10
 BESIDE_STEPS = 64  # these steps take about as long as a large message
 # The fit leaves out this case, and is tested on it. Latency, bandwidth and steps all matter to it, and its size is new.
 UNFITTED = "medium all_reduce after a step"
-_SIZE = "large_bytes"
+_SIZE = "large_bytes"  # the metric under which the ranks report the size that they chose for large messages
 _LARGE_CASES = ("large swap", "larger swap", "large all_reduce", "larger all_reduce")
 _LATENCY = "network.latency_s"
 _GUESS = {STEP: 3e-4, _LATENCY: 5e-5, "protocol.call_s": 2e-5, "protocol.skew": 0.05}
@@ -75,9 +75,9 @@ def read_timings(metrics: Mapping[str, Any]) -> Timings:
     """Return the timings in the metrics of an execution of `LinkLoops`."""
     large_bytes = round(metrics[f"{_SIZE}_mean"])
     cases = _list_cases(large_bytes, messages.draw_batches)
-    rounds = []
-    for number in takewhile(lambda number: f"{UNFITTED}, round {number}_mean" in metrics, count()):
-        rounds.append({case: metrics[f"{case}, round {number}_mean"] for case in cases})
+    rounds: list[Seconds] = []
+    while f"{UNFITTED}, round {len(rounds)}_mean" in metrics:  # there is a further round, since each one has this case
+        rounds.append({case: metrics[f"{case}, round {len(rounds)}_mean"] for case in cases})
     return Timings(rounds, large_bytes)
 
 
@@ -92,15 +92,17 @@ def fit_link(timings: Timings) -> tuple[list[Constant], float]:
         return loops.seconds(messages.apply_costs(machine, {**fixed, **costs}), timed, loops.STATELESS)
 
     def fit(timed: Mapping[str, loops.Loop], fixed: Mapping[str, float], guess: Mapping[str, float]) -> Fit:
-        most = {"protocol.core_share": 1.0}
+        """Fit the constants in `guess` to the cases in `timed`, while those in `fixed` keep their values."""
+        model = partial(simulate, timed, fixed)
         median = partial(np.median, axis=0)
-        return loops.fitted(timings.rounds, partial(simulate, timed, fixed), guess, most, median, passes=3)
+        return loops.fitted(timings.rounds, model, guess, most={"protocol.core_share": 1.0}, usual=median, passes=3)
 
     # The large messages decide the bandwidth. With that bandwidth, all cases decide the other constants.
     large = {case: cases[case] for case in _LARGE_CASES}
-    large_fit = fit(large, _GUESS, {BYTE: medians_s["large swap"] / timings.large_bytes, _LATENCY: _GUESS[_LATENCY]})
-    byte_cost = {BYTE: large_fit.constants[BYTE]}
-    whole_fit = fit(cases, byte_cost, _GUESS)
+    large_guess = {BYTE: medians_s["large swap"] / timings.large_bytes, _LATENCY: _GUESS[_LATENCY]}
+    large_fit = fit(large, fixed=_GUESS, guess=large_guess)
+    byte_cost = {BYTE: large_fit.constants[BYTE]}  # seconds per byte, the inverse of the bandwidth
+    whole_fit = fit(cases, fixed=byte_cost, guess=_GUESS)
     error = simulate(unfitted, byte_cost, whole_fit.constants)[UNFITTED] / medians_s[UNFITTED] - 1
     bandwidth, _ = messages.describe_costs(large_fit)  # its latency is replaced by that of the whole fit
     return [*messages.describe_costs(whole_fit), bandwidth], error
@@ -113,6 +115,7 @@ def make_two_hosts() -> Simulated:
 
 
 def _list_cases(large_bytes: int, stepping: loops.Loop) -> dict[str, loops.Loop]:
+    """Return the benchmark loop of each case by its name. The loop `stepping` runs between two exchanges."""
     cases = messages.step_cases(2, stepping)
     for name, kind, size_bytes, num_steps in _list_exchanges(large_bytes):
         cases[name] = partial(exchange_kinds.loop, getattr(Exchanges, kind), size_bytes, num_steps, stepping)
@@ -139,8 +142,9 @@ def _choose_large_size(bench: loops.Bench) -> int:
         return _find_largest(_time_turn(bench.worker, Exchanges(bench, lambda: None, size_bytes).swap))
 
     small_s = min(time_swap(SMALL_BYTES) for _ in range(3))
+    threshold_s = small_s + max(LARGE_S, 3 * small_s)
     for size_bytes in LARGE_SIZES_BYTES:
-        if all(time_swap(size_bytes) > small_s + max(LARGE_S, 3 * small_s) for _ in range(2)):
+        if all(time_swap(size_bytes) > threshold_s for _ in range(2)):  # twice, so that one stall does not decide
             return size_bytes
     return LARGE_SIZES_BYTES[-1]
 

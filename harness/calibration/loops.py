@@ -102,26 +102,28 @@ class Loops(Algorithm):
             self._time_probe(worker, number)
 
     def _time_probe(self, worker: Worker, number: int) -> None:
-        """Let one of the first two workers time the probe, in turn."""
+        """Time the probe after `number` blocks. Workers 0 and 1 take turns at this."""
         if not self.is_probed:
             return
         worker.barrier()
         if worker.rank == number % min(2, worker.num_workers):
             times_s = repeat(prepare_step_probe(), timer=worker.clock.now, repeat=2 * PROBE_TURNS, number=1)
-            worker.measure(f"{PROBE} {number}", median(times_s[PROBE_TURNS:]))
+            worker.measure(f"{PROBE} {number}", median(times_s[PROBE_TURNS:]))  # the first half has only warmed up
 
 
 def seconds(machine: Hardware, loops: Mapping[str, Loop], length: Length | None = None) -> dict[str, float]:
     """Return the mean seconds of an iteration of each loop on a machine's workers."""
     is_real = machine.kind == "real"
-    algorithm = Loops(1.0, BATCH, loops, length or (REAL if is_real else SIMULATED), is_real)  # 1.0: a learning rate
-    metrics = twins.measured(machine, algorithm, twins.small_network(0, 1), ENDLESS)
-    blocks = product(range(algorithm.length.blocks), loops)
+    length = length or (REAL if is_real else SIMULATED)
+    algorithm = Loops(learning_rate=1.0, batch_size=BATCH, loops=loops, length=length, is_probed=is_real)
+    metrics = twins.measured(machine, algorithm, twins.small_network(hidden_layers=0, units=1), samples=ENDLESS)
+    blocks = product(range(length.blocks), loops)  # in the order of running: each case's block 0, then each one's next
     blocks_s = [metrics[f"{case}, block {block}_mean"] for block, case in blocks]
     if is_real:
         probes_s = [metrics[f"{PROBE} {number}_mean"] for number in range(len(blocks_s) + 1)]
         blocks_s = rescale_blocks(blocks_s, probes_s)
-    return {case: fmean(blocks_s[index :: len(loops)]) for index, case in enumerate(loops)}
+    blocks_s_by_case = {case: blocks_s[index :: len(loops)] for index, case in enumerate(loops)}
+    return {case: fmean(times_s) for case, times_s in blocks_s_by_case.items()}
 
 
 def rescale_blocks(blocks_s: Sequence[float], probes_s: Sequence[float]) -> list[float]:

@@ -218,11 +218,9 @@ def transfer(cpus: Pair) -> tuple[float, float]:
     flag = np.zeros(1, np.int64)  # the two cores take turns by this counter
     sink = np.zeros(1, np.int64)  # receives the result of the reads, so that the compiler keeps them
     times = np.zeros((ROUNDS, 2))  # the ns per line of the reads and of the writes
-    bodies = [
-        lambda: probes.dirty(flag, memory, tour, ROUNDS),
-        lambda: probes.dirty_ns(flag, memory, tour, ROUNDS, times, sink),
-    ]
-    probes.on_cores(cpus, bodies)
+    write = partial(probes.dirty, flag, memory, tour, ROUNDS)
+    read_and_write = partial(probes.dirty_ns, flag, memory, tour, ROUNDS, times, sink)
+    probes.on_cores(cpus, [write, read_and_write])
     reads_ns, writes_ns = np.quantile(times, LOW, axis=0)  # slower rounds were interrupted by the system
     return 1e-9 * reads_ns, 1e-9 * writes_ns
 
@@ -391,11 +389,9 @@ def handed_over(cpus: Pair, held_ns: np.ndarray) -> tuple[np.ndarray, np.ndarray
     open_mutex(words)
     rounds = len(held_ns)
     flag, releases, requests = np.zeros(1, np.int64), np.zeros((rounds, 2)), np.zeros((rounds, 2))
-    bodies = [
-        lambda: probes.hold_mutex_ns(flag, words.numpy(), rounds, held_ns, releases),
-        lambda: probes.take_mutex_ns(flag, words.numpy(), rounds, requests),
-    ]
-    probes.on_cores(cpus, bodies)
+    hold = partial(probes.hold_mutex_ns, flag, words.numpy(), rounds, held_ns, releases)
+    take = partial(probes.take_mutex_ns, flag, words.numpy(), rounds, requests)
+    probes.on_cores(cpus, [hold, take])
     return releases, requests
 
 

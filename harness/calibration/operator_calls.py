@@ -63,7 +63,7 @@ Pass = dict[str, Call]  # the calls of a pass in order, each under a unique name
 
 
 class _Recorder(DispatchMode):
-    """Records the operators that run in this context, except ones that neither move data nor compute."""
+    """Records the operators that run in this context, except those that only make views or allocate memory."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -72,7 +72,8 @@ class _Recorder(DispatchMode):
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         output = func(*args, **(kwargs or {}))
         call = Call(func, args, kwargs or {}, output)
-        if func.namespace == "aten" and not func.is_view and func not in ALIAS and call.name not in ALLOCATE:
+        is_free = func.is_view or func in ALIAS or call.name in ALLOCATE
+        if func.namespace == "aten" and not is_free:
             self.calls.append(call)
         return output
 
@@ -98,8 +99,9 @@ class Repeating(Algorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         for calls in recorded():
             with torch.no_grad():
-                timed = [[call.timed() for call in calls.values()] for _ in range(UNTIMED + TIMED)][UNTIMED:]
-            for case, mean_s in zip(calls, np.mean(timed, axis=0).tolist(), strict=True):
+                times_s = [[call.timed() for call in calls.values()] for _ in range(UNTIMED + TIMED)]
+            means_s = np.mean(times_s[UNTIMED:], axis=0)  # (repetitions, calls) -> (calls,)
+            for case, mean_s in zip(calls, means_s.tolist(), strict=True):
                 worker.measure(f"{case} on {worker.rank}", mean_s)
 
 
@@ -108,7 +110,8 @@ def seconds(passes: Sequence[Pass], num_workers: int = 2) -> dict[str, float]:
 
     Each worker needs a core of its own. Two workers on one core would double all times.
     """
-    metrics = twins.measured(twins.real(num_workers), Repeating(1.0, 1), twins.small_network(0, 1))
+    algorithm = Repeating(learning_rate=1.0, batch_size=1)  # it does not train, so it ignores these and the problem
+    metrics = twins.measured(twins.real(num_workers), algorithm, twins.small_network(hidden_layers=0, units=1))
     cases = [case for calls in passes for case in calls]
     times_by_worker = []
     for rank in range(num_workers):
@@ -127,6 +130,7 @@ def _list_passes() -> Iterator[Callable[[], None]]:
 
 
 def _run_layer(layer: nn.Module, inputs: torch.Tensor, samples: torch.Tensor, classes: torch.Tensor) -> None:
+    """Run the operators of a training step: gather a batch, and do the forward pass, the loss and the backward pass."""
     cross_entropy(layer(inputs[samples]).flatten(1), classes).backward()
 
 
@@ -179,5 +183,6 @@ class _Attention(nn.Module):
 
     def forward(self, inputs: torch.Tensor) -> torch.Tensor:
         """Map shape (batch, positions, width) to the same shape."""
-        queries, keys, values = self._all(inputs).unflatten(-1, (3, HEADS, -1)).permute(2, 0, 3, 1, 4)
+        projected = self._all(inputs).unflatten(-1, (3, HEADS, -1))  # (batch, positions, 3, heads, features)
+        queries, keys, values = projected.permute(2, 0, 3, 1, 4)  # each (batch, heads, positions, features)
         return scaled_dot_product_attention(queries, keys, values, is_causal=True).transpose(1, 2).flatten(2)

@@ -91,10 +91,8 @@ class _Cost:
     def _predict_seconds(self, costs: Mapping[str, float]) -> dict[str, float]:
         values = {**PLAIN, **costs}
         row_s = self._known_row_s + values["row_s"]
-        return {
-            case: values["launch_s"]
-            + max(moved_s, computed_s / values["efficiency"])
-            + size_bytes * values["byte_s"]
-            + self._rows[case] * row_s
-            for case, (moved_s, computed_s, size_bytes) in self._work.items()
-        }
+        times_s = {}
+        for case, (moved_s, computed_s, size_bytes) in self._work.items():
+            roofline_s = max(moved_s, computed_s / values["efficiency"])
+            times_s[case] = values["launch_s"] + roofline_s + size_bytes * values["byte_s"] + self._rows[case] * row_s
+        return times_s

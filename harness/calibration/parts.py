@@ -29,7 +29,7 @@ ALL = (*WITH_GLOO, SHARED)
 OF_GLOO = frozenset((MESSAGES, CREWS, BACKGROUND))  # the parts that `SHARED` replaces
 FOR_SCRIPTS = frozenset((CORES, STEPS, MESSAGES, CREWS, *LIBRARIES))  # what a script under the launcher may need
 
-# The fit of each key needs the times of these parts, or times taken at the same moment, so they are measured again too.
+# Measuring a key also measures these parts again, since its fit needs their times, or times taken at the same moment.
 MEASURED_WITH = {CREWS: {MESSAGES}, SHARING: {KERNELS, CACHES}}
 # What a built-in algorithm or inner algorithm needs beyond steps and messages, by the name of its class.
 EXTRAS = {
@@ -56,27 +56,33 @@ def find_needed_parts(algorithm: Algorithm, problem: Problem, hardware: Hardware
 
 def replace_gloo(needed: set[str], transport: str) -> set[str]:
     """Return the parts that a run needs over a transport, given those that it would need over gloo."""
-    return (needed - OF_GLOO) | {SHARED} if transport != "gloo" and needed & OF_GLOO else needed
+    if transport == "gloo" or needed.isdisjoint(OF_GLOO):
+        return needed
+    return (needed - OF_GLOO) | {SHARED}
 
 
 def _find_parts_with_gloo(algorithm: Algorithm, problem: Problem, hardware: Hardware, ranks: int) -> set[str]:
     components = [component for component in (algorithm, algorithm.known_settings.inner) if component is not None]
     if not all(is_ours(type(component).__module__) for component in components):
         return set(WITH_GLOO)
-    needed = {CORES}.union(*(EXTRAS.get(type(component).__name__, ()) for component in components))
-    has_kernel = type(problem).kernel is not Problem.kernel
+    needed = {CORES}
+    for component in components:
+        needed.update(EXTRAS.get(type(component).__name__, ()))
+    has_kernel = type(problem).kernel is not Problem.kernel  # asks the class, since `problem.kernel` would load data
     if has_kernel:  # the baseline is a native kernel, whatever the algorithm
         needed |= {KERNELS, CACHES}
     if not (has_kernel and _is_native(algorithm, problem)):
         needed.add(STEPS)
     if algorithm.needs_shared_memory:
         needed.add(CACHES)
-        needed |= {SHARING} if has_kernel and ranks > 1 else set()
-        needed |= set() if algorithm.known_settings.locking in ("none", "atomic") else {MUTEXES}
+        if has_kernel and ranks > 1:
+            needed.add(SHARING)
+        if algorithm.known_settings.locking not in ("none", "atomic"):
+            needed.add(MUTEXES)
     elif algorithm.max_workers != 1:
         needed |= {MESSAGES, CREWS} if ranks > 2 else {MESSAGES}
     memory = getattr(hardware, "memory", None)
-    if memory is not None and (memory.pairs or ranks > memory.places):
+    if memory is not None and (memory.pairs or ranks > memory.places):  # two ranks share a core, by choice or by need
         needed.add(SIBLINGS)
     return needed
 

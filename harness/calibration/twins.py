@@ -24,8 +24,8 @@ from harness.sampling.policies import Partitioned
 from harness.settings.build import build
 from harness.settings.folders import CONF
 
-LOOPBACK = Switch({}, {}, latency_s=1e-5, bandwidth_bytes_per_s=1e9)  # an initial guess of the loopback network
-FREE = Fixed("none", streams=False, seconds_per_sample=1e-12)  # for measurements in which computing should take no time
+LOOPBACK = Switch(background={}, changes={}, latency_s=1e-5, bandwidth_bytes_per_s=1e9)  # a guess of the local network
+FREE = Fixed(jitter="none", streams=False, seconds_per_sample=1e-12)  # a core on which computing takes almost no time
 
 
 def option(name: str, **changes: Any) -> Any:
@@ -49,7 +49,8 @@ def real(num_workers: int | None, transport: TransportSetting = "gloo") -> RealM
 
 def simulated(num_workers: int, compute: Compute, transport: Transport = "gloo") -> Simulated:
     """Return a simulated machine, with a guess of its connections."""
-    return Simulated(num_workers, compute, LOOPBACK, _build_protocol(transport), None, {}, {}, {})
+    protocol = _build_protocol(transport)
+    return Simulated(num_workers, compute, LOOPBACK, protocol, memory=None, stragglers={}, slowdowns={}, deaths={})
 
 
 @cache  # a fit makes hundreds of machines
@@ -59,12 +60,13 @@ def _build_protocol(transport: Transport) -> Protocol:
 
 def changed(machine: Simulated, constants: Mapping[str, float]) -> Simulated:
     """Return a copy of a machine with some constants replaced, which are named as in `Constant.name`."""
-    parts: dict[str, dict[str, Any]] = defaultdict(dict)
+    changes: dict[str, dict[str, Any]] = defaultdict(dict)  # the new fields of each part of the machine
     for name, value in constants.items():
-        part, field, *key = full_name(name).split(".")  # such as compute.flops_per_s.float32; a dict field has a key
-        before = parts[part].get(field, getattr(getattr(machine, part), field))
-        parts[part][field] = {**before, key[0]: value} if key else value
-    return replace(machine, **{part: replace(getattr(machine, part), **fields) for part, fields in parts.items()})
+        part, field, *keys = full_name(name).split(".")  # in compute.flops_per_s.float32, the last word is a dict's key
+        before = changes[part].get(field, getattr(getattr(machine, part), field))
+        changes[part][field] = {**before, keys[0]: value} if keys else value  # a dict keeps its other entries
+    new_parts = {part: replace(getattr(machine, part), **fields) for part, fields in changes.items()}
+    return replace(machine, **new_parts)
 
 
 def measured(machine: Hardware, algorithm: Algorithm, problem: Problem, samples: int = 1) -> dict[str, Any]:
@@ -90,5 +92,5 @@ def small_network(hidden_layers: int, units: int) -> Problem:
     """Return the problem digits_mlp with hidden layers of `units` each, and with its data already loaded."""
     problem = option("problem/digits_mlp", hidden_sizes=[units] * hidden_layers)
     problem.gather(torch.arange(1))  # otherwise every worker would load the data
-    problem.traits, problem.loss_terms  # noqa: B018 - otherwise every worker would run the dry runs
+    problem.traits, problem.loss_terms  # noqa: B018 - reading them caches their dry runs, so no worker repeats those
     return problem

@@ -37,8 +37,8 @@ class Beginning(Algorithm):
         worker.measure("start_s", worker.clock.now())
         step = step_kinds.loop(step_kinds.whole, problem, loops.Bench(worker, problem))
         worker.timing.start_clock()
-        first_s = sum(_time_turns(worker, step, WARM))
-        worker.measure("warm_up_s", max(0.0, first_s - sum(_time_turns(worker, step, WARM))))
+        cold_s = sum(_time_turns(worker, step, WARM))
+        worker.measure("warm_up_s", max(0.0, cold_s - sum(_time_turns(worker, step, WARM))))  # minus as many warm steps
         worker.barrier()
         worker.measure("meeting_s", mean(_time_turns(worker, worker.barrier, MEETINGS)))
 
@@ -55,7 +55,7 @@ class Answers(Algorithm):
         leave_real_time_policy()  # otherwise a computing worker would never give up its core
         number = torch.zeros(1)
         answered = threading.Event()
-        compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))
+        compute = partial(step_kinds.whole(worker, problem), torch.arange(loops.BATCH))  # a training step on one batch
 
         def answer() -> None:
             for _ in range(ANSWERS):
@@ -67,7 +67,7 @@ class Answers(Algorithm):
             dist.send(number, 0)
             dist.recv(number, 0)
 
-        for state in ("waits", "computes"):
+        for state in ("waits", "computes"):  # what the main thread of worker 0 does while its background thread answers
             worker.barrier()
             if worker.rank == 1:
                 worker.measure(f"{state}_s", median(_time_turns(worker, ask, ANSWERS)))
@@ -81,7 +81,8 @@ class Answers(Algorithm):
 
 def found(machine: Hardware) -> Iterator[Constant]:
     """Yield the mean times that a machine's workers take to start, to leave a barrier and to warm up."""
-    measured = twins.measured(machine, Beginning(1.0, 1), twins.small_network(1, steps.UNITS), loops.ENDLESS)
+    problem = twins.small_network(hidden_layers=1, units=steps.UNITS)
+    measured = twins.measured(machine, Beginning(learning_rate=1.0, batch_size=1), problem, samples=loops.ENDLESS)
     yield Constant("start_s", measured["start_s_mean"], "mean, of processes asleep when the clock starts")
     yield Constant("meeting_s", measured["meeting_s_mean"], "mean, of processes that arrive at once")
     yield Constant("warm_up_s", measured["warm_up_s_mean"], f"{WARM} steps of a small model, minus the next {WARM}")
@@ -89,7 +90,8 @@ def found(machine: Hardware) -> Iterator[Constant]:
 
 def answers(transport: Transport = "gloo") -> Iterator[Constant]:
     """Measure how long a computing worker keeps its background activity from running on its core."""
-    measured = twins.measured(twins.real(2, transport), Answers(1.0, 1), twins.small_network(1, steps.UNITS))
+    problem = twins.small_network(hidden_layers=1, units=steps.UNITS)
+    measured = twins.measured(twins.real(2, transport), Answers(learning_rate=1.0, batch_size=1), problem)
     waits_s = measured["waits_s_mean"]
     computes_s = measured["computes_s_mean"]
     how = f"answers take {computes_s:.2g} s from a worker that computes, {waits_s:.2g} s from one that waits"

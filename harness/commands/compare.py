@@ -61,62 +61,31 @@ Write = Callable[[Sequence[Run], Path], None]
 def parser() -> ArgumentParser:
     """Return the parser of the command line, with one option for each output."""
     command = typed("compare")
+    examples = EXAMPLES.format(command=command)
     options = ArgumentParser(
-        command,
-        description=DESCRIPTION,
-        epilog=EXAMPLES.format(command=command),
-        formatter_class=RawDescriptionHelpFormatter,
+        command, description=DESCRIPTION, epilog=examples, formatter_class=RawDescriptionHelpFormatter
     )
     add = options.add_argument
     add("runs", nargs="*", metavar="RUNS", help="folders of runs or sweeps, or patterns (default: runs)")
     add("--html", type=Path, metavar="FILE", help="write tables and figures as one page, to read offline")
     add("--figures", type=Path, metavar="FOLDER", help="write each figure as PDF, SVG and PNG")
-    add(
-        "--tables",
-        type=Path,
-        metavar="FOLDER",
-        help="write runs, evaluations and winners as CSV, and the means over seeds as LaTeX and Markdown",
-    )
+    tables_help = "write runs, evaluations and winners as CSV, and the means over seeds as LaTeX and Markdown"
+    add("--tables", type=Path, metavar="FOLDER", help=tables_help)
     add("--wandb", action="store_true", help="make the comparison a run on Weights & Biases")
-    add(
-        "--metric",
-        action="append",
-        default=[],
-        metavar="KEY",
-        help="also show and plot this metric, such as eval/accuracy; may be repeated",
-    )
-    add(
-        "--role",
-        action="append",
-        default=[],
-        metavar="SETTING=ROLE",
-        help="treat a setting that varies as a method, a condition or a repetition; may be repeated",
-    )
-    add(
-        "--target",
-        metavar="TARGET",
-        help="rank by the time to another target: 'eval/accuracy>=0.9', or a value of the runs' own metric",
-    )
+    metric_help = "also show and plot this metric, such as eval/accuracy; may be repeated"
+    add("--metric", action="append", default=[], metavar="KEY", help=metric_help)
+    role_help = "treat a setting that varies as a method, a condition or a repetition; may be repeated"
+    add("--role", action="append", default=[], metavar="SETTING=ROLE", help=role_help)
+    target_help = "rank by the time to another target: 'eval/accuracy>=0.9', or a value of the runs' own metric"
+    add("--target", metavar="TARGET", help=target_help)
     add("--csv", type=Path, metavar="FILE", help="write the table, a line for each row")
     add("--json", type=Path, metavar="FILE", help="write the table, an object for each row")
-    add(
-        "--timeline",
-        type=Path,
-        metavar="OUT.json.gz",
-        help="write the timelines of two runs into one file for ui.perfetto.dev, and print where their steps differ",
-    )
-    add(
-        "--assert-equal",
-        nargs=2,
-        metavar=("A", "B"),
-        help="exit with 1 unless losses, samples and bytes of two runs or sweeps are exactly equal",
-    )
-    add(
-        "--assert-within",
-        nargs=2,
-        metavar=("FRACTION", "TABLE.json"),
-        help="exit with 1 if numbers differ from an earlier table of --json by more than a fraction such as 0.1",
-    )
+    trace_help = "write the timelines of two runs into one file for ui.perfetto.dev, and print where their steps differ"
+    add("--timeline", type=Path, metavar="OUT.json.gz", help=trace_help)
+    equal_help = "exit with 1 unless losses, samples and bytes of two runs or sweeps are exactly equal"
+    add("--assert-equal", nargs=2, metavar=("A", "B"), help=equal_help)
+    within_help = "exit with 1 if numbers differ from an earlier table of --json by more than a fraction such as 0.1"
+    add("--assert-within", nargs=2, metavar=("FRACTION", "TABLE.json"), help=within_help)
     return options
 
 
@@ -152,7 +121,8 @@ def _prepare_runs(arguments: Namespace, paths: Sequence[str]) -> tuple[list[Run]
     runs, skipped = read_runs(paths)
     roles = getattr(arguments, "role", None)  # a caller's own Namespace may lack the newer options
     if roles:
-        runs = distinguished(change_roles(runs, dict(text.partition("=")[::2] for text in roles), "--role "))
+        role_by_setting = {setting: role for setting, _, role in (text.partition("=") for text in roles)}
+        runs = distinguished(change_roles(runs, role_by_setting, "--role "))  # makes equal labels differ again
     if arguments.target is not None:
         runs, lacking = with_target(runs, arguments.target, "--target ")
         skipped += lacking
@@ -213,9 +183,10 @@ def _assert_within(runs: Sequence[Run], fraction: str, table: str) -> int:
     except (OSError, ValueError) as error:
         raise UserError(f"--assert-within: {table} cannot be read ({error}): write it with --json") from error
     rows = records(runs)
-    by_throughput = {row.get("problem") for row in earlier_rows if row.get("ranked_by") == EPOCH}
-    if by_throughput:  # earlier releases chose no target, so their times are those of an epoch
-        rows += [row for row in records(runs, chooses_targets=False) if row["problem"] in by_throughput]
+    # Earlier releases ranked a problem without a target by its time per epoch. Add rows of that kind to compare with.
+    ranked_by_epoch = {row.get("problem") for row in earlier_rows if row.get("ranked_by") == EPOCH}
+    if ranked_by_epoch:
+        rows += [row for row in records(runs, chooses_targets=False) if row["problem"] in ranked_by_epoch]
     return _print_verdict(departures(rows, earlier_rows, tolerance), f"{len(earlier_rows)} rows within {tolerance:.3g}")
 
 
@@ -232,7 +203,7 @@ def _parse_fraction(text: str) -> float:
 def _print_verdict(sentences: Iterable[str], success: str) -> int:
     differences = list(sentences)
     print("\n".join(differences) or success)
-    return int(bool(differences))
+    return 1 if differences else 0
 
 
 if __name__ == "__main__":

@@ -67,8 +67,9 @@ def send_jobs(tracked: Sequence[Tracked], destination: Destination) -> list[str]
     present = destination.find_present([job.id for job in tracked])
     for job in tracked:
         is_lost = not list_offline(job.settings, job.id) and _is_lacking(present, job.id, Record(job.run.directory))
-        if is_lost or (job.settings.mode == "online" and job.is_redirected):
-            list(revise([_read_revision(job)]))  # writes the run's offline folder; its lines for the user are dropped
+        is_in_other_project = job.settings.mode == "online" and job.is_redirected  # it was logged directly to that one
+        if is_lost or is_in_other_project:
+            list(revise([_read_revision(job)]))  # running this generator writes an offline folder; its advice is unused
     return destination.send({job.id: list_offline(job.settings, job.id) for job in tracked})
 
 
@@ -98,8 +99,10 @@ def _has_folder(settings: WandB, baseline_id: str) -> bool:
 
 
 def _find_record(job: Tracked, baseline_id: str) -> Record | None:
-    if LABEL not in job.run.manifest or baseline_id != job.run.summary.get(ID):
-        return None  # earlier versions recorded no label, and logged no baselines
+    """Return the record of a run's baseline; None unless `baseline_id` is the one that the run's summary names now."""
+    logs_baselines = LABEL in job.run.manifest  # versions that wrote no label also sent no baselines to W&B
+    if not logs_baselines or baseline_id != job.run.summary.get(ID):
+        return None
     return find_baseline(Record(job.run.directory))
 
 
@@ -110,8 +113,8 @@ def _is_lacking(present: Present, run_id: str, record: Record) -> bool:
     num_rows = 0
     with suppress(UserError):  # its files may be damaged
         if record.summary().get("run/status") != "running":
-            num_rows = min(len(record.rows()), MAX_ROWS)  # the rows of an online run are thinned
-    return present.get(run_id, -1) < num_rows
+            num_rows = min(len(record.rows()), MAX_ROWS)  # W&B may get only this many rows of a longer run
+    return run_id not in present or present[run_id] < num_rows
 
 
 def _read_revision(job: Tracked) -> Revision:
