@@ -175,15 +175,11 @@ class Stream(StreamCalls):
 
 
 class Event:
-    """A point in a stream, with the methods that torch calls on an event.
-
-    Attributes:
-        signal: the signal of the last record, or None.
-    """
+    """A point in a stream, with the methods that torch calls on an event."""
 
     def __init__(self, device: Any) -> None:
         self.device = device
-        self.signal: Signal | None = None
+        self.signal: Signal | None = None  # the signal of the last record
 
     def record(self, stream: StreamCalls | None = None) -> None:
         """Record the event after all work issued to `stream`, or to the current stream."""

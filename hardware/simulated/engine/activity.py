@@ -33,7 +33,6 @@ class Signal:
     """An event that happens once.
 
     Attributes:
-        happened: whether the signal has happened.
         at_s: virtual time at which it has happened; infinite until then.
     """
 
@@ -72,8 +71,9 @@ class Activity(ctypes.Structure):
         beside: for a background activity, the worker's activity whose core it shares.
     """
 
-    _fields_ = (("local_s", ctypes.c_double), ("uncharged", ctypes.c_int64))  # compiled code shares these two
-    __hash__ = object.__hash__
+    # The class is a C structure so that compiled code can use these two attributes in place.
+    _fields_ = (("local_s", ctypes.c_double), ("uncharged", ctypes.c_int64))
+    __hash__ = object.__hash__  # ctypes makes structures unhashable, but activities are keys of dicts
 
     def __init__(self, rank: int, name: str, body: Callable[[], None], start_s: float) -> None:
         self.rank = rank
@@ -83,8 +83,8 @@ class Activity(ctypes.Structure):
         self.waits_for: Reason = "its start"
         self.finished = False
         self.dies_s = self.alarm_s = float("inf")
-        self.pay: Callable[[float], None] = self.charge  # the function that charges the deferred seconds
-        self.measure: Callable[[], float] | None = None  # returns the compute seconds since its last call
+        self.pay: Callable[[float], None] = self.charge  # `now` charges owed and measured seconds through this function
+        self.measure: Callable[[], float] | None = None  # if compute is measured: the seconds since the last call
         self.where: Callable[[], object] | None = None
         self.beside: Activity | None = None
         self.wake = lambda: None  # `Engine.spawn` sets this to a function that lets the activity have its next turn

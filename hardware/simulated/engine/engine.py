@@ -64,7 +64,6 @@ class Engine:
         events: number of SimPy's events, actions and turns of activities so far.
         before_turn: is called with the rank of each activity that gets the baton.
         after_turn: is called by the thread of an activity before it waits for the baton.
-        activities: all activities so far.
         stuck: the activities that the run has ended without; see `end_without`.
         running: the system's id of the thread that holds the baton, in an array that native code can read.
     """

@@ -12,8 +12,9 @@ class Environment(simpy.Environment):
 
     def cancel(self, event: simpy.Event) -> None:
         """Remove a scheduled event, so that the clock never advances to it."""
-        self._queue[:] = [entry for entry in self._queue if entry[-1] is not event]
+        self._queue[:] = [entry for entry in self._queue if entry[-1] is not event]  # (time, priority, id, event)
         heapq.heapify(self._queue)
 
 
-Environment.now = vars(Environment)["_now"]  # type: ignore[method-assign]  # the slot replaces SimPy's property
+# SimPy's `now` is a property that returns `_now`. With the slot's descriptor in its place, a read calls no Python code.
+Environment.now = vars(Environment)["_now"]  # type: ignore[method-assign]

@@ -13,7 +13,7 @@ from harness.environment.patching import patch
 from harness.environment.system import get_assigned_core, is_linux, pin
 
 STACK_BYTES = 4 * 2**20  # the stack of a rank's thread; only the part in use takes memory
-_AT_REST = threading.Lock()  # held in a block of `old_objects_at_rest`
+_AT_REST = threading.Lock()  # the outermost block of `old_objects_at_rest` holds it, so that inner blocks can tell
 
 
 @contextmanager
@@ -30,10 +30,11 @@ def small_stacks() -> Iterator[None]:
 def old_objects_at_rest() -> Iterator[None]:
     """Keep the garbage collector from scanning older objects in this block (`gc.freeze`).
 
-    The scan would take a fifth of the time of a blocking call.
+    The scan would take a fifth of the time of a rank's blocking call. `gc.unfreeze` releases all objects, so the block
+    calls it only if neither an outer block nor other code has frozen any.
     """
     is_outermost = _AT_REST.acquire(blocking=False)
-    others_froze = not is_outermost or gc.get_freeze_count() > 0  # `get_freeze_count` visits every frozen object
+    others_froze = not is_outermost or gc.get_freeze_count() > 0  # counting is slow, so inner blocks skip it
     gc.freeze()
     try:
         yield
@@ -51,11 +52,12 @@ def unlocked_cached_properties() -> Iterator[None]:
     In Python 3.11 all instances of a class share that lock, so a rank that is suspended in a property would block the
     next rank that reads the same property of its own object.
     """
-    if sys.version_info >= (3, 12) or "lock" in vars(cached_property):
+    if sys.version_info >= (3, 12) or "lock" in vars(cached_property):  # the class has `lock` if it is patched already
         yield
         return
-    no_lock = property(lambda _: nullcontext(), lambda self, lock: vars(self).update(lock=lock))
-    with patch(cached_property, "lock", no_lock, may_be_missing=True):  # only its instances have one
+    # A property on the class hides each instance's `lock`. Its setter stores the locks of new instances for later use.
+    no_lock = property(fget=lambda _: nullcontext(), fset=lambda self, lock: vars(self).update(lock=lock))
+    with patch(cached_property, "lock", no_lock, may_be_missing=True):
         yield
 
 

@@ -24,7 +24,7 @@ class Meeting:
     def meet(self, rank: int, num_workers: int) -> None:
         """Wait until all workers, ranks 0 to `num_workers` - 1, have called this method."""
         self._engine.sync()
-        arrived = self._here
+        arrived = self._here  # the last worker resets both attributes for the next use, so keep those of this use
         all_arrived = self._all_here
         arrived.append(rank)
         if len(arrived) == num_workers:
@@ -42,7 +42,7 @@ class _Lock:
 
     Args:
         holder: the rank that holds the lock, or None.
-        last: the rank that held it last, whose cache has its line.
+        last: the rank that held it last, and whose core therefore has the lock's memory in its cache.
         queue: a heap of the waiting activities: when they came, rank, sequence, and the signal that wakes them.
     """
 
@@ -91,22 +91,23 @@ class Locks:
     def _poll(self) -> None:
         """Charge `POLL_S` after `FREE_TAKES` acquisitions at one instant, so that a polling loop lets others go on."""
         activity = self._engine.current
-        last_s, takes = self._takes.get(activity, (0.0, 0))
-        takes = takes + 1 if activity.now() == last_s else 1
-        if takes > FREE_TAKES:
+        previous_s, takes_at_instant = self._takes.get(activity, (0.0, 0))
+        takes_at_instant = takes_at_instant + 1 if activity.now() == previous_s else 1
+        if takes_at_instant > FREE_TAKES:
             activity.charge(POLL_S)
-        self._takes[activity] = activity.local_s, takes
+        self._takes[activity] = activity.local_s, takes_at_instant
 
     def _acquire(self, lock: _Lock, name: str, rank: int) -> None:
         self._engine.sync()
         if lock.holder is None:
             lock.holder = rank
             return
-        waiter = self._engine.current.local_s, rank, next(self._sequence), Signal()  # `_release` fires the signal
+        granted = Signal()  # happens when `_release` has made this rank the holder
+        waiter = self._engine.current.local_s, rank, next(self._sequence), granted
         heapq.heappush(lock.queue, waiter)
         try:
-            self._engine.wait(waiter[-1], lambda: f"lock {name!r}, which rank {lock.holder} holds")
-        except Died:
+            self._engine.wait(granted, lambda: f"lock {name!r}, which rank {lock.holder} holds")
+        except Died:  # a rank that dies in the queue gives up its place
             if waiter in lock.queue:
                 lock.queue.remove(waiter)
                 heapq.heapify(lock.queue)

@@ -17,8 +17,8 @@ class ClockStart:
     """The barrier at the end of the set-up.
 
     Attributes:
-        schedules: functions that each schedule some timed events, given the time from which these count.
-        started: happens when the set-up has ended, or is known to stay on the clock.
+        schedules: functions that schedule deaths, faults and the like anew, given the engine's time at the run's 0.
+        started: happens when the set-up has ended, or when it is decided that the set-up counts as run time.
         setup_s: the length of the set-up; None unless it was taken off the clock.
     """
 
@@ -38,14 +38,18 @@ class ClockStart:
             self._schedule_events(inf)  # events that count from infinity never come
 
     def wait_for_ranks(self, num_ranks: int, is_counted: bool, patience_s: float) -> None:
-        """Wait until `num_ranks` ranks have called this with `is_counted`, or no rank has called for `patience_s`."""
+        """Wait for the set-up of `num_ranks` ranks, but give up once no rank has arrived for `patience_s`.
+
+        A caller that is not one of these ranks waits too, and passes False for `is_counted`.
+        """
         engine = self._engine
         engine.sync()
         if self.started.happened:
             return
-        self._arrivals += is_counted
+        if is_counted:
+            self._arrivals += 1
         self._cancel_alarm()
-        # The last rank waits too, so that all continue in the order of their ranks.
+        # The last rank sets an alarm for now and waits like the others, so that all continue in the order of ranks.
         self._alarm = engine.env.timeout(0.0 if self._arrivals == num_ranks else patience_s)
         self._alarm.callbacks.append(lambda _: self.start_clock(engine.env.now))
         engine.wait(self.started, "the set-up of the other ranks")
@@ -66,6 +70,7 @@ class ClockStart:
             schedule(origin_s)
 
     def _schedule_deaths(self, origin_s: float) -> None:
+        """Count the times of deaths from `origin_s`. A rank that has died already keeps its time."""
         engine = self._engine
         engine.deaths = {rank: engine.died.get(rank, origin_s + time_s) for rank, time_s in self._lifetimes_s.items()}
         for activity in engine.activities:

@@ -13,6 +13,7 @@ from hardware.simulated.engine.activity import Died
 from hardware.simulated.execution.run_state import Machine
 from harness.core.contract.observation import Observation
 from harness.core.worker import Worker
+from harness.core.worker.saving.names import MODELS
 
 
 @contextmanager
@@ -28,11 +29,11 @@ def reporting_death(worker: Worker, machine: Machine) -> Iterator[None]:
         worker._observer.curves.finish()
         program = worker.program
         engine = machine.engine
-        is_independent = evaluates_average(program, machine.num_ranks) and not program.algorithm.synchronous
+        is_asynchronous_mean = evaluates_average(program, machine.num_ranks) and not program.algorithm.synchronous
         has_whole_model = not program.algorithm.splits_model and program.preflight.replica_size == 1
-        has_survivors = len({*engine.died, worker.rank}) < worker.num_workers
-        others_continue = is_independent and has_whole_model and has_survivors
-        if others_continue and worker.sees_values and not program.servers():
+        has_survivors = len({*engine.died, worker.rank}) < worker.num_workers  # `died` lacks this rank as yet
+        others_continue = is_asynchronous_mean and has_whole_model and has_survivors
+        if others_continue and worker.sees_values and not program.servers():  # fake tensors have no values to see
             worker._observer.report_death(engine.current.dies_s - engine.origin_s)
         raise
 
@@ -54,16 +55,17 @@ def look_at_the_end(execution: Execution, machine: Machine, workers: Sequence[Wo
     has_servers = workers[0].program.algorithm.servers() > 0
     if has_servers:
         # Each rank has its own copy of the weights, and the one that has seen the highest sample count has the newest.
-        # A tie goes to the lower rank, since the servers come last, and a server may hold only a shard.
+        # On a tie take the lower rank: servers have the highest ranks, and a server may hold only a shard of the model.
         workers = sorted(workers, key=lambda worker: (-worker._observer.samples, worker.rank))
     models = (worker._last_observed() for worker in workers)
     model = next((model for model in models if model is not None), None)
     evaluations = [observation for observation in execution.observations if not observation.is_probe]
     evaluated_samples = max((evaluation.samples for evaluation in evaluations), default=0)
     if model is not None and samples > evaluated_samples:
+        # Buffers, such as batch norm's statistics, come from the latest snapshot, or with servers from the newest rank.
         buffers = execution.observations[-1].buffers if execution.observations else {}
         if has_servers:
-            buffers = workers[0].state._runtime["the models' buffers"].changed()
+            buffers = workers[0].state._runtime[MODELS].changed()
         last = Observation(execution.run_s, time.perf_counter(), samples, updates, model, buffers=buffers)
-        sent_bytes = workers[0]._observer.sent.read_bytes(None)
+        sent_bytes = workers[0]._observer.sent.read_bytes(member=None)  # of all ranks together
         execution.observations.append(replace(last, sent_bytes=sent_bytes))

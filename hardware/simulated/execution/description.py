@@ -87,7 +87,7 @@ class Description(Hardware):
     @property
     @override
     def has_gpus(self) -> bool:
-        return self.compute.streams
+        return self.compute.streams  # only accelerators run their work on streams
 
     @property
     @override
@@ -137,7 +137,7 @@ class Description(Hardware):
     def check_there(self) -> None:
         values = RealValues(self.values_on)
         values.check(self.compute)
-        values.share_heap()  # this must come first, since loading the data starts threads
+        values.share_heap()  # limit malloc's heaps now, before loading the data starts threads that each get one
 
     @override
     def check(self, num_servers: int = 0) -> list[str]:
@@ -147,10 +147,11 @@ class Description(Hardware):
                 rule = f"must name ranks below hardware.num_workers = {self.workers_offered}"
                 require(0 <= rank < self.workers_offered, f"hardware.{name}", rule, rank)
         lacks_tf32 = self.tf32 and not all("tf32" in getattr(device, "flops_per_s", ()) for device in self.devices)
-        if self.memory is None or self.workers_offered <= (cores := self.memory.places):
-            return ["hardware.tf32=true has no effect on a device without tf32 in flops_per_s"] if lacks_tf32 else []
-        shared = f"{crowd(self.workers_offered, num_servers)} share {cores} core{'s' if cores > 1 else ''}"
-        return [f"{shared}; the prediction has no time slices, so its waits and staleness are rough"]
+        if self.memory is not None and self.workers_offered > self.memory.places:
+            cores = self.memory.places
+            sharing = f"{crowd(self.workers_offered, num_servers)} share {cores} core{'s' if cores > 1 else ''}"
+            return [f"{sharing}; the prediction has no time slices, so its waits and staleness are rough"]
+        return ["hardware.tf32=true has no effect on a device without tf32 in flops_per_s"] if lacks_tf32 else []
 
     @override
     def place_servers(self, first_server: int) -> Self:

@@ -16,12 +16,14 @@ def collect_metrics(simulation: Simulation, run_s: float, host_s: float) -> dict
     fabric = machine.fabric
     if any(fabric.host_bytes):
         metrics["comm/host_bytes_total"] = sum(fabric.host_bytes)
-    if missing := fabric._plans.measured.list_missing_tests(getattr(fabric.protocol, "timings", ())):
-        metrics[MISSING_TESTS] = missing
+    timings = getattr(fabric.protocol, "timings", ())  # the user's results of nccl-tests, which only NCCL has
+    if missing_tests := fabric._plans.measured.list_missing_tests(timings):
+        metrics[MISSING_TESTS] = missing_tests
     if unpriced := machine.repeats.count_unpriced():
         metrics["sim/unpriced_operators"] = dict(unpriced.most_common())
     if run_s > 0:
         metrics["sim/slowdown"] = host_s / run_s
-        for name, carried in list(simulation.traffic().items())[:1]:  # the busiest link, if any has carried something
-            metrics |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / run_s}
+        if traffic := simulation.traffic():
+            busiest = next(iter(traffic))  # the links are sorted by their load
+            metrics |= {"sim/busiest_link": busiest, "sim/busiest_link_frac": traffic[busiest].busy_s / run_s}
     return metrics | (machine.models.metrics() if machine.models is not None else {})

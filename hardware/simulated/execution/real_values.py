@@ -20,7 +20,7 @@ MAX_THREADS = 1024
 MIN_ELEMENTS = 2**16  # smaller inputs are not worth copying to the GPU; assumed
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8  # mallopt(3)
 OMP_PAUSE_SOFT = 1
-_pause_openmp = getattr(ctypes.CDLL(None), "omp_pause_resource_all", None)  # OpenMP 5, which torch has loaded
+_pause_openmp = getattr(ctypes.CDLL(None), "omp_pause_resource_all", None)  # from torch's OpenMP; None before version 5
 _NAMES = ("mm", "addmm", "bmm", "baddbmm", "convolution", "convolution_backward")
 _OFFLOADED = {getattr(torch.ops.aten, name).default for name in _NAMES}
 
@@ -52,8 +52,9 @@ class RealValues:
         the number of heaps once a process has more than eight, so call this early.
         """
         if self._setting != 1 and (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)):  # only glibc has mallopt
-            for option, value in {M_ARENA_MAX: 1, M_MMAP_THRESHOLD: 32 << 20, M_TRIM_THRESHOLD: 1 << 30}.items():
-                mallopt(option, value)
+            mallopt(M_ARENA_MAX, 1)  # all threads use one heap,
+            mallopt(M_MMAP_THRESHOLD, 32 << 20)  # which serves all blocks below 32 MiB,
+            mallopt(M_TRIM_THRESHOLD, 1 << 30)  # and keeps up to 1 GiB of freed memory from the system
 
     @contextmanager
     def used(self) -> Iterator[None]:
@@ -77,7 +78,8 @@ class _Offload(DispatchMode):
     """Runs large matmuls and convolutions on the GPU, and returns the results with the strides of CPU results."""
 
     def __torch_dispatch__(self, func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
-        if types or func not in _OFFLOADED or not _is_worth_offloading([arg for arg in args if torch.is_tensor(arg)]):
+        is_supported = not types and func in _OFFLOADED  # `types` lists the tensor subclasses among the arguments
+        if not is_supported or not _is_worth_offloading([arg for arg in args if torch.is_tensor(arg)]):
             return func(*args, **(kwargs or {}))
         with torch.backends.cudnn.flags(enabled=True, deterministic=True, allow_tf32=False):
             results = func(*tree_map_only(torch.Tensor, torch.Tensor.cuda, args), **(kwargs or {}))
@@ -85,7 +87,7 @@ class _Offload(DispatchMode):
 
 
 def _is_worth_offloading(inputs: list[torch.Tensor]) -> bool:
-    """Return whether the inputs are large dense floats, and not channels-last, which decides the result's layout."""
+    """Return whether the inputs are large dense floats, and not channels-last, a layout that the result would lose."""
     for tensor in inputs:
         is_dense_float = tensor.is_cpu and tensor.layout is torch.strided and tensor.is_floating_point()
         if not is_dense_float or (tensor.dim() >= 4 and not tensor.is_contiguous()):

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from hardware.simulated.execution.simulation import Simulation
 from harness.core.checkpoints.attempt import Attempt, Killed
 
-Machine = TypeVar("Machine")
+Machine = TypeVar("Machine")  # the settings of a simulated machine: a `Description` or a subclass
 
 
 @contextmanager
@@ -20,20 +20,20 @@ def kill_at(simulation: Simulation, attempt: Attempt) -> Iterator[None]:
     if fault is None:
         yield
         return
-    due_s = inf
+    due_s = inf  # the fault's time on the engine's clock
 
     def kill(at_s: float) -> None:
-        if at_s == due_s:  # otherwise the fault has been scheduled again
+        if at_s == due_s:  # the engine cannot cancel an action, so one for an outdated time does nothing
             raise Killed
 
     def schedule_fault(origin_s: float) -> None:
         nonlocal due_s
-        due_s = origin_s + (fault.time_s - attempt.spent.total_s)
+        due_s = origin_s + (fault.time_s - attempt.spent.total_s)  # the fault's time includes the earlier attempts
         if due_s < inf:
             simulation.machine.engine.at(due_s, fault.rank, partial(kill, due_s))
 
     schedule_fault(0.0)
-    simulation.machine.start.schedules.append(schedule_fault)
+    simulation.machine.start.schedules.append(schedule_fault)  # it is called again when the run's time 0 moves
     yield
     # ranks compute ahead of the engine's clock, so they may finish before that clock reaches the fault
     if simulation.failure is None and max(place.finish_s for place in simulation.places) > due_s:
@@ -52,7 +52,7 @@ def since(machine: Machine, start_s: float) -> Machine:
 
 
 def _shift_times(factors: Mapping[float, float], start_s: float) -> dict[float, float]:
-    """Shift a {start time: factor} mapping for a clock that starts at `start_s`.
+    """Shift a {start time: factor} mapping for a clock that starts at `start_s`. The latest past factor holds from 0.
 
     >>> _shift_times({1.0: 2.0, 3.0: 4.0, 9.0: 1.0}, 5.0)
     {0.0: 4.0, 4.0: 1.0}

@@ -141,11 +141,10 @@ def _collect_execution(program: Program, simulation: Simulation, workers: list[W
     execution.add_measures(measures if execution.failure is None else so_far(measures))
     if execution.failure is None:
         execution.interleavings = [place.interleaving for place in simulation.places]
-    accounts = {place.rank: place.timelines.account for place in simulation.places}
+    ranks = [place.rank for place in simulation.places]
+    accounts = [place.timelines.account for place in simulation.places]
     name_of = partial(program.name_of, num_ranks=machine.num_ranks)
-    execution.timeline = partial(
-        timeline.write, accounts=list(accounts.values()), ranks=list(accounts), name_of=name_of
-    )
+    execution.timeline = partial(timeline.write, accounts=accounts, ranks=ranks, name_of=name_of)
     execution.facts |= _collect_facts(simulation)
     return execution
 

@@ -16,22 +16,22 @@ def move_servers(hardware: Described, servers: range, have_own_hosts: bool) -> D
     """Return the hardware with these ranks on the CPUs of hosts. Ranks that share memory stay on their machine."""
     if hardware.memory is not None:
         return hardware
-    plain = hardware.network
-    network = WithServers(plain.background, plain.changes, plain, servers, have_own_hosts)
-    kinds = dict(hardware.compute_from_rank)
+    inner = hardware.network
+    network = WithServers(inner.background, inner.changes, inner, servers, have_own_hosts)
+    compute_from_rank = dict(hardware.compute_from_rank)
     if hardware.has_gpus:
-        devices = network.find_devices(hardware.workers_offered).tolist()
-        for rank in range(servers.start, hardware.workers_offered):
-            device = device_of(devices[rank], hardware.compute, hardware.compute_from_rank)
-            kinds[rank] = _describe_host_core(device) if rank in servers else device
-    return replace(hardware, network=network, compute_from_rank=kinds)
+        gpu_of_rank = network.find_devices(hardware.workers_offered).tolist()  # the GPU whose links each rank uses
+        for rank in range(servers.start, hardware.workers_offered):  # later ranks would inherit a server's entry
+            gpu = device_of(gpu_of_rank[rank], hardware.compute, hardware.compute_from_rank)
+            compute_from_rank[rank] = _describe_host_core(gpu) if rank in servers else gpu
+    return replace(hardware, network=network, compute_from_rank=compute_from_rank)
 
 
 def _describe_host_core(device: Compute) -> Compute:
     """Return one core of a GPU's host, or the device itself if its file describes no host.
 
-    The core keeps a stream, so that its messages take the routes of a cluster of GPUs. Its tensors are in the host's
-    memory already, so that copies to the host take no time.
+    The core is modelled with streams like a GPU, so that its messages take the routes of a cluster of GPUs. Its tensors
+    are in the host's memory already, so its copies to the host get the highest possible rate, and take no time.
     """
     if not isinstance(device, Roofline) or device.gpu is None:
         return device

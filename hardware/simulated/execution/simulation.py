@@ -31,7 +31,6 @@ class Simulation:
         make_place: returns the `Place` of a rank with a device.
 
     Attributes:
-        machine, paces: see above.
         places: the `Place` of each simulated rank.
         failure: why the run failed, or None.
     """
@@ -68,10 +67,7 @@ class Simulation:
             self._setup_traffic = self.traffic()
 
     def run(
-        self,
-        body: Callable[[SimulatedPlace], None],
-        look: Callable[[], None],
-        num_peers: int | None = None,
+        self, body: Callable[[SimulatedPlace], None], look: Callable[[], None], num_peers: int | None = None
     ) -> None:
         """Run `body` on every rank, from virtual time 0 to the end.
 

@@ -1,10 +1,8 @@
 """Writes the timeline of a simulated run, from the accounts of its ranks."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from pathlib import Path
-
-import numpy as np
 
 from hardware.simulated.devices.account import Account
 from hardware.timeline import WorkerTimeline, Written
@@ -46,6 +44,7 @@ def _build_timeline(name: str, account: Account) -> WorkerTimeline:
     waits = [wait._replace(begin_s=wait.begin_s - origin_s, end_s=wait.end_s - origin_s) for wait in account.waits]
     event_times_s = ([exchange.end_s for exchange in exchanges], [wait.end_s for wait in waits], steps_s)
     last_times_s = [times_s[-1] for times_s in event_times_s if times_s]
+    computing_ends_s = [float(intervals[:, 1].max()) for intervals in computing_s if len(intervals)]
     # A list that has reached `events_kept` lacks all later events.
     cut_off_s = [times_s[-1] for times_s in event_times_s if len(times_s) == account.events_kept]
     return WorkerTimeline(
@@ -54,10 +53,6 @@ def _build_timeline(name: str, account: Account) -> WorkerTimeline:
         computing_s=computing_s,
         exchanges=exchanges,
         waits=waits,
-        finish_s=max([0.0, *last_times_s, *_find_ends_s(computing_s)]),
+        finish_s=max([0.0, *last_times_s, *computing_ends_s]),
         known_until_s=min(cut_off_s, default=inf),
     )
-
-
-def _find_ends_s(computing_s: Sequence[np.ndarray]) -> Iterator[float]:
-    return (float(intervals[:, 1].max()) for intervals in computing_s if len(intervals))

@@ -12,7 +12,7 @@ import numpy as np
 from hardware.simulated.network import chains, hierarchy, plans, rails, trees
 from hardware.simulated.network.plans import Plan
 
-ROUND_BYTES = 128 << 10  # as in hardware/real/transport/collectives.py
+ROUND_BYTES = 128 << 10  # reading this much takes as long as a further round; as in the real `transport/collectives.py`
 
 
 @dataclass(frozen=True)
@@ -20,8 +20,7 @@ class Request:
     """The arguments from which the plan of a collective is made.
 
     Args:
-        hosts: the host of each rank of the group, shape (ranks,); for a message, those of its source and its
-            destination.
+        hosts: the host of each rank of the group, shape (ranks,); for a message, those of its two ends.
         payload_bytes: the size of the full payload: of the tensor that all ranks have in the end (all_gather,
             all_reduce, broadcast) or in the beginning (reduce_scatter, reduce), of all parts together at the root
             (gather, scatter), of what one rank holds (all_to_all), of the message.
@@ -48,7 +47,7 @@ class Request:
         return self.pipelined(rails.on_rails(ring, self.hosts))
 
     def along(self, make: Callable[[np.ndarray, float, int, int, int], Plan]) -> Plan:
-        """Return the plan of a broadcast or reduction along a chain of ranks on every rail, cut into segments."""
+        """Return the plan of `make`, which is `chains.broadcast` or `chains.reduce`. Its rings share the payload."""
         segments = self.segments_of(self.payload_bytes / len(rails.rings(self.hosts)))
         return make(self.hosts, self.payload_bytes, self.root, segments, self.in_flight)
 
@@ -59,10 +58,10 @@ class Request:
 
 def _plan_direct_all_reduce(ranks: int, payload_bytes: float) -> Plan:
     """Let every rank read all others' tensors if that is little, else reduce one part and then gather the parts."""
-    if (ranks - 2) * payload_bytes <= ROUND_BYTES:
-        return plans.direct_all_gather(ranks, ranks * payload_bytes)
-    parts = plans.direct_all_gather(ranks, payload_bytes)
-    return plans.one_by_one(ranks, parts, parts)
+    if (ranks - 2) * payload_bytes <= ROUND_BYTES:  # the rule of the real transport's `takes_one_round`
+        return plans.direct_all_gather(ranks, ranks * payload_bytes)  # each rank's part is its whole tensor
+    exchange_parts = plans.direct_all_gather(ranks, payload_bytes)
+    return plans.one_by_one(ranks, exchange_parts, exchange_parts)  # once to reduce them, and once to gather them
 
 
 Maker = Callable[[int, float, Request], Plan]  # takes the number of ranks p, the payload's bytes n, and the request
@@ -84,10 +83,10 @@ ALGORITHMS: dict[str, dict[str, Maker]] = {
         "ring": lambda p, n, request: plans.ring_all_gather(p, n),
         "pipelined_ring": lambda p, n, request: request.pipelined(plans.ring_all_gather(p, n)),
         "rail_rings": lambda p, n, request: request.on_rails(plans.ring_all_gather(p, n)),
-        "halved_ring": lambda p, n, request: plans.pipelined(plans.ring_all_gather(p, n), 2, 2),
+        "halved_ring": lambda p, n, request: plans.pipelined(plans.ring_all_gather(p, n), segments=2, in_flight=2),
         "direct": lambda p, n, request: plans.direct_all_gather(p, n),
     },
-    "reduce_scatter": {
+    "reduce_scatter": {  # on a ring it moves the same bytes as an all-gather, so it uses that plan, as "reduce" does
         "ring": lambda p, n, request: plans.ring_all_gather(p, n),
         "pipelined_ring": lambda p, n, request: request.pipelined(plans.ring_all_gather(p, n)),
         "rail_rings": lambda p, n, request: request.on_rails(plans.ring_all_gather(p, n)),

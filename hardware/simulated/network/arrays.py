@@ -141,11 +141,7 @@ def more_transfers(s: State) -> State:
     free[count : count + size] = np.arange(size, 2 * size)
     s.counts[FREE] += size
     return s._replace(
-        transfers=longer(s.transfers),
-        heap=longer(s.heap),
-        free=free,
-        nodes=longer(s.nodes),
-        members=longer(s.members),
+        transfers=longer(s.transfers), heap=longer(s.heap), free=free, nodes=longer(s.nodes), members=longer(s.members)
     )
 
 

@@ -40,15 +40,16 @@ def _rotate_to_root(ring: list[int], root: int) -> list[int]:
 
 
 def _plan_along_chains(chains: list[list[int]], payload_bytes: float, slices: int, in_flight: int) -> Plan:
+    """Return the plan that takes the first slice down each chain hop by hop, and then sends on all hops at once."""
     num_ranks = len(chains[0])
-    size = payload_bytes / slices
+    slice_bytes = payload_bytes / slices  # of all chains together
     depth = min(in_flight, slices)
-    rounds = []
+    rounds = []  # pairs of a step and how often it is repeated
     for hop in range(num_ranks - 1):
-        if hop and depth > 1:
-            rounds.append((step(()), depth - 1))  # otherwise a rank would pass on a slice before it has received it
-        rounds.append((step((chain[hop], chain[hop + 1], size / len(chains)) for chain in chains), 1))
-    if slices > 1 and rounds:
-        sources, destinations, fractions = rails.edges(chains)
-        rounds.append((Step(sources, destinations, size * fractions), slices - 1))
+        if hop > 0 and depth > 1:  # a rank may run `depth` steps ahead, so empty steps make it wait for the first slice
+            rounds.append((step(()), depth - 1))
+        rounds.append((step((chain[hop], chain[hop + 1], slice_bytes / len(chains)) for chain in chains), 1))
+    if slices > 1 and num_ranks > 1:
+        sources, destinations, fractions = rails.edges(chains)  # the fraction of the chains that use each hop
+        rounds.append((Step(sources, destinations, slice_bytes * fractions), slices - 1))
     return Plan(num_ranks, tuple(rounds), depth, rings=len(chains))

@@ -52,13 +52,14 @@ class SharedCard(Network):
         hosts = self.hosts(num_devices)
         num_hosts = int(hosts[-1]) + 1
         names = name_ports("device", num_devices, ("out", "in")) + name_ports("host", num_hosts)
-        counts = [num_devices, num_devices, num_hosts, num_hosts]
-        latency_s = np.repeat([self.inside_latency_s, 0.0, self.latency_s, 0.0], counts)
+        counts = [num_devices, num_devices, num_hosts, num_hosts]  # the links are numbered: all out, in, up, then down
+        latency_s = np.repeat([self.inside_latency_s, 0.0, self.latency_s, 0.0], counts)  # only a first hop has latency
         bandwidth = np.repeat(2 * [self.inside_bandwidth_bytes_per_s] + 2 * [self.reached_bytes_per_s], counts)
+        first_in, first_up, first_down = num_devices, 2 * num_devices, 2 * num_devices + num_hosts
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-            inside = np.stack([sources, num_devices + destinations], 1)
-            between = 2 * num_devices + np.stack([hosts[sources], num_hosts + hosts[destinations]], 1)
+            inside = np.stack([sources, first_in + destinations], axis=1)  # (transfers, 2 hops)
+            between = np.stack([first_up + hosts[sources], first_down + hosts[destinations]], axis=1)
             return np.where((hosts[sources] == hosts[destinations])[:, None], inside, between)
 
         return Wires(names, latency_s, bandwidth, route)
@@ -74,6 +75,6 @@ class NcclOverTcp(Nccl):
 
     @override
     def choice(self, kind: str, hosts: np.ndarray, payload_bytes: float) -> str:
-        if kind == "all_reduce" and len(np.unique(hosts)) == 2 < len(hosts):
-            return "hierarchical"
+        if kind == "all_reduce" and len(np.unique(hosts)) == 2 and len(hosts) > 2:  # `hosts` has an entry per rank
+            return "hierarchical"  # between two hosts this plan sends as much as NCCL's tree
         return super().choice(kind, hosts, payload_bytes)

@@ -20,14 +20,13 @@ def hierarchical_all_reduce(hosts: np.ndarray, payload_bytes: float) -> Plan:
         hosts: the host of each rank, shape (ranks,).
         payload_bytes: the size of the tensor.
     """
-    groups = [np.flatnonzero(hosts == host) for host in dict.fromkeys(hosts.tolist())]
-    sizes = {len(group) for group in groups}
-    if len(sizes) > 1:
+    groups = [np.flatnonzero(hosts == host) for host in dict.fromkeys(hosts.tolist())]  # the ranks of each host
+    if len({len(group) for group in groups}) > 1:
         return _plan_through_first_ranks(len(hosts), groups, payload_bytes)
-    (size,) = sizes
-    inside = _plan_rings(len(hosts), groups, payload_bytes / size, size - 1)
+    per_host = len(groups[0])
+    inside = _plan_rings(len(hosts), groups, payload_bytes / per_host, num_steps=per_host - 1)
     rails = list(np.stack(groups, axis=1))  # rail i has the i-th rank of every host
-    between = _plan_rings(len(hosts), rails, payload_bytes / size / len(groups), 2 * (len(groups) - 1))
+    between = _plan_rings(len(hosts), rails, payload_bytes / per_host / len(groups), num_steps=2 * (len(groups) - 1))
     return plans.one_by_one(len(hosts), inside, between, inside)
 
 
@@ -46,18 +45,20 @@ def across_sites(kind: str, hosts: np.ndarray, sites: np.ndarray, payload_bytes:
     >>> [(one.sources.tolist(), one.destinations.tolist(), float(one.payload_bytes[0])) for one in plan.steps()]
     [([0, 2, 1, 3], [2, 0, 3, 1], 2.0), ([0, 1, 2, 3], [1, 0, 3, 2], 4.0)]
     """
-    per_host, per_site = (np.unique(labels, return_counts=True)[1] for labels in (hosts, sites))  # numbers of ranks
-    if np.ptp(per_host) or np.ptp(per_site):  # these numbers are not all equal
+    _, ranks_per_host = np.unique(hosts, return_counts=True)
+    _, ranks_per_site = np.unique(sites, return_counts=True)
+    if len(set(ranks_per_host)) > 1 or len(set(ranks_per_site)) > 1:
         if kind == "all_reduce":
-            return hierarchical_all_reduce(sites, payload_bytes)
+            return hierarchical_all_reduce(sites, payload_bytes)  # each site is treated like one host
         return plans.ring_all_gather(len(hosts), payload_bytes)
-    mesh = np.argsort(hosts, kind="stable").reshape(len(per_site), -1, per_host[0])  # (sites, hosts, ranks)
+    ranks_by_host = np.argsort(hosts, kind="stable")
+    mesh = ranks_by_host.reshape(len(ranks_per_site), -1, ranks_per_host[0])  # (sites, a site's hosts, a host's ranks)
     outward = []  # the levels of a reduce-scatter
     for axis in (2, 1, 0):  # inside hosts, between the hosts of a site, between sites
-        size = mesh.shape[axis]
-        payload_bytes /= size
-        groups = list(np.moveaxis(mesh, axis, -1).reshape(-1, size))
-        outward.append(_plan_rings(len(hosts), groups, payload_bytes, size - 1))
+        ring_size = mesh.shape[axis]
+        payload_bytes /= ring_size  # a rank keeps only its part, which the next level cuts up again
+        rings = list(np.moveaxis(mesh, axis, -1).reshape(-1, ring_size))  # a ring's ranks differ only along this axis
+        outward.append(_plan_rings(len(hosts), rings, payload_bytes, num_steps=ring_size - 1))
     levels = {"reduce_scatter": outward, "all_gather": outward[::-1], "all_reduce": outward + outward[::-1]}
     return plans.one_by_one(len(hosts), *levels[kind])
 
@@ -73,8 +74,8 @@ def _plan_rings(num_ranks: int, groups: list[np.ndarray], chunk_bytes: float, nu
 
 def _plan_through_first_ranks(num_ranks: int, groups: list[np.ndarray], payload_bytes: float) -> Plan:
     """Return the all-reduce in which ranks send to their group's first rank, and only the first ranks form a ring."""
-    inward = step((int(rank), int(group[0]), payload_bytes) for group in groups for rank in group[1:])
+    to_first_ranks = step((int(rank), int(group[0]), payload_bytes) for group in groups for rank in group[1:])
+    inward = Plan(num_ranks, rounds=((to_first_ranks, 1),))
     first_ranks = [np.array([group[0] for group in groups])]
-    between = _plan_rings(num_ranks, first_ranks, payload_bytes / len(groups), 2 * (len(groups) - 1))
-    outward = plans.backwards(inward)
-    return plans.one_by_one(num_ranks, Plan(num_ranks, ((inward, 1),)), between, Plan(num_ranks, ((outward, 1),)))
+    between = _plan_rings(num_ranks, first_ranks, payload_bytes / len(groups), num_steps=2 * (len(groups) - 1))
+    return plans.one_by_one(num_ranks, inward, between, plans.reverse(inward))

@@ -89,7 +89,6 @@ class Links:
     begins before that end, the first one is solved after all, from its beginning.
 
     Args:
-        num_devices: the number of devices that the network connects.
         shortcuts: whether a plan that is alone on the links may skip the solver.
     """
 

@@ -103,7 +103,6 @@ class Plan:
         """Return the latency of each transfer of a step, including what the library adds.
 
         Args:
-            step: the transfers.
             routed_s: the latency of each route, shape (..., transfers); the result has the same shape.
         """
         added_s = np.full(len(step.sources), self.overhead_s)
@@ -178,11 +177,10 @@ def pipelined(ring: Plan, segments: int, in_flight: int) -> Plan:
     """
     if not 1 <= in_flight <= segments:
         raise ValueError(f"in_flight must be in [1, {segments}], got {in_flight}")
-    rounds = tuple(
-        (Step(step.sources, step.destinations, step.payload_bytes / segments), times * segments)
-        for step, times in ring.rounds
-    )
-    return replace(ring, rounds=rounds, depth=in_flight)
+    rounds = []
+    for step, times in ring.rounds:
+        rounds.append((Step(step.sources, step.destinations, step.payload_bytes / segments), times * segments))
+    return replace(ring, rounds=tuple(rounds), depth=in_flight)
 
 
 def then_gathered(ring: Plan, payload_bytes: float, root: int) -> Plan:

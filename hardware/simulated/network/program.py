@@ -44,21 +44,23 @@ class Program:
 def program(plan: Plan, devices: np.ndarray, wires: Wires) -> Program:
     """Return the program of a plan whose ranks are on these devices."""
     tables = [_tabulate_sends(step, plan, devices, wires) for step, _ in plan.rounds]
-    empty = np.zeros(0, arrays.SEND), np.zeros(0, np.int64), np.zeros(plan.num_ranks, np.int64)  # if there is no round
-    sends, routes, counts = zip(*(tables or [empty]), strict=True)
-    receives = [np.bincount(step.destinations, minlength=plan.num_ranks) for step, _ in plan.rounds]
-    expect = [sent + received for sent, received in zip(counts, receives, strict=False)]
-    begins = np.cumsum([0, *map(len, sends)])
+    # A plan without rounds gets one empty table, since `np.concatenate` needs an array. So the zips cannot be strict.
+    empty_table = np.zeros(0, arrays.SEND), np.zeros(0, np.int64), np.zeros(plan.num_ranks, np.int64)
+    sends, routes, num_sent = zip(*(tables or [empty_table]), strict=True)  # each has one array per round
+    num_received = [np.bincount(step.destinations, minlength=plan.num_ranks) for step, _ in plan.rounds]  # by rank
+    expect = [sent + received for sent, received in zip(num_sent, num_received, strict=False)]
+    send_begins = np.cumsum([0, *map(len, sends)])  # where each round begins once the rounds are concatenated
     route_begins = np.cumsum([0, *map(len, routes)])
-    for table, begin in zip(sends, route_begins, strict=False):
-        table["route"] += begin  # it becomes an index into the routes of all rounds
+    for round_sends, begin in zip(sends, route_begins, strict=False):
+        round_sends["route"] += begin  # it becomes an index into the routes of all rounds
+    offsets = [begin + np.append(0, np.cumsum(sent)) for begin, sent in zip(send_begins, num_sent, strict=False)]
     return Program(
         plan,
-        np.cumsum([times for _, times in plan.rounds], dtype=np.int64),
-        np.concatenate(sends),
-        np.concatenate(routes),
-        np.array([begin + np.append(0, np.cumsum(count)) for begin, count in zip(begins, counts, strict=False)]),
-        np.array(expect, np.int64).reshape(len(plan.rounds), plan.num_ranks),
+        until=np.cumsum([times for _, times in plan.rounds], dtype=np.int64),
+        sends=np.concatenate(sends),
+        routes=np.concatenate(routes),
+        offsets=np.array(offsets),
+        expect=np.array(expect, np.int64).reshape(len(plan.rounds), plan.num_ranks),
     )
 
 
@@ -83,14 +85,14 @@ def lockstep_s(made: Program, capacity: np.ndarray) -> float | None:
     steps = [times for _, times in made.plan.rounds]
     if made.plan.depth == 1:
         return sum(times * (tau + alpha) for times, (tau, alpha) in zip(steps, paces, strict=True))
-    if len(set(paces)) != 1:
+    if len(set(paces)) != 1:  # the closed form for overlapping steps holds only if all steps are alike
         return None
-    ((tau, alpha),) = set(paces)
-    last = made.num_steps - 1
+    tau, alpha = paces[0]
+    last_step = made.num_steps - 1  # the program ends tau + alpha after this step begins
     depth = made.plan.depth
     if depth * tau >= tau + alpha:
-        return last * tau + tau + alpha
-    return last // depth * (tau + alpha) + last % depth * tau + tau + alpha
+        return last_step * tau + tau + alpha
+    return last_step // depth * (tau + alpha) + last_step % depth * tau + tau + alpha
 
 
 def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[float, float] | None:
@@ -107,17 +109,18 @@ def _time_round(program: Program, index: int, capacity: np.ndarray) -> tuple[flo
     latency_s = sends["latency_s"][0]
     if (sends["wire_bytes"] != wire_bytes).any() or (sends["latency_s"] != latency_s).any():
         return None
-    begin = int(sends["route"][0])
+    begin = int(sends["route"][0])  # the routes of a round lie one after the other
     end = int(sends["route"][-1] + sends["hops"][-1])
-    if (capacity[program.routes[begin:end]] <= 0).any():
-        return None  # a link is broken
-    if wire_bytes == 0 or sends["hops"].max() == 0:
-        return 0.0, float(latency_s)
     links = program.routes[begin:end]
     hops = sends["hops"]
+    if (capacity[links] <= 0).any():
+        return None  # a link is broken
+    if wire_bytes == 0 or hops.max() == 0:
+        return 0.0, float(latency_s)
     if hops.min() == 0 or np.bincount(links).max() > 1:
         return None  # only some transfers use links, or two share one
-    rate = np.minimum(np.minimum.reduceat(capacity[links], sends["route"] - begin), sends["most"])
+    narrowest = np.minimum.reduceat(capacity[links], sends["route"] - begin)  # the least capacity on each send's route
+    rate = np.minimum(narrowest, sends["most"])  # "most" is the highest rate that the library allows
     if (rate != rate[0]).any():
         return None
     return float(wire_bytes / rate[0]), float(latency_s)
@@ -130,8 +133,8 @@ def _tabulate_sends(
     order = np.argsort(step.sources, kind="stable")
     sources = step.sources[order]
     destinations = step.destinations[order]
-    route = wires.route(devices[sources], devices[destinations])
-    route[devices[sources] == devices[destinations]] = -1
+    route = wires.route(devices[sources], devices[destinations])  # (transfers, most hops), padded with -1
+    route[devices[sources] == devices[destinations]] = -1  # a transfer within one device uses no link
     used = route >= 0
     routed_s = np.where(used, wires.latency_s[route], 0.0).sum(1)
     sends = np.zeros(len(order), arrays.SEND)

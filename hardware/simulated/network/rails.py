@@ -28,10 +28,8 @@ def on_rails(ring: Plan, hosts: np.ndarray) -> Plan:
     if len(ring_ranks) == 1:
         return ring
     sources, destinations, fractions = edges([[*ranks, ranks[0]] for ranks in ring_ranks])
-    rounds = tuple(
-        (Step(sources, destinations, step.payload_bytes[0] * fractions), times) for step, times in ring.rounds
-    )
-    return replace(ring, rounds=rounds, rings=len(ring_ranks))
+    rounds = [(Step(sources, destinations, step.payload_bytes[0] * fractions), times) for step, times in ring.rounds]
+    return replace(ring, rounds=tuple(rounds), rings=len(ring_ranks))
 
 
 def rings(hosts: np.ndarray) -> list[list[int]]:

@@ -28,19 +28,21 @@ class WithServers(Network):
 
     def find_devices(self, num_ranks: int) -> np.ndarray:
         """Return the device of `network` whose links each rank uses, shape (num_ranks,)."""
-        if self.have_own_hosts:
+        num_workers = self.servers.start
+        if self.have_own_hosts:  # each rank after the workers takes the first device of a further host
             per_host = getattr(self.network, "devices_per_host", 1)
-            num_worker_hosts = (self.servers.start + per_host - 1) // per_host
-            further_hosts = num_worker_hosts + np.arange(num_ranks - self.servers.start)
-            return np.append(np.arange(self.servers.start), per_host * further_hosts)
-        hosts = self.network.hosts(self.servers.start)
+            num_worker_hosts = (num_workers + per_host - 1) // per_host
+            further_hosts = num_worker_hosts + np.arange(num_ranks - num_workers)
+            return np.append(np.arange(num_workers), per_host * further_hosts)
+        hosts = self.network.hosts(num_workers)
         workers_by_host = [np.flatnonzero(hosts == host) for host in np.unique(hosts)[: len(self.servers)]]
         server_devices = []
-        for number in range(len(self.servers)):
-            turn, host = divmod(number, len(workers_by_host))
+        for server in range(len(self.servers)):
+            earlier_on_host, host = divmod(server, len(workers_by_host))
             workers = workers_by_host[host]
-            server_devices.append(workers[turn % len(workers)])
-        return np.insert(np.arange(num_ranks - len(self.servers)), self.servers.start, server_devices)
+            server_devices.append(workers[earlier_on_host % len(workers)])  # a host's servers take its cards in turn
+        other_devices = np.arange(num_ranks - len(self.servers))  # every other rank has a device of its own
+        return np.insert(other_devices, num_workers, server_devices)
 
     @override
     def hosts(self, num_devices: int) -> np.ndarray:
@@ -68,17 +70,18 @@ class WithServers(Network):
         link_in = np.where(link_out < 0, -1, link_out + count)
 
         def route(sources: np.ndarray, destinations: np.ndarray) -> np.ndarray:
-            loopback = np.maximum(link_out[sources], link_in[destinations])  # -1 unless one of the ends is a server
+            # Between a server and a rank of its host, a loopback link replaces the hops. Other transfers get -1 for it.
+            loopback = np.maximum(link_out[sources], link_in[destinations])  # of two servers, the receiver's link wins
             loopback[hosts[sources] != hosts[destinations]] = -1
             hops = outer.route(devices[sources], devices[destinations])
-            return np.column_stack([loopback, np.where(loopback[:, None] < 0, hops, -1)])  # the loopback, or the hops
+            return np.column_stack([loopback, np.where(loopback[:, None] < 0, hops, -1)])  # (transfers, 1 + most hops)
 
         names = name_ports("server", count, ("out", "in"))
         bytes_per_s = LOOPBACK_BYTES_PER_S
         remote_devices = devices[hosts != hosts[0]]
-        if len(remote_devices):  # a host reaches itself no more slowly than it reaches the next one
-            (links,) = outer.route(devices[:1], remote_devices[:1])
-            bytes_per_s = max(bytes_per_s, outer.bandwidth_bytes_per_s[links[links >= 0]].min())
+        if len(remote_devices):  # the loopback is at least as fast as the route from the first host to another one
+            route_links = outer.route(devices[:1], remote_devices[:1])[0]
+            bytes_per_s = max(bytes_per_s, outer.bandwidth_bytes_per_s[route_links[route_links >= 0]].min())
         latency_s = np.append(outer.latency_s, np.full(2 * count, LOOPBACK_LATENCY_S))
         bandwidth = np.append(outer.bandwidth_bytes_per_s, np.full(2 * count, bytes_per_s))
         return Wires(outer.names + names, latency_s, bandwidth, route)
