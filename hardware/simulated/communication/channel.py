@@ -112,7 +112,7 @@ class Channel:
             payload_bytes, size_bytes = new_sizes
             unequal = False
         if kind in ROOTED and len(self._simulated) < len(self.ranks):
-            # A simulated root also stands for ranks that are no roots, so its bytes are averaged over them.
+            # In a collapsed prediction the root also stands for ranks that are no roots. So count their mean bytes.
             size_bytes = size_bytes * len(self._simulated) // len(self.ranks)
 
         if number == 0:  # NCCL creates the group's communicator once all ranks have used it
@@ -123,10 +123,11 @@ class Channel:
         if collective is None or unequal:  # an error may have to name the line of this call later
             call.place = engine.place()
         if collective is None:
-            # The exchange outlives the calls. It gets only sizes, since their tensors would count as memory in use.
-            sent_bytes: list[list[int]] | None = [] if unequal else None  # `_complete` fills it before it is read
-            parts = call.targets if sent_bytes is None else partial(_tabulate_sent_bytes, sent_bytes)
-            carry = fabric.carry(kind, payload_bytes, root, parts, self._devices)
+            # Unequal sizes are known only when all ranks have called: `_complete` then fills the list, and the plan
+            # reads it. The exchange must not hold the calls instead, as their tensors would stay in counted memory.
+            sent_bytes: list[list[int]] | None = [] if unequal else None
+            who_sends_what = call.targets if sent_bytes is None else partial(_tabulate_sent_bytes, sent_bytes)
+            carry = fabric.carry(kind, payload_bytes, root, who_sends_what, self._devices)
             description = f"{call}, collective {number} of ranks {self._words}"
             exchange = Exchange(self._simulated, carry, is_permutation=call.targets is not None)
             collective = self._collectives[number] = Collective(description, exchange, rank, {}, sent_bytes)

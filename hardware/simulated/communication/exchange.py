@@ -19,7 +19,7 @@ from hardware.simulated.engine.activity import Signal
 if TYPE_CHECKING:
     from hardware.simulated.communication.gloo_threads import GlooThreads
 
-_EVER_S = sys.float_info.max  # a time that is later than every real event, but finite
+_LATEST_FINITE_S = sys.float_info.max
 
 Route = Literal["plain", "host", "pair", "group"]
 """How a message travels. "plain": independently of other messages, as over gloo between CPUs. "host": the same between
@@ -81,8 +81,8 @@ class Exchange:
     def missing(self, by_s: float) -> list[int]:
         """Return the global ranks that have not arrived by `by_s`."""
         parts = zip(self.ranks, self.parts, strict=True)
-        limit_s = min(by_s, _EVER_S)  # finite, since `arrived_s` is infinite for a part that has not arrived
-        return [rank for rank, part in parts if part is None or not part.arrived_s <= limit_s]
+        limit_s = min(by_s, _LATEST_FINITE_S)  # a part that has not arrived has `arrived_s` = inf, which must exceed it
+        return [rank for rank, part in parts if part is None or part.arrived_s > limit_s]
 
     def unended(self) -> list[int]:
         """Return the global ranks whose part has not ended."""
@@ -112,7 +112,6 @@ class Part:
     Attributes:
         description: the call, in words.
         lane: exchanges of the same lane run in order on a device: a lane is the stream of an NCCL communicator.
-        route: the route of a message.
         senders: the only global ranks that can fill a receive from any rank; empty if they are not known.
         watched: the global ranks whose death interrupts the wait for a receive from any rank that is not matched yet.
         joins: whether the part is in one batch with the previous part on its lane, so that both begin together.
@@ -177,11 +176,12 @@ class Part:
 
     def needs(self, rank: int, by_s: float) -> bool:
         """Return whether this part may still depend on `rank` at `by_s`."""
-        if self.exchange is None and rank in self.watched:  # without an exchange, it is an unmatched message
-            return True
-        if self.exchange is None and self.senders:  # the receive depends on the sender that lives longest
-            dying = [sender for _, sender in self.breaks() if sender in self.senders]
-            return len(dying) == len(self.senders) and rank == dying[-1]
+        if self.exchange is None:  # a message whose other side is not known yet
+            if rank in self.watched:
+                return True
+            if self.senders:  # any of them can fill this receive, so it is lost only when the last of them dies
+                dying_senders = [sender for _, sender in self.breaks() if sender in self.senders]  # earliest first
+                return len(dying_senders) == len(self.senders) and rank == dying_senders[-1]
         return rank in self.missing(by_s) or (self.exchange is not None and rank in self.exchange.unended())
 
     def missing(self, by_s: float) -> list[int]:
@@ -193,6 +193,7 @@ class Part:
     @property
     def slows_kernels(self) -> bool:
         """Whether the part slows concurrent kernels. Messages do not: between hosts they use two thread blocks."""
+        # A permutation is a collective of one message for each rank, so the same holds for it.
         return not (self.is_message or (self.exchange is not None and self.exchange.is_permutation))
 
     @property
@@ -244,9 +245,6 @@ class Post:
 
     def matches(self, other: "Post") -> bool:
         """Return whether `other` is the opposite side of the same message."""
-        return (
-            self.sends != other.sends
-            and self.tag == other.tag
-            and self.peer in (None, other.rank)
-            and other.peer in (None, self.rank)
-        )
+        if self.sends == other.sends or self.tag != other.tag:
+            return False
+        return self.peer in (None, other.rank) and other.peer in (None, self.rank)  # None accepts any sender

@@ -38,7 +38,6 @@ class Fabric:
         links: the links that carry the plans; None for those of `network`.
 
     Attributes:
-        links: the network links that carry the plans.
         sent_bytes: payload that each rank has handed in for others.
         repeated_bytes: the part of `sent_bytes` that an execution before a restart has counted already.
         sent: the payload by rank and step, for ranks whose steps are counted.

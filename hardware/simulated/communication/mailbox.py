@@ -32,7 +32,7 @@ class Mailbox:
         self._receives = defaultdict[int | None, list[Post]](list)
         self._joined = set[int]()  # the ranks that have used the group's NCCL communicator
         self._connected = Signal()  # happens when that communicator is created; messages on it wait for this
-        self._carry = lru_cache(4096)(self._make_carry)  # programs send equal messages again and again
+        self._carry = lru_cache(4096)(self._make_carry)  # cached, since programs send equal messages again and again
 
     def join(self, rank: int) -> None:
         """Record that a rank has used the group's communicator. NCCL creates it once all ranks have used it."""
@@ -65,9 +65,9 @@ class Mailbox:
             return QUEUED if part.missing(by_s) else ""
         posts = [post for queue in (*self._sends.values(), *self._receives.values()) for post in queue]
         unmatched = next((post for post in posts if post.part is part), None)
-        if unmatched is None:  # `put` may still hold it back until the communicator exists
+        if unmatched is None:  # its post is in no queue while `put` waits for the group's communicator
             return "" if self._connected.happened else UNCONNECTED
-        return MIXED if any(map(unmatched.matches, posts)) else ""  # a post that matches must be on another route
+        return MIXED if any(map(unmatched.matches, posts)) else ""  # on the same route the two would have been paired
 
     def _get_queues(self, post: Post) -> tuple[list[Post], list[Post]]:
         """Return the two queues of unmatched posts for this receiver: the post's own side, then the opposite side."""
@@ -83,8 +83,12 @@ class Mailbox:
         return shorter and (route == "host" or self._fabric.protocol.library == "gloo")
 
     def _make_carry(self, source: int, target: int, size_bytes: int, from_anyone: bool, through_host: bool) -> Carry:
+        """Return the function that sends such a message over the network once both sides have arrived."""
         begins = partial(self._fabric.message_begins_s, from_anyone=from_anyone)
-        return self._fabric.carry("message", size_bytes, 0, None, np.array([source, target]), begins, through_host)
+        devices = np.array([source, target])
+        return self._fabric.carry(
+            "message", size_bytes, root=0, parts=None, devices=devices, begins=begins, through_host=through_host
+        )
 
     def _is_alive(self, post: Post) -> bool:
         engine = self._fabric.engine
@@ -111,17 +115,19 @@ class Mailbox:
                 f"{receiver_name} receives {described(receiver.tensor)} "
                 f"({sender_name}{sender.place}; {receiver_name}{receiver.place})"
             )
-        if has_values := not (is_fake(sender.tensor) or is_fake(receiver.tensor)):
+        has_values = not (is_fake(sender.tensor) or is_fake(receiver.tensor))
+        if has_values:
             with unwatched((sender.tensor, receiver.tensor)):
                 buffer = receiver.tensor.data  # autograd does not track writes to `.data`
-                if buffer.shape != sender.tensor.shape:
+                if buffer.shape != sender.tensor.shape:  # a shorter message fills the beginning of the buffer
                     buffer = buffer.view(-1)[: sender.tensor.numel()].view(sender.tensor.shape)
                 buffer.copy_(sender.tensor)
         else:
             announce(receiver.tensor, *announced(sender.tensor))  # a fake tensor passes on only its attached numbers
-        key = source, target, sender.part.size_bytes, receiver.peer is None, route == "host"  # see `_make_carry`
+        from_anyone = receiver.peer is None
         receiver.peer = sender.rank
-        exchange = Exchange((source, target), self._carry(*key))
+        carry = self._carry(source, target, sender.part.size_bytes, from_anyone, through_host=(route == "host"))
+        exchange = Exchange((source, target), carry)
         exchange.has_values = has_values
         exchange.is_made_up = getattr(sender.tensor, MADE_UP, False)
         for index, part in enumerate((sender.part, receiver.part)):

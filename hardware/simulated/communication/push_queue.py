@@ -45,11 +45,12 @@ class PushQueue:
         return turn_s - ready_s
 
     def _find_bottleneck(self, source: int, server: int) -> int | None:
-        """Return the last of the slowest links of a route, without the sender's link. None means an empty route."""
+        """Return the slowest link of a route, or of equally slow ones the nearest to the server; None without links."""
         (route,) = self._wires.route(np.array([source]), np.array([server]))
         links = route[route >= 0].tolist()  # short routes are padded with -1
         # The first link is the sender's own, which counts only if it is the whole route.
-        return min(reversed(links[1:] or links), key=lambda link: self._wires.bandwidth_bytes_per_s[link], default=None)
+        candidates = links[1:] if len(links) > 1 else links
+        return min(reversed(candidates), key=lambda link: self._wires.bandwidth_bytes_per_s[link], default=None)
 
     def _find_end_s(self, link: int, size_bytes: float, start_s: float, origin_s: float) -> float:
         """Return the virtual time at which a link has carried some bytes, as its rate changes; infinity for never."""
@@ -60,7 +61,7 @@ class PushQueue:
         bytes_per_s = bandwidth - background
         for from_s, factor in sorted(self._network.changes.get(name, {}).items()):
             change_s = origin_s + from_s
-            if change_s > now_s:
+            if change_s > now_s:  # send at the old rate until this change; an earlier change only sets the rate
                 carried_bytes = bytes_per_s * (change_s - now_s) if bytes_per_s > 0 else 0.0
                 if carried_bytes >= size_bytes:
                     break

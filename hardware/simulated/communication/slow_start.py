@@ -28,19 +28,19 @@ class SlowStart:
     def delay_s(self, plan: Plan, devices: np.ndarray) -> float:
         """Return how much longer a plan takes because of small windows, and grow the windows.
 
-        Args:
-            devices: the device of each rank of the plan, shape (ranks,).
+        `devices` has the device of each rank of the plan, shape (ranks,).
         """
         total_s = 0.0
-        for step, times in plan.rounds:
+        for step, repeats in plan.rounds:  # each array below has one entry for each transfer of the step
             sources = devices[step.sources]
             destinations = devices[step.destinations]
-            under_way = min(plan.depth, times) * step.payload_bytes  # the bytes that each sender has in flight
+            in_flight_bytes = min(plan.depth, repeats) * step.payload_bytes  # up to `depth` steps are sent at once
             route = self._wires.route(sources, destinations)  # (transfers, links); short routes are padded with -1
             round_trip_s = 2 * (np.where(route >= 0, self._wires.latency_s[route], 0.0).sum(1) + plan.overhead_s)
             rate = np.where(route >= 0, self._wires.bandwidth_bytes_per_s[route], np.inf).min(1) * plan.efficiency
-            rows = zip(*map(np.ndarray.tolist, (sources, destinations, under_way, round_trip_s, rate)), strict=True)
-            total_s += max((self._grow_window(source, target, *row) for source, target, *row in rows), default=0.0)
+            columns = [column.tolist() for column in (sources, destinations, in_flight_bytes, round_trip_s, rate)]
+            delays_s = [self._grow_window(*transfer) for transfer in zip(*columns, strict=True)]
+            total_s += max(delays_s, default=0.0)  # a step lasts as long as its slowest transfer
         return total_s
 
     def _grow_window(self, source: int, target: int, size_bytes: float, round_trip_s: float, rate: float) -> float:
@@ -48,8 +48,9 @@ class SlowStart:
         window = self._windows[source, target]
         left_bytes = size_bytes
         waits_s = 0.0
+        # A window limits the sender until it holds the rest, or all that `rate` (bytes/s) carries in a round trip.
         while source != target and window < min(left_bytes, rate * round_trip_s):
-            waits_s += round_trip_s - window / rate
+            waits_s += round_trip_s - window / rate  # the sender is idle for the rest of the round trip
             left_bytes -= window
             window *= 2
         self._windows[source, target] = max(window, size_bytes)

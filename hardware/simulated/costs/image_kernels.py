@@ -21,22 +21,23 @@ if TYPE_CHECKING:
 # The timings are from baidu-research/DeepBench (results/train) and xwang233/code-snippet.
 _EFFICIENCY = {"output": 0.83, "input gradient": 0.83, "weight gradient": 0.59}  # of the rate of large matmuls
 _PASS_S = 1.3e-5  # for the small kernels that prepare a pass
-_IDLE_WAVES = 0.2  # at the end of a pass; a weight gradient has none, as it splits its sum among all multiprocessors
+# A wave is one tile of work on each multiprocessor. A weight gradient loses none, as it splits its sum among them all.
+_IDLE_WAVES = 0.2  # the waves that are lost at the end of a pass, while some multiprocessors have nothing left to do
 _STRIDED_SLOWDOWN = 1.7  # the factor by which a stride slows an input gradient
 _WINOGRAD_SPEEDUP = 2.5  # of 3 x 3 filters without tensor cores (Lavin and Gray, CVPR 2016)
 _WINOGRAD_CHANNELS = {"output": 32, "input gradient": 32, "weight gradient": 128}  # the fewest with which it pays
 _TRANSPOSING_PASSES = 3.7  # over all operands, to bring them into channels last for tensor cores, and back
 
-# cuDNN's BatchNorm, forward and backward, on V100 and A100 (xwang233/code-snippet).
-_NORM_PASSES = 3, 5  # over a tensor of the input's size: the sums need a pass of their own
-_NORM_ELEMENT_S = 6.0e-10, 1.55e-9  # with channels first, one thread block goes through all elements of a channel
+# cuDNN's BatchNorm on V100 and A100 (xwang233/code-snippet). With channels first, one thread block has a whole channel.
+_NORM_PASSES = {"forward": 3, "backward": 5}  # over a tensor of the input's size: the sums need a pass of their own
+_NORM_ELEMENT_S = {"forward": 6.0e-10, "backward": 1.55e-9}  # the seconds in which such a block handles one element
 _NORM_BLOCKS = 2  # the thread blocks that are assumed to run at this rate on one multiprocessor
 
 # The costs of kernels in which a thread goes through one window, in units of 1 / `strided_elements_per_s`.
 _WINDOW_COST = 3.0  # pooling and depthwise convolutions on an H100 (ScalingIntelligence/KernelBench, results/timing)
-# The cost of a tap, which is one position in a window, forward and backward. The first is from the same timings, and
-# the second from depthwise convolutions on a V100 (msr-fiddle/pipedream, profiler).
-_TAP_COSTS = 0.22, 0.48
+# The cost of a tap, which is one position in a window. The forward cost is from the same timings, and the backward
+# cost from depthwise convolutions on a V100 (msr-fiddle/pipedream, profiler).
+_TAP_COSTS = {"forward": 0.22, "backward": 0.48}
 _CUDNN_TAP_COST = 0.1  # depthwise convolutions of 16 bits (pytorch/pytorch, pull requests 91735 and 129609)
 
 
@@ -133,33 +134,34 @@ def _pad_to_matmul(convolution: Convolution, uses_tensor_cores: bool) -> Matmul:
 def _price_depthwise(rates: Rates, convolution: Convolution) -> float:
     pixels = convolution.in_pixels if convolution.result == "input gradient" else convolution.out_pixels
     windows = pixels * convolution.groups * convolution.out_channels
-    tap_cost = _CUDNN_TAP_COST if convolution.itemsize == 2 else _TAP_COSTS[convolution.result != "output"]
+    direction = "forward" if convolution.result == "output" else "backward"
+    tap_cost = _CUDNN_TAP_COST if convolution.itemsize == 2 else _TAP_COSTS[direction]
     return windows * (_WINDOW_COST + tap_cost * convolution.taps) / rates.strided_elements_per_s
 
 
 def _price_batch_norm(rates: Rates, name: str, inputs: tuple, output: Any) -> float:
-    is_backward = name.endswith("_backward")
-    images = inputs[1 if is_backward else 0]  # the backward operator takes the output's gradient first
+    direction = "backward" if name.endswith("_backward") else "forward"
+    images = inputs[1 if direction == "backward" else 0]  # the backward operator takes the output's gradient first
     pass_s = images.nbytes / rates.bytes_per_s
-    is_training = inputs[7 if is_backward else 5]  # the argument `train` or `training`
+    is_training = inputs[7 if direction == "backward" else 5]  # the argument `train` or `training`
     if not is_training:
-        return (3 if is_backward else 2) * pass_s  # evaluation needs no pass for the batch's statistics
-    move_s = _NORM_PASSES[is_backward] * pass_s
-    if is_channels_last(images) or prod(images.shape[2:]) == 1 or rates.is_compiled:
+        return (3 if direction == "backward" else 2) * pass_s  # evaluation needs no pass for the batch's statistics
+    move_s = _NORM_PASSES[direction] * pass_s
+    if is_channels_last(images) or prod(images.shape[2:]) == 1 or rates.is_compiled:  # channels are adjacent in memory
         return move_s
-    blocks = min(images.size(1), _NORM_BLOCKS * rates.multiprocessors)
-    return hypot(move_s, images.numel() / blocks * _NORM_ELEMENT_S[is_backward])
+    blocks = min(images.size(1), _NORM_BLOCKS * rates.multiprocessors)  # the channels that are worked on at once
+    return hypot(move_s, images.numel() / blocks * _NORM_ELEMENT_S[direction])
 
 
 def _price_pooling(rates: Rates, name: str, inputs: tuple, output: Any) -> float:
     """Return the seconds of a kernel with one thread for each element of its result."""
     is_backward = name.endswith("_backward")
-    result = output[0] if isinstance(output, tuple) else output
-    window = inputs[2 if is_backward else 1]
+    result = output[0] if isinstance(output, tuple) else output  # max pooling also returns indices
+    kernel_size = inputs[2 if is_backward else 1]  # the backward operator takes the output's gradient first
     num_dims = 3 if "3d" in name else 2
-    taps = prod(window) if len(window) > 1 else window[0] ** num_dims
-    windows = (inputs[0] if is_backward else result).numel()
-    cost = _WINDOW_COST * result.numel() + _TAP_COSTS[is_backward] * taps * windows
+    taps = prod(kernel_size) if len(kernel_size) > 1 else kernel_size[0] ** num_dims
+    windows = (inputs[0] if is_backward else result).numel()  # one for each element of the forward output
+    cost = _WINDOW_COST * result.numel() + _TAP_COSTS["backward" if is_backward else "forward"] * taps * windows
     return max(nbytes(tensors((inputs[0], output))) / rates.bytes_per_s, cost / rates.strided_elements_per_s)
 
 

@@ -111,10 +111,8 @@ def drawn(jitter: str) -> Callable[[np.random.Generator, int], np.ndarray] | Non
     except ValueError:
         sigma = None
     if sigma is None:
-        raise UserError(
-            f"hardware.compute.jitter must be none, exponential or lognormal(<sigma>), such as lognormal(0.2), "
-            f"got {jitter}"
-        )
+        rule = "must be none, exponential or lognormal(<sigma>), such as lognormal(0.2)"
+        raise UserError(f"hardware.compute.jitter {rule}, got {jitter}")
     require(0 <= sigma <= 5, "hardware.compute.jitter", "must have a sigma in [0, 5]", jitter)
     mean = exp(sigma * sigma / 2)
     return lambda generator, count: generator.lognormal(0.0, sigma, count) / mean

@@ -41,7 +41,8 @@ def _find_rule(operator: Any) -> Rule | None:
 
 def _does_histc_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether a histogram has no range, so that it looks for the smallest and the largest value."""
-    low, high, *_ = *inputs[2:4], 0, 0  # both are 0 by default
+    low = inputs[2] if len(inputs) > 2 else 0  # torch leaves out trailing arguments that have their default values
+    high = inputs[3] if len(inputs) > 3 else 0
     return low == high
 
 
@@ -54,9 +55,9 @@ def _does_index_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
 
 def _does_put_wait(inputs: tuple, options: Mapping[str, Any]) -> bool:
     """Return whether writing by index waits; one number under one mask is written by `masked_fill_`, which does not."""
-    _, indices, values, *accumulates = inputs
-    used_indices = [index for index in indices if index is not None]
-    has_one_index = len(used_indices) == 1 and used_indices[0].device == inputs[0].device
-    fills = has_one_index and values.numel() == 1 and values.is_cpu
-    is_masked_fill = fills and not any(accumulates[:1])  # the argument `accumulate` may be left out
+    target, indices, values = inputs[:3]
+    accumulates = inputs[3] if len(inputs) > 3 else False
+    used_indices = [index for index in indices if index is not None]  # None stands for `:`
+    has_one_index = len(used_indices) == 1 and used_indices[0].device == target.device
+    is_masked_fill = has_one_index and values.numel() == 1 and values.is_cpu and not accumulates
     return not is_masked_fill and _does_index_wait(inputs, options)

@@ -316,9 +316,7 @@ class ExchangeWork(dist.Work):
     """The `Work` handle of a collective or send/recv in flight.
 
     Args:
-        tensors: the value of its future.
-        source: returns the group's rank that `tensors` came from, once it is known.
-        timeout_s: virtual seconds after which torch would give up.
+        tensors, source, timeout_s: see `Device.work`.
         block: called with the timeout to wait for the exchange, as the device does.
     """
 

@@ -79,11 +79,7 @@ class DeviceMemory:
 
 @contextmanager
 def resizes_seen(memory_of_thread: Callable[[], DeviceMemory | None]) -> Iterator[None]:
-    """Count the storages that are resized in this block, since resizing dispatches no operator.
-
-    Args:
-        memory_of_thread: returns the memory of the calling thread's rank, or None.
-    """
+    """Count the storages that are resized in this block, since resizing dispatches no operator."""
     resize = torch.UntypedStorage.resize_
 
     def resized(storage: torch.UntypedStorage, size: int) -> None:

@@ -36,12 +36,13 @@ class Kernels:
         busy = [other for other in self._streams if other.end_s > begin_s and other.computing.within(begin_s, end_s)]
         if not busy:
             return 0.0
-        # The kernel loses the time in which the other streams compute. They lose as much in all, in equal parts.
+        # Sharing with n streams delays the kernel by at most n * `alone_s`, and only until the last of them ends.
         until_s = min(begin_s + len(busy) * alone_s, max(other.end_s for other in busy))
         delay_s = min(until_s - begin_s, sum(other.computing.within(begin_s, until_s) for other in busy))
-        for other in busy:
-            idle_s = max(0.0, other.end_s - until_s) - other.computing.within(until_s, other.end_s)
-            if (lost_s := delay_s / len(busy) - idle_s) > 0:  # the stream's idle time absorbs the rest of the delay
+        for other in busy:  # together they are delayed as much as the kernel, in equal parts
+            later_idle_s = max(0.0, other.end_s - until_s) - other.computing.within(until_s, other.end_s)
+            lost_s = delay_s / len(busy) - later_idle_s  # a stream catches up in the gaps of its later work
+            if lost_s > 0:
                 other.computing.add(other.end_s, other.end_s + lost_s)
                 other.end_s += lost_s
         return delay_s

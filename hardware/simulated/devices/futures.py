@@ -168,10 +168,7 @@ class _Follower(torch.futures.Future):
     """The future of what a callback returns for another future, completed directly after that one."""
 
     def __init__(
-        self,
-        first: ExchangeFuture,
-        before: torch.futures.Future,
-        callback: Callable[[torch.futures.Future], object],
+        self, first: ExchangeFuture, before: torch.futures.Future, callback: Callable[[torch.futures.Future], object]
     ) -> None:
         super().__init__()
         self._first = first  # the future of the exchange, at the start of the chain of `then` calls
@@ -257,7 +254,7 @@ def simulated(outstanding_of_thread: Callable[[], Outstanding | None]) -> Iterat
         torch_install_futures(reducer, futures)
 
     def set_work(reducer: dist.Reducer, work: dist.Work, *options: Any) -> None:
-        get_outstanding().works[id(reducer)] = work  # C++ keeps only its half, which lacks `wait`
+        get_outstanding().works[id(reducer)] = work  # keeps alive the Python object, which implements `wait`
         torch_set_work(reducer, work, *options)
 
     def register_work(tensor: torch.Tensor, work: dist.Work) -> None:

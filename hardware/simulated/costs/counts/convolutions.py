@@ -1,5 +1,6 @@
 """The sizes of the passes of a convolution, in any number of dimensions."""
 
+from itertools import compress
 from math import prod
 from typing import Any, Literal, NamedTuple
 
@@ -53,21 +54,22 @@ class Convolution(NamedTuple):
 def list_passes(name: str, inputs: tuple, output: Any) -> list[Convolution]:
     """Return the passes of a call of torch's `convolution` or `convolution_backward`."""
     is_backward = name == "convolution_backward"
-    x, weight, _, stride, _, _, is_transposed, _, groups = inputs[1:10] if is_backward else inputs[:9]
+    arguments = inputs[1:] if is_backward else inputs  # the backward operator takes the output's gradient first
+    x, weight, _bias, stride, _padding, _dilation, is_transposed, _output_padding, groups = arguments[:9]
     y = inputs[0] if is_backward else output  # the output or its gradient, which has the same shape
-    is_last = is_channels_last(x) or is_channels_last(weight)
+    is_nhwc = is_channels_last(x) or is_channels_last(weight)
     results: list[Result] = ["output", "input gradient", "weight gradient"]
-    if is_transposed:
+    if is_transposed:  # describe it as the ordinary convolution from y to x, in which two passes trade places
         x, y = y, x
         results = ["input gradient", "output", "weight gradient"]
-    output_mask = [False, *inputs[-1][:2]] if is_backward else [True, False, False]  # which results are computed
+    # The last argument of the backward operator says whether it computes the gradients of input, weight and bias.
+    are_wanted = [False, *inputs[-1][:2]] if is_backward else [True, False, False]  # for each of `results`
     channels = weight.size(1), weight.size(0) // groups  # in and out, of one group
     pixels = _count_pixels(x), _count_pixels(y)
-    return [
-        Convolution(result, groups, *channels, *pixels, tuple(weight.shape[2:]), prod(stride) > 1, is_last, x.itemsize)
-        for result, is_wanted in zip(results, output_mask, strict=True)
-        if is_wanted
-    ]
+    window = tuple(weight.shape[2:])
+    is_strided = prod(stride) > 1
+    passes = compress(results, are_wanted)
+    return [Convolution(kind, groups, *channels, *pixels, window, is_strided, is_nhwc, x.itemsize) for kind in passes]
 
 
 def is_channels_last(images: Tensor) -> bool:

@@ -14,7 +14,7 @@ from typing import Any
 from torch import Tensor
 
 from hardware.simulated.costs.counts.convolutions import is_channels_last, list_passes
-from hardware.simulated.costs.counts.matmuls import attention_of, list_trilinear_sizes
+from hardware.simulated.costs.counts.matmuls import attention_of, list_argument_names, list_trilinear_sizes
 
 FLOPS_PER_CYCLE = 32  # in float32, of two AVX2 units or one of AVX-512; it turns a device's flop rate into its clock
 _LANES = 8  # the channels that a kernel handles at once if they are adjacent in memory
@@ -37,7 +37,7 @@ def time_cycles(flops_per_s: Mapping[str, float], operator: Any, inputs: tuple, 
     count = find_count(operator)
     if count is None:
         return 0.0
-    arguments = dict(zip(_list_names(operator), inputs, strict=False), **options)
+    arguments = dict(zip(list_argument_names(operator), inputs, strict=False), **options)
     arguments["result"] = output[0] if isinstance(output, list | tuple) else output
     arguments["operator"] = operator
     float32_per_s = flops_per_s.get("float32") or 2 * min(flops_per_s.values())
@@ -49,11 +49,6 @@ def time_cycles(flops_per_s: Mapping[str, float], operator: Any, inputs: tuple, 
 def find_count(operator: Any) -> Count | None:
     """Return the function that counts the cycles of an operator; None if it has none."""
     return _COUNTS.get(operator.overloadpacket.__name__.removesuffix("_")) if operator.namespace == "aten" else None
-
-
-@cache
-def _list_names(operator: Any) -> list[str]:
-    return [argument.name for argument in operator._schema.arguments]
 
 
 def _count_elements(cycles: float, call: Arguments) -> float:
@@ -120,7 +115,7 @@ def _count_convolution(call: Arguments) -> float:
     With one channel in a group, it has vector kernels for the weight gradient of small filters only.
     """
     operator = call["operator"]
-    inputs = tuple(call[name] for name in _list_names(operator))
+    inputs = tuple(call[name] for name in list_argument_names(operator))
     cycles = 0.0
     for conv in list_passes(operator.overloadpacket.__name__, inputs, call["result"]):
         if not conv.is_channels_last:

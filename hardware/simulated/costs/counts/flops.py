@@ -33,8 +33,7 @@ def counted(operator: Any) -> Any:
 def product_flops(product: Any, operator: Any, inputs: tuple, options: Mapping[str, Any], output: Any) -> float:
     """Return the flops of a call; causal attention has half of them, since it skips what is masked.
 
-    Args:
-        product: what `counted` returns for the operator.
+    `product` is what `counted` returns for the operator.
     """
     if first_matrix(product.__name__) is not None:
         return matmul_of(product.__name__, inputs).flops

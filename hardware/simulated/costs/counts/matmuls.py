@@ -63,23 +63,25 @@ def is_attention(name: str) -> bool:
 
 def matmul_of(name: str, inputs: tuple) -> Matmul:
     """Return the sizes of a matmul. The groups of a grouped one are taken to be equally large."""
-    left, right = inputs[_FIRST_MATRIX[name] :][:2]
+    position = _FIRST_MATRIX[name]
+    left, right = inputs[position : position + 2]
     m, k = left.shape[-2:]
     n = right.shape[-1]
     if "grouped" not in name or left.dim() == right.dim() == 3:
         return Matmul(prod(left.shape[:-2]), m, k, n)
-    if right.dim() == 3:  # the groups divide the rows of the left matrix
+    if right.dim() == 3:  # each group has its own right matrix, and a share of the left one's rows
         return Matmul(len(right), m / len(right), k, n)
-    if left.dim() == 3:  # they divide the columns of the right matrix
+    if left.dim() == 3:  # each group has its own left matrix, and a share of the right one's columns
         return Matmul(len(left), m, k, n / len(left))
-    groups = len(inputs[2 if name == "_grouped_mm" else 4])  # they divide the inner dimension, at these offsets
-    return Matmul(groups, m, k / groups, n)
+    offsets = inputs[2 if name == "_grouped_mm" else 4]  # one for each group; scaled matmuls take two scales first
+    return Matmul(len(offsets), m, k / len(offsets), n)  # each group has a share of the inner dimension
 
 
 def list_trilinear_sizes(inputs: tuple) -> list[int]:
     """Return the size of each dimension over which `_trilinear`, the operator of `nn.Bilinear`, multiplies."""
-    sizes = [1] * (inputs[0].dim() + len(inputs[3]))
-    for operand, missing in zip(inputs[:3], inputs[3:6], strict=True):  # three operands, and the dimensions they lack
+    operands, missing_dims = inputs[:3], inputs[3:6]  # three tensors, and for each the dimensions that it lacks
+    sizes = [1] * (operands[0].dim() + len(missing_dims[0]))
+    for operand, missing in zip(operands, missing_dims, strict=True):
         present = [dimension for dimension in range(len(sizes)) if dimension not in missing]
         for dimension, size in zip(present, operand.shape, strict=True):
             sizes[dimension] = size
@@ -87,25 +89,26 @@ def list_trilinear_sizes(inputs: tuple) -> list[int]:
 
 
 def attention_of(operator: Any, inputs: tuple, options: Mapping[str, Any]) -> Attention:
-    """Return the sizes of fused attention. Packed sequences are taken to be equally long."""
+    """Return the sizes of fused attention. Sequences that are packed into one sample are taken to be equally long."""
     name = operator.overloadpacket.__name__
-    arguments = dict(zip(_list_argument_names(operator), inputs, strict=False), **options)
+    arguments = dict(zip(list_argument_names(operator), inputs, strict=False), **options)
     query = arguments["query"]
     key = arguments["key"]
     value = arguments["value"]
     position_dim = -3 if name.startswith(_POSITIONS_FIRST) else -2
-    starts = arguments.get("cum_seq_q", arguments.get("cu_seqlens_q")) if position_dim == -3 else None
-    num_packed = 1 if starts is None else max(1, len(starts) - 1)  # `starts` has the bounds of packed sequences
+    bounds = arguments.get("cum_seq_q", arguments.get("cu_seqlens_q")) if name.startswith(_POSITIONS_FIRST) else None
+    num_packed = 1 if bounds is None else max(1, len(bounds) - 1)  # n packed sequences have n + 1 bounds
     queries = query.shape[position_dim] / num_packed
     keys = key.shape[position_dim] / num_packed
-    heads = num_packed * prod(query.shape[:-1]) // max(1, query.shape[position_dim])
-    visible = keys / 2 if arguments.get("is_causal") or arguments.get("custom_mask_type") else keys
-    window = arguments.get("window_size_left") or arguments.get("window_size") or 0
+    heads = num_packed * prod(query.shape[:-1]) // max(1, query.shape[position_dim])  # sequences * heads of each
+    visible = keys / 2 if arguments.get("is_causal") or arguments.get("custom_mask_type") else keys  # both mean causal
+    window = arguments.get("window_size_left") or arguments.get("window_size") or 0  # of sliding-window attention
     if window > 0:
         visible = min(visible, window + max(0, arguments.get("window_size_right") or 0))
     return Attention(heads, queries, keys, visible, query.shape[-1], value.shape[-1], name.endswith("backward"))
 
 
 @cache
-def _list_argument_names(operator: Any) -> list[str]:
+def list_argument_names(operator: Any) -> list[str]:
+    """Return the names of an operator's arguments in torch's schema."""
     return [argument.name for argument in operator._schema.arguments]

@@ -16,7 +16,7 @@ from torch import Tensor, nn
 
 from harness.environment.torch_private import FakeTensor, _disable_current_modes, require
 
-Call = tuple[Any, tuple, Any]  # an operator, its inputs and its output
+Call = tuple[Any, tuple, Any]  # an operator, its inputs and its output; it is priced and never run
 _aten = torch.ops.aten
 _NORM = _aten.rms_norm.default
 _DROPOUT = _aten.dropout.default
@@ -52,12 +52,8 @@ class _Replacements:
             self._users += 1
             if self._library is None:
                 self._library = torch.library.Library("aten", "IMPL")
-                replaced: dict[Any, Callable] = {
-                    _NORM: _run_rms_norm,
-                    _DROPOUT: _run_dropout,
-                    _ATTENTION: _run_attention,
-                }
-                for operator, on_gpu in replaced.items():
+                runs: dict[Any, Callable] = {_NORM: _run_rms_norm, _DROPOUT: _run_dropout, _ATTENTION: _run_attention}
+                for operator, on_gpu in runs.items():
                     self._library.impl(operator, partial(self._call, operator, on_gpu), "AutogradCPU")
         try:
             yield
@@ -90,14 +86,15 @@ def _run_rms_norm(
 ) -> Tensor | None:
     """Charge RMSNorm as LayerNorm, whose CUDA kernel it shares."""
     if weight is not None and weight.dtype != x.dtype:
-        return None  # CUDA takes it apart too
+        return None  # with mixed dtypes CUDA has no single kernel either
     if isinstance(x, FakeTensor):
-        return torch.native_layer_norm(x, shape, weight, None, eps or 0.0)[0]
+        return torch.native_layer_norm(x, shape, weight, bias=None, eps=eps or 0.0)[0]
     if meter.is_fusing:
-        return None
-    y = _make_meta_tensor(x.shape, x.dtype)
-    backward = _aten.native_layer_norm_backward.default, (y, x, weight), (x, weight)  # a `Call` that is only priced
-    return meter.charged_as(on_cpu, (x, weight), (_aten.native_layer_norm.default, (x, weight), y), backward)
+        return None  # the meter fuses the CPU's separate operators into one kernel anyway
+    y = _make_meta_tensor(x.shape, x.dtype)  # stands for the output and for its gradient
+    forward: Call = _aten.native_layer_norm.default, (x, weight), y
+    backward: Call = _aten.native_layer_norm_backward.default, (y, x, weight), (x, weight)
+    return meter.charged_as(on_cpu, (x, weight), forward, backward)
 
 
 def _run_dropout(meter: Charging, on_cpu: Callable, x: Tensor, p: float, train: bool) -> Tensor | None:
@@ -105,9 +102,10 @@ def _run_dropout(meter: Charging, on_cpu: Callable, x: Tensor, p: float, train: 
         return None
     if isinstance(x, FakeTensor):
         return torch.native_dropout(x, p, train)[0]
-    outputs = _make_meta_tensor(x.shape, x.dtype), _make_meta_tensor(x.shape, torch.bool)
-    backward = _aten.native_dropout_backward.default, outputs, x
-    return meter.charged_as(on_cpu, (x,), (_aten.native_dropout.default, (x,), outputs), backward)
+    y_and_mask = _make_meta_tensor(x.shape, x.dtype), _make_meta_tensor(x.shape, torch.bool)
+    forward: Call = _aten.native_dropout.default, (x,), y_and_mask
+    backward: Call = _aten.native_dropout_backward.default, y_and_mask, x
+    return meter.charged_as(on_cpu, (x,), forward, backward)
 
 
 def _run_attention(
@@ -123,6 +121,7 @@ def _run_attention(
     scale: float | None = None,
     enable_gqa: bool = False,
 ) -> Tensor | None:
+    """Run or charge attention as one kernel, given (batch, heads, positions, size) tensors and dropout `p`."""
     is_usual = query.dim() == key.dim() == value.dim() == 4 and (enable_gqa or query.size(1) == key.size(1))
     has_unusual_mask = mask is not None and (mask.requires_grad or is_causal)
     if not is_usual or has_unusual_mask:
@@ -131,15 +130,17 @@ def _run_attention(
         return _compute_unfused_attention(query, key, value, mask, p, is_causal, scale)
     fused = _aten._scaled_dot_product_cudnn_attention.default
     if isinstance(query, FakeTensor):
-        if mask is not None and mask.dtype == torch.bool:
+        if mask is not None and mask.dtype == torch.bool:  # the kernel takes a mask as a bias of the scores
             mask = torch.where(mask, 0.0, query.new_full((), -torch.inf))
-        return fused(query, key, value, mask, True, p, is_causal, scale=scale)[0]
+        return fused(query, key, value, mask, compute_log_sumexp=True, dropout_p=p, is_causal=is_causal, scale=scale)[0]
     if p == 0 and query.size(-1) == value.size(-1) and query.stride(-1) == key.stride(-1) == value.stride(-1) == 1:
-        return None  # the CPU has one operator for it too
-    inputs = (query, key, value)
-    y = _make_meta_tensor((*query.shape[:-1], value.size(-1)), query.dtype)
-    backward = _aten._scaled_dot_product_flash_attention_for_cpu_backward.default, (y, *inputs, y, mask, p, is_causal)
-    return meter.charged_as(on_cpu, inputs, (fused, (*inputs, mask, True, p, is_causal), y), (*backward, inputs))
+        return None  # under these conditions the CPU has one operator for attention too, which the meter charges
+    qkv = query, key, value
+    y = _make_meta_tensor((*query.shape[:-1], value.size(-1)), query.dtype)  # stands for the output and its gradient
+    forward: Call = fused, (*qkv, mask, True, p, is_causal), y  # the arguments of the call above
+    fused_backward = _aten._scaled_dot_product_flash_attention_for_cpu_backward.default
+    backward: Call = fused_backward, (y, *qkv, y, mask, p, is_causal), qkv  # `mask` has the place of the log-sum-exp
+    return meter.charged_as(on_cpu, qkv, forward, backward)
 
 
 def _make_meta_tensor(shape: Sequence[int], dtype: torch.dtype) -> Tensor:

@@ -26,7 +26,7 @@ PARTIAL = "partial"
 _NAMES = re.compile(  # the qualified names of functions that stand for a hand-written kernel
     r"(?i:(rms|layer)_?norm|rotary|rotate)|(\b|_)fused_|Norm\.|(\b|_)norm$|(?<![a-z])rope(?![a-z])|Ro(pe|PE)"
 )
-_CASTS = ("Recipe.", "Cast.")  # of algorithms/parts/float8, for which Transformer Engine has kernels
+_CASTS = ("Recipe.", "Cast.")  # the classes of algorithms/parts/float8 that cast, as Transformer Engine's kernels do
 _OPTIMIZERS = str(Path(torch.optim.__file__).parent)
 _DEPTH = 16  # frames between an operator and the function that names it, with those of torch and of the meter
 _KEPT = 2**16  # at least this many of the latest autograd nodes are remembered
@@ -43,19 +43,20 @@ class NamedKernels:
         is_recorded = torch.is_grad_enabled()
         if not is_recorded and (node := torch._C._current_autograd_node()) is not None:  # in a backward pass
             number = node._sequence_nr()
-            place = bisect_left(self._nodes, number)
-            if self._nodes[place : place + 1] == [number]:
+            index = bisect_left(self._nodes, number)
+            if index < len(self._nodes) and self._nodes[index] == number:  # its forward operator was in such a kernel
                 return True
-        if not _is_called_by_name(sys._getframe(2)):  # skips this method and the meter's
+        if not _is_called_by_kernel(sys._getframe(2)):  # skips the frames of this method and of the meter
             return False
         if is_recorded and any(tensor.requires_grad for tensor in tensors(inputs).values()):
-            self._nodes.append(torch.autograd._get_sequence_nr() - 1)  # the node is made before its operator runs
+            self._nodes.append(torch.autograd._get_sequence_nr() - 1)  # the newest node is this operator's
             if len(self._nodes) > 2 * _KEPT:
                 del self._nodes[:_KEPT]
         return True
 
 
-def _is_called_by_name(frame: FrameType | None) -> bool:
+def _is_called_by_kernel(frame: FrameType | None) -> bool:
+    """Return whether a frame or one of its callers, up to the nearest module, is named like a hand-written kernel."""
     for _ in range(_DEPTH):
         if frame is None:
             break
