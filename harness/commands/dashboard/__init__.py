@@ -20,12 +20,13 @@ def main() -> int:
     parser.add_argument("runs", nargs="*", default=["runs"], metavar="RUNS", help=folders)
     paths = parser.parse_args().runs
     console = Terminal()
-    are_on_slurm = [review_slurm_jobs(Path(path), console) for path in paths]
+    are_slurm_sweeps = [review_slurm_jobs(Path(path), console) for path in paths]  # also prints their unfinished jobs
     for path in paths:
-        for directory in find_open_sweeps(Path(path)):
-            review_slurm_jobs(directory, console)
-    end_runs(paths, console)
-    if all(are_on_slurm) and not has_tracked_runs(paths):
-        return 0  # such a sweep prints this command for its ending, whatever its tracking
+        for inner_sweep in find_open_sweeps(Path(path)):  # a folder such as runs/ may hold sweeps that have not ended
+            review_slurm_jobs(inner_sweep, console)
+    end_runs(paths, console)  # prints the ranking
+    # A sweep on Slurm tells its user to get the results by this command. So it is no error if it has not used W&B.
+    if all(are_slurm_sweeps) and not has_tracked_runs(paths):
+        return 0
     print("\n".join(dashboard(paths)))
     return 0

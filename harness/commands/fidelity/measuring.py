@@ -1,8 +1,9 @@
 """Runs the cases of a suite for real and on the simulated twin of this machine.
 
-Cases take turns, so that a temporary disturbance of the machine affects all cases equally. Each case is predicted
-twice. The first twin is like any run of `hardware=sim_here`: it times its own step, and has the stored calibration. The
-second has the operators' prices alone, like a named calibration, from rounds that alternate with the real runs.
+Cases take turns, so that a temporary disturbance of the machine affects all cases equally. Each is predicted twice:
+- "stored": like any run of `hardware=sim_here`, the twin times a real step, and uses the stored calibration.
+- "meanwhile": the twin times no step, and only uses the operators' prices from a new calibration. The rounds of that
+  calibration alternate with the real runs.
 """
 
 import io
@@ -40,9 +41,6 @@ class Runs:
         folder: the parent of the runs' folders.
         number: the index of the case in its suite.
         transport: the value of `hardware.transport`, unless the case has its own.
-
-    Attributes:
-        summaries: the summaries of the runs so far.
     """
 
     def __init__(self, case: Case, hardware: str, folder: Path, number: int, transport: str = "auto") -> None:
@@ -53,7 +51,7 @@ class Runs:
         settings = OmegaConf.masked_copy(config, [str(key) for key in config if key != "hydra"])
         self._config = cast(dict[str, Any], OmegaConf.to_container(settings, resolve=True))
         self._folder = folder / f"{number}-{case.algorithm}"
-        self.summaries: list[Summary] = []
+        self.summaries: list[Summary] = []  # one for each run so far
 
     def add(self) -> Summary:
         """Run the case once more without printing anything, and return the run's summary."""
@@ -73,16 +71,17 @@ def measure(suite: Suite, folder: Path, progress: Progress, begin_s: float) -> l
         begin_s: the `time.monotonic` from which `suite.limit_s` counts. The time of a first calibration is not counted.
     """
     real = [Runs(case, "cpu", folder / "real", number) for number, case in enumerate(suite.cases)]
-    left_s = suite.limit_s - (time.monotonic() - begin_s) - everything.FITTING_S
+    left_s = suite.limit_s - (time.monotonic() - begin_s) - everything.FITTING_S  # reserves time for the final fit
     open_calibration(progress)
-    transport = stored_calibration.value("transport.auto")
+    transport = stored_calibration.value("transport.auto")  # how the calibration's workers exchanged tensors
     prepare_calibration(parts.replace_gloo(set(parts.WITH_GLOO), transport), progress)
     if transport != find_default_transport():
         progress.say(f"note: the calibration is of hardware.transport={transport}, so the real runs use that")
         real = [Runs(case, "cpu", folder / "real", number, transport) for number, case in enumerate(suite.cases)]
-    begin_s = time.monotonic()
+    calibrated_s = time.monotonic()  # `left_s` counts from here, so the time of calibrating is not charged
     stored = _predict_cases(suite.cases, folder / "stored", transport, progress)
-    until_s = begin_s + left_s - SPARE * (time.monotonic() - begin_s)  # leaves time to predict all cases again
+    predicting_s = time.monotonic() - calibrated_s
+    until_s = calibrated_s + left_s - SPARE * predicting_s  # leaves time to predict all cases again
     calibration = everything.Calibration()
     _take_turns(suite, real, calibration, until_s, progress)
     with stored_calibration.at(folder / "calibration.yaml"):
@@ -113,12 +112,13 @@ def _take_turns(
     begin_s = time.monotonic()
     with progress.phase("running for real", 100, of="%", rate="") as update:
         update(0)
-        for done in range(1, suite.most_runs + 1):
+        for rounds_done in range(1, suite.most_runs + 1):
             calibration.rounds.measure()
             for runs in real:
                 runs.add()
-            round_s = (time.monotonic() - begin_s) / done
-            possible = min(suite.most_runs, max(suite.least_runs, done, int((until_s - begin_s) / round_s)))
-            update(100 * done // possible)
-            if done == possible:
+            round_s = (time.monotonic() - begin_s) / rounds_done
+            rounds_that_fit = int((until_s - begin_s) / round_s)
+            rounds_planned = min(suite.most_runs, max(suite.least_runs, rounds_done, rounds_that_fit))
+            update(100 * rounds_done // rounds_planned)
+            if rounds_done == rounds_planned:
                 break

@@ -33,7 +33,8 @@ class Case:
         """Whether the calibration measures steps like this case's, though on models of other sizes."""
         if self.algorithm == "hogwild":
             return self.problem == ROWS
-        return self.algorithm in CALIBRATED and self.problem in ("digits_mlp", ROWS) and WIDE not in self.settings
+        has_small_model = self.problem in ("digits_mlp", ROWS) and WIDE not in self.settings
+        return self.algorithm in CALIBRATED and has_small_model
 
     @property
     def detail(self) -> str:
@@ -67,7 +68,7 @@ class Suite:
             UserError: for a setting that the suite has to set itself.
         """
         overrides = OverridesParser.create().parse_overrides(list(map(quoted, settings)))
-        (jobs,) = BasicSweeper.split_arguments(overrides, None)
+        (jobs,) = BasicSweeper.split_arguments(overrides, max_batch_size=None)  # every combination, in one batch
         cases: list[Case] = []
         for job in jobs:
             cases += self._choose_cases(job)
@@ -85,12 +86,10 @@ class Suite:
         others = [setting for setting in settings if setting.partition("=")[0] not in ("algorithm", "problem")]
         if name := values.get("algorithm"):
             in_suite = [case for case in cases if case.algorithm == name]
-            prepared = [case for case in EVERY_ALGORITHM if case.algorithm == name]
-            cases = in_suite or prepared or [Case(name)]
-        return [
-            replace(case, problem=values.get("problem", case.problem), settings=(*case.settings, *others))
-            for case in cases
-        ]
+            in_full_suite = [case for case in EVERY_ALGORITHM if case.algorithm == name]
+            cases = in_suite or in_full_suite or [Case(name)]
+        with_settings = [replace(case, settings=(*case.settings, *others)) for case in cases]
+        return [replace(case, problem=values.get("problem", case.problem)) for case in with_settings]
 
 
 ROWS = "logistic_regression"  # the problem for the algorithms that do not run on digits_mlp here
@@ -107,21 +106,22 @@ _EPOCHS = {  # each algorithm's budget on digits_mlp
 EVERY_ALGORITHM = [
     Case("all_reduce", settings=(SPEEDUP,)),
     *(Case(name, epochs) for name, epochs in _EPOCHS.items()),
-    Case("hogwild", 5, ROWS, (SPEEDUP,)),
-    *(Case(name, 5, ROWS) for name in ("sgd", "svrg", "coordinate_descent")),
-    Case("sgld", 2, ROWS),
-    Case("dual_coordinate_descent", 5, ROWS, ("problem.l2=1e-4",)),
+    Case("hogwild", epochs=5, problem=ROWS, settings=(SPEEDUP,)),
+    *(Case(name, epochs=5, problem=ROWS) for name in ("sgd", "svrg", "coordinate_descent")),
+    Case("sgld", epochs=2, problem=ROWS),
+    Case("dual_coordinate_descent", epochs=5, problem=ROWS, settings=("problem.l2=1e-4",)),
 ]
 OTHER_SIZES = [
-    Case("all_reduce", 5, settings=("hardware.num_workers=1",)),
-    Case("hogwild", 1, settings=("algorithm.batch_size=1",)),
-    *(Case(name, 3, settings=(WIDE,)) for name in ("all_reduce", "local_sgd", "gossip")),
-    *(Case(name, 1, settings=(WIDE,)) for name in ("fsdp", "parameter_server")),
-    Case("all_reduce", 5, "cnn"),
-    Case("all_reduce", 0.5, "transformer"),
+    Case("all_reduce", epochs=5, settings=("hardware.num_workers=1",)),
+    Case("hogwild", epochs=1, settings=("algorithm.batch_size=1",)),
+    *(Case(name, epochs=3, settings=(WIDE,)) for name in ("all_reduce", "local_sgd", "gossip")),
+    *(Case(name, epochs=1, settings=(WIDE,)) for name in ("fsdp", "parameter_server")),
+    Case("all_reduce", epochs=5, problem="cnn"),
+    Case("all_reduce", epochs=0.5, problem="transformer"),
 ]
-_FEW = {"all_reduce": 5, "ddp": 5, "local_sgd": 5, "gossip": 5, "ad_psgd": 5, "parameter_server": 3, "fsdp": 1}
+_QUICK_EPOCHS = {"all_reduce": 5, "ddp": 5, "local_sgd": 5, "gossip": 5, "ad_psgd": 5, "parameter_server": 3, "fsdp": 1}
+_QUICK_CASES = [*(Case(name, epochs) for name, epochs in _QUICK_EPOCHS.items()), Case("pipeline", epochs=0.5)]
 SUITES = {
-    "quick": Suite([*(Case(name, epochs) for name, epochs in _FEW.items()), Case("pipeline", 0.5)], 3, 10, 180.0),
-    "full": Suite(EVERY_ALGORITHM + OTHER_SIZES, 10, 40, 1200.0),
+    "quick": Suite(_QUICK_CASES, least_runs=3, most_runs=10, limit_s=180.0),
+    "full": Suite(EVERY_ALGORITHM + OTHER_SIZES, least_runs=10, most_runs=40, limit_s=1200.0),
 }

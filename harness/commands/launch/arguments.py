@@ -5,7 +5,7 @@ import re
 from collections.abc import Sequence
 from itertools import product
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from hardware.launcher.common import launchers
 from hardware.launcher.common.options import Options
@@ -23,15 +23,17 @@ simulated network, the script reads virtual time, and on simulated GPUs it finds
 See docs/guides/launcher.md."""
 FAKE_STEPS = 4  # the first is not measured, and DistributedDataParallel rebuilds its buckets in the second
 SETTINGS = ("hardware", "tracking", "runs_dir")  # what overrides may change
-_SWITCHES = {
-    "-h",
-    "--help",
-    "--fake",
-    *(spelling for name in torchrun_flags.SWITCHES for spelling in torchrun_flags.spellings(name)),
-}
+_TORCHRUN_SWITCHES = [spelling for name in torchrun_flags.SWITCHES for spelling in torchrun_flags.spellings(name)]
+_SWITCHES = {"-h", "--help", "--fake", *_TORCHRUN_SWITCHES}  # the flags that take no value
 _COUNTS = re.compile(r"--(num-workers|nproc[-_]per[-_]node)\b")  # the flags that set the number of ranks
 
-Layout = tuple[int | None, int | None, int | Literal["auto"] | None]  # ranks, nodes, ranks of a node
+
+class Layout(NamedTuple):
+    """The numbers of ranks and nodes of a run. A number that the command line leaves open is None."""
+
+    num_ranks: int | None = None
+    num_nodes: int | None = None
+    ranks_per_node: int | Literal["auto"] | None = None
 
 
 def launches(arguments: Sequence[str]) -> list[Options]:
@@ -44,7 +46,7 @@ def launches(arguments: Sequence[str]) -> list[Options]:
     """
     flags, overrides, script = _split_arguments(arguments)
     rank_flag = ""
-    if script and (foreign := launchers.translated(script)):
+    if script and (foreign := launchers.translated(script)):  # the "script" is another launcher's command
         flags = _merge_foreign_flags(foreign, flags, overrides)
         script = foreign.script
         rank_flag = foreign.rank_flag
@@ -94,12 +96,13 @@ def _merge_foreign_flags(foreign: launchers.Translated, flags: Sequence[str], ov
     Raises:
         UserError: with the command to type, if the launcher would do more than start the ranks.
     """
-    counts_ranks = any(_COUNTS.match(flag) for flag in foreign.flags)
+    foreign_sets_ranks = any(_COUNTS.match(flag) for flag in foreign.flags)
     our_flags = list[str]()
     words = iter(flags)
     for word in words:
         flag_and_value = [word] if "=" in word or word in _SWITCHES else [word, next(words)]
-        if word not in ("-m", "--module") and not (counts_ranks and _COUNTS.match(word)):
+        is_replaced = word in ("-m", "--module") or (foreign_sets_ranks and _COUNTS.match(word))
+        if not is_replaced:
             our_flags += flag_and_value
     if foreign.unknown or foreign.launcher is launchers.ACCELERATE:  # accelerate also reads a file of settings
         raise foreign.refusal([*our_flags, *overrides])
@@ -108,47 +111,44 @@ def _merge_foreign_flags(foreign: launchers.Translated, flags: Sequence[str], ov
 
 def _check_arguments(parsed: argparse.Namespace, overrides: Sequence[str]) -> None:
     for override in overrides:
-        if re.split(r"[./=@]", override.lstrip("+~"))[0] not in SETTINGS:
-            raise UserError(
-                f"{override} is not a hardware setting: overrides begin with hardware, tracking or runs_dir, and "
-                "arguments of the script come after its name"
-            )
+        section = re.split(r"[./=@]", override.lstrip("+~"))[0]  # "hardware" of "+hardware.pinning=true"
+        if section not in SETTINGS:
+            rule = "begin with hardware, tracking or runs_dir, and arguments of the script come after its name"
+            raise UserError(f"{override} is not a hardware setting: overrides {rule}")
         if override.startswith("hardware="):
             raise UserError(f"write --hardware {override.partition('=')[2]} for {override}")
     if parsed.config_dir is not None and not parsed.config_dir.is_dir():
         raise UserError(f"--config-dir {parsed.config_dir}: there is no such folder")
     if ".yaml" in parsed.hardware:
-        raise UserError(
-            f"--hardware must be a name without .yaml, got {parsed.hardware}: a file of your own is "
-            "DIR/hardware/mine.yaml for --config-dir DIR --hardware mine"
-        )
+        fix = "a file of your own is DIR/hardware/mine.yaml for --config-dir DIR --hardware mine"
+        raise UserError(f"--hardware must be a name without .yaml, got {parsed.hardware}: {fix}")
     require(all(parsed.hardware.split(",")), "--hardware", "must be a name such as sim_dgx, or a list", parsed.hardware)
     rule = "must be >= 2, since the first step is not measured"
     require(parsed.steps is None or parsed.steps >= 2, "--steps", rule, parsed.steps)
 
 
 def _list_layouts(parsed: argparse.Namespace, overrides: Sequence[str]) -> list[Layout]:
-    """Return the `Layout` of each run. A number that the command line leaves open is None."""
+    """Return a `Layout` for each size that --num-workers, or else --nnodes and --nproc-per-node, ask for."""
     counts = {"--num-workers": parsed.num_workers, "--nproc-per-node": parsed.nproc_per_node, "--nnodes": parsed.nnodes}
     count_flags = [flag for flag, value in counts.items() if value is not None]
     is_overridden = any(override.lstrip("+").startswith("hardware.num_workers=") for override in overrides)
     if count_flags and is_overridden:
         raise UserError(f"{count_flags[0]} and hardware.num_workers both set the number of ranks: give one of them")
     if parsed.num_workers is not None:
-        if count_flags[1:]:
+        if len(count_flags) > 1:
             fix = "give --nnodes and --nproc-per-node"
             raise UserError(f"--num-workers and {count_flags[1]} both set the number of ranks: {fix}")
         rank_counts = _parse_numbers("--num-workers", parsed.num_workers)
         if parsed.standalone:
-            return [(num_ranks, 1, num_ranks) for num_ranks in rank_counts]
-        return [(num_ranks, None, None) for num_ranks in rank_counts]
+            return [Layout(num_ranks, num_nodes=1, ranks_per_node=num_ranks) for num_ranks in rank_counts]
+        return [Layout(num_ranks) for num_ranks in rank_counts]
     if is_overridden or not (count_flags or parsed.standalone):
-        return [(None, None, None)]
+        return [Layout()]  # the hardware's settings decide
     nodes = _parse_numbers("--nnodes", re.sub(r"(?<![^,])\d+:", "", parsed.nnodes or "1"))  # MIN:MAX counts as MAX
     if parsed.nproc_per_node in ("auto", "gpu", "cpu"):
-        return [(None, num_nodes, "auto") for num_nodes in nodes]
+        return [Layout(num_nodes=num_nodes, ranks_per_node="auto") for num_nodes in nodes]
     sizes = product(nodes, _parse_numbers("--nproc-per-node", parsed.nproc_per_node or "1"))
-    return sorted((num_nodes * per_node, num_nodes, per_node) for num_nodes, per_node in sizes)
+    return sorted(Layout(num_nodes * per_node, num_nodes, per_node) for num_nodes, per_node in sizes)
 
 
 def _parse_log_ranks(parsed: argparse.Namespace) -> str:
@@ -210,12 +210,8 @@ def _make_parser() -> argparse.ArgumentParser:
     add("--num-workers", metavar="N", help="number of ranks, or a list (default: that of the hardware's file)")
     add("--fake", action="store_true", help="predict time and memory at full size: large tensors are fake tensors")
     add("--steps", type=int, metavar="N", help=f"stop after N steps (default: {FAKE_STEPS} with --fake)")
-    add(
-        "--scaling",
-        choices=("weak", "strong"),
-        default="weak",
-        help=f"for speedups: whether each rank adds a batch to a step, or ranks divide one {default}",
-    )
+    scaling = f"for speedups: whether each rank adds a batch to a step, or ranks divide one {default}"
+    add("--scaling", choices=("weak", "strong"), default="weak", help=scaling)
     add("--log-rank", metavar="RANKS", help="ranks whose output is shown, or all; pdb stops in the first (default: 0)")
     add("--timeline", metavar="FILE", help="also write the timeline for ui.perfetto.dev there; '' for none at all")
     add("--seed", default="0", help=f"seed of jitter, and of random numbers that the script does not seed {default}")

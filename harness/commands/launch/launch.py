@@ -45,11 +45,12 @@ def launch_all(asked: Sequence[Options]) -> None:
     """
     now = datetime.now()
     console = Terminal(file=sys.stderr)  # the script has the standard output
-    sweep = f"{now:%Y-%m-%d_%H-%M-%S-%f}" if asked[1:] else None
+    sweep = f"{now:%Y-%m-%d_%H-%M-%S-%f}" if len(asked) > 1 else None
     setups = [set_up(options, sweep) for options in asked]
     if sweep is None:
         (setup,) = setups
-        folder = "-".join([f"{now:%H-%M-%S-%f}", *setup.info.tags[:2]]).replace("/", "_")
+        script_name, hardware_name = setup.info.tags[:2]
+        folder = f"{now:%H-%M-%S-%f}-{script_name}-{hardware_name}".replace("/", "_")
         _, failure = launch(setup, setup.runs_dir / f"{now:%Y-%m-%d}" / folder, console)
         if failure:
             raise failure
@@ -97,17 +98,18 @@ def launch(
     attempts = _execute(setup)
     last = attempts[-1]
     with deferred() as interrupts:  # Ctrl-C waits until the results are saved
-        if last.num_spawned not in (0, info.num_workers):
+        if last.num_spawned and last.num_spawned != info.num_workers:  # the script has started its own ranks
             info = _resize_run(setup, last.num_spawned, record)
         rows = metrics.history(attempts, has_values=not options.fake)
         summary = metrics.summary(attempts, rows, options, info.num_workers)
-        summary |= info.stamp(info.tags[3:]) | {"time/wall_s": time.perf_counter() - began_s}  # the tag "fake", if any
+        extra_tags = info.tags[3:]  # ["fake"] or []; the first three name the script, the hardware and the problem
+        summary |= info.stamp(extra_tags) | {"time/wall_s": time.perf_counter() - began_s}
         if baseline is not None and last.failure is None:
             summary |= metrics.speedup(summary, baseline or summary, options.scaling)
         outcome = _make_outcome(last, rows, summary, options)
         if record is not None:
             outcome.keep(record)
-            RunIndex(setup.runs_dir).add(digest({"script run": info.id}), record)  # no other run can replace it
+            RunIndex(setup.runs_dir).add(digest({"script run": info.id}), record)  # a unique key: never overwritten
     if interrupts:
         raise KeyboardInterrupt
     if isinstance(last.failure, OutputClosed):
@@ -115,13 +117,14 @@ def launch(
     info = replace(info, folder=directory if record else None, config=add_destination(info.config))
     if record is not None:
         record.amend({"config": info.config})
-    with setup.tracking.open(info) as tracker:  # only now: ranks are forked, and the script may use W&B itself
+    with setup.tracking.open(info) as tracker:  # not earlier: the forked ranks would inherit W&B, which scripts may use
         tracker.log(rows)
         outcome.report(tracker, record)
     for note in last.notes:
         console.say(f"note: {note}")
     timeline, timeline_error = _write_timeline(last, options.timeline)
-    if last.failure is None or rows[1:] or summary.get("predicted/reads"):
+    has_results = len(rows) > 1 or summary.get("predicted/reads")  # row 0 is the start; reads are of fake tensors
+    if last.failure is None or has_results:
         show(console, summary, timeline, shown(directory) if record else "", tracker.hint, setup.tracking.label)
     if isinstance(last.failure, KeyboardInterrupt):
         raise last.failure

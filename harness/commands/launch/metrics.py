@@ -34,20 +34,22 @@ def history(attempts: Sequence[Attempt], has_values: bool) -> list[Row]:
     losses = _find_loss_keys(attempts)
     rows: list[Row] = [{"progress/update": 0, "time/run_s": 0.0}]
     for attempt in attempts:
-        before = rows[-1]["progress/update"]
-        logs = defaultdict[int, list[Logged]](list)
-        for logged in attempt.logged if has_values else ():
-            logs[logged.step].append(logged)
-        for step, (begin_s, end_s) in enumerate(pairwise([0.0, 0.0, *attempt.steps_s])):  # step 0 is the start
-            if step:
-                rows.append({"progress/update": before + step, "time/run_s": attempt.start_s + end_s})
+        earlier_steps = rows[-1]["progress/update"]
+        logs = defaultdict[int, list[Logged]](list)  # by the step after which they were logged
+        if has_values:
+            for logged in attempt.logged:
+                logs[logged.step].append(logged)
+        ends_s = [0.0, *attempt.steps_s]
+        for step, end_s in enumerate(ends_s):  # "step 0" is the attempt's start, and adds no row
+            if step > 0:
+                rows.append({"progress/update": earlier_steps + step, "time/run_s": attempt.start_s + end_s})
                 if step > 1:  # the first step also warms up, so it is not measured
-                    rows[-1][STEP] = end_s - begin_s
+                    rows[-1][STEP] = end_s - ends_s[step - 1]
             for logged in logs[step]:
                 values = dict(_rename_values(finite(logged.values), losses))
-                if values.keys() & rows[-1].keys():
+                if values.keys() & rows[-1].keys():  # a key is logged again
                     time_s = max(rows[-1]["time/run_s"], attempt.start_s + logged.time_s)
-                    rows.append({"progress/update": before + step, "time/run_s": time_s})
+                    rows.append({"progress/update": earlier_steps + step, "time/run_s": time_s})
                 rows[-1] |= values
     return rows
 
@@ -66,6 +68,7 @@ def _find_loss_keys(attempts: Sequence[Attempt]) -> dict[str, str]:
 
 
 def _add_earlier_spawns(attempts: Sequence[Attempt]) -> list[Attempt]:
+    """Return the attempts, each after the spawns that came before it. An attempt itself is only its last spawn."""
     return [member for attempt in attempts for member in (*attempt.earlier, attempt)]
 
 
@@ -77,11 +80,11 @@ def _rename_values(values: Mapping[str, float], losses: Mapping[str, str]) -> It
 def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, num_ranks: int) -> Summary:
     """Return the whole run in one row. Fractions of time, bytes of a step and memory are those of the last attempt."""
     last = attempts[-1]
-    begin_s, end_s = measured(last.steps_s, last.end_s)
+    begin_s, end_s = measured(last.steps_s, last.end_s)  # the time that `last.workers` covers
     metrics = finite(last.metrics) | {"run/num_workers": num_ranks}
     metrics |= worker_metrics(last.workers, last.run_s or end_s - begin_s, updates=len(last.steps_s[1:]))
     for row in rows:
-        metrics |= row
+        metrics |= row  # the last value of each key stays
     metrics["time/run_s"] = last.start_s + last.end_s
     all_attempts = _add_earlier_spawns(attempts)
     metrics["comm/bytes_total"] = sum(attempt.metrics.get("comm/bytes_total", 0) for attempt in all_attempts)
@@ -101,7 +104,7 @@ def summary(attempts: Sequence[Attempt], rows: Sequence[Row], options: Options, 
         metrics.pop("mem/worker_peak_bytes_max", None)  # meaningless: fake tensors take no memory
         predicted = {"predicted/step_s": STEP, "predicted/peak_memory_bytes_max": "mem/device_peak_bytes_max"}
         metrics |= {key: metrics[source] for key, source in predicted.items() if source in metrics}
-    if attempts[1:]:
+    if len(attempts) > 1:
         metrics["run/restarts"] = [
             {"time_s": _add_earlier_spawns([later])[0].start_s, "error": str(earlier.failure or "")}
             for earlier, later in pairwise(attempts)
@@ -147,10 +150,9 @@ def speedup(summary: Summary, baseline: Summary, scaling: str) -> Summary:
     metrics = baseline_entries(baseline) | {"speedup/baseline_num_workers": baseline["run/num_workers"]}
     own_s, baseline_s = (run.get("perf/compute_frac", 0.0) * run[STEP] for run in (summary, baseline))
     if scaling == "weak" and rank_ratio > 1 and 0 < own_s < STRONG * baseline_s:
-        metrics["speedup/advice"] = (
-            f"a rank computes for {own_s / baseline_s:.0%} as long in a step as in the baseline: if ranks divide the "
-            "work of a step, this speedup is too high, and --scaling strong gives the right one"
-        )
+        observation = f"a rank computes for {own_s / baseline_s:.0%} as long in a step as in the baseline"
+        fix = "if ranks divide the work of a step, this speedup is too high, and --scaling strong gives the right one"
+        metrics["speedup/advice"] = f"{observation}: {fix}"
     return metrics | {
         "speedup/throughput": ratio,
         "speedup/throughput_over": "run",

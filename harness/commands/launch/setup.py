@@ -46,7 +46,6 @@ class ScriptSetup:
 
     Args:
         options: the run's options, with `--nproc-per-node auto` resolved to a number.
-        runs_dir: the folder of all runs.
         notices: one line for each difference from what was asked for.
     """
 
@@ -54,15 +53,12 @@ class ScriptSetup:
     hardware: Hardware
     tracking: Tracking
     info: RunInfo
-    runs_dir: Path
+    runs_dir: Path  # the folder of all runs
     notices: list[str]
 
 
 def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
-    """Build and check what a run needs.
-
-    Args:
-        sweep: the name of the sweep that the run belongs to, or None.
+    """Build and check what a run needs. `sweep` names the sweep that the run belongs to, if any.
 
     Raises:
         UserError, and Hydra's errors of `MISTAKES`: if the run cannot work.
@@ -91,11 +87,12 @@ def set_up(options: Options, sweep: str | None = None) -> ScriptSetup:
 def resized(setup: ScriptSetup, num_ranks: int) -> RunInfo:
     """Return the identity of a run whose script has started this number of ranks itself."""
     info = setup.info
-    config = setup.info.config
+    config = info.config
+    script_name = info.tags[0]
     script = {key: config["algorithm"][key] for key in ("source", "arguments")}
     return replace(
         info,
-        name=run_name(info.kind, info.tags[0], setup.options.hardware, num_ranks, info.seed),
+        name=run_name(info.kind, script_name, setup.options.hardware, num_ranks, info.seed),
         num_workers=num_ranks,
         pair_id=digest({"script": script, "num_workers": num_ranks, "seed": info.seed}),
         config=config | {"hardware": config["hardware"] | {"num_workers": num_ranks}},
@@ -112,13 +109,13 @@ def _calibrate_for(hardware: DictConfig) -> None:
 
 
 def _apply_layout(hardware: DictConfig, options: Options) -> Options:
-    """Put the numbers of ranks into the hardware's settings, and return the options with these numbers."""
+    """Put the ranks' layout into the hardware's settings; return the options with --nproc-per-node auto resolved."""
     if "pinning" in hardware and not any(override.startswith("hardware.pinning=") for override in options.overrides):
         hardware.pinning = False  # torchrun does not pin ranks to cores either
     per_host = OmegaConf.select(hardware, "network.devices_per_host")
     per_node = options.ranks_per_node
     if per_node == "auto":
-        is_cluster = "network" in hardware and hardware.get("memory") is None
+        is_cluster = "network" in hardware and hardware.get("memory") is None  # simulated workers that share no memory
         per_node = (per_host or 1) if is_cluster else build(hardware, "hardware").workers_offered
         options = replace(options, ranks_per_node=per_node, num_workers=per_node * (options.num_nodes or 1))
     if options.num_workers is not None:
@@ -126,7 +123,7 @@ def _apply_layout(hardware: DictConfig, options: Options) -> Options:
     if isinstance(per_node, int) and isinstance(per_host, int):
         rule = f"must be at most hardware.network.devices_per_host={per_host}: raise that, or --nnodes"
         require(per_node <= per_host, "--nproc-per-node", rule, per_node)
-        if options.num_nodes != 1:
+        if options.num_nodes != 1:  # shrink the simulated hosts, so that each holds the ranks of one node
             hardware.network.devices_per_host = per_node
     return options
 
@@ -149,15 +146,12 @@ def _describe_run(options: Options, hardware: Hardware, config: DictConfig, swee
     name = re.sub(r"[^\w.+-]", "_", str(options.script) if options.is_module else source.stem)[:48]
     script = {"source": hashlib.sha256(source.read_bytes()).hexdigest()[:8], "arguments": shlex.join(options.arguments)}
     plain = {key: cast(Any, OmegaConf.to_container(config[key], resolve=True)) for key in ("hardware", "tracking")}
+    torchrun = {"nnodes": options.num_nodes, "nproc_per_node": options.ranks_per_node, "flags": options.agent.flags}
     plain |= {
         "algorithm": script | {"fake": options.fake},
         "budget": {"steps": options.steps},
         "script": {"path": str(source.absolute()), "folder": os.getcwd(), "scaling": options.scaling},
-        "torchrun": {
-            "nnodes": options.num_nodes,
-            "nproc_per_node": options.ranks_per_node,
-            "flags": options.agent.flags,
-        },
+        "torchrun": torchrun,
         "seed": options.seed,
         "runs_dir": config.runs_dir,
     }

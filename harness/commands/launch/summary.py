@@ -47,11 +47,7 @@ def show(console: Console, summary: Summary, timeline: str, files: str, tracking
 
 
 def show_curve(console: Console, runs: Sequence[tuple[str, Summary]]) -> None:
-    """Print step time and speedup over the number of ranks.
-
-    Args:
-        runs: the hardware and the summary of each run.
-    """
+    """Print step time and speedup over the number of ranks, given the hardware and the summary of each run."""
     table = Table("hardware", box=None, padding=(0, 2, 0, 0), pad_edge=False, header_style="dim")
     for header in ("ranks", "step", "speedup", "efficiency"):
         table.add_column(header, justify="right")
@@ -88,16 +84,13 @@ def _describe_spawns(summary: Summary) -> str:
 
 
 def _describe_traffic(summary: Summary) -> str:
-    sizes = {"a step": "comm/bytes_per_update", "in all": "comm/bytes_total"}
-    sent = ", ".join(f"{_format_bytes(summary[key])} {words}" for words, key in sizes.items() if key in summary)
+    keys = {"a step": "comm/bytes_per_update", "in all": "comm/bytes_total"}
+    sizes = [f"{format_quantity(summary[key], BYTE_UNITS)} {words}" for words, key in keys.items() if key in summary]
+    sent = ", ".join(sizes)
     if sent and "sim/busiest_link" in summary:
         link = summary["sim/busiest_link"]
         sent += f"; busiest link {link}, in use {summary['sim/busiest_link_frac']:.0%} of the time"
     return sent
-
-
-def _format_bytes(count: float) -> str:
-    return format_quantity(count, BYTE_UNITS)
 
 
 def _describe_memory(summary: Summary) -> str:

@@ -160,10 +160,8 @@ class Answer:
             free = f"leaves {first.free_frac:.0%} of the memory free instead of {fastest.free_frac:.0%}"
             sentences.append(f"Room to spare comes first: layout 1 {slower}, and {free}.")
         if first.has_slow_pipeline and self.question.searches("mesh.pipeline"):
-            sentences.append(
-                "Layout 1 has a pipeline. On this many GPUs, this framework's often took several times as long as "
-                "predicted: also plan with algorithm.mesh.pipeline=1."
-            )
+            risk = "On this many GPUs, this framework's often took several times as long as predicted"
+            sentences.append(f"Layout 1 has a pipeline. {risk}: also plan with algorithm.mesh.pipeline=1.")
         sentences += self._describe_network_risk()
         if (other := self.found.passed_over) is not None:
             sentences.append(f"This layout may be faster, but is slow to simulate: {other.command(self.question)}")
@@ -198,9 +196,8 @@ class Answer:
     def _describe_shortage(self) -> list[str]:
         nearest = self.found.nearest
         needs = f"{nearest.memory_bytes / GIB:.1f} GiB, {nearest.missing_bytes / GIB:.3g} GiB more"
-        shortage = (
-            f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {self._format_limit(nearest)}."
-        )
+        limit = self._format_limit(nearest)
+        shortage = f"Nothing fits: the layout with the least memory needs {needs} than a GPU's {limit}."
         if self.found.logits_bytes > nearest.missing_bytes:
             shortage += f" Its logits take about {self.found.logits_bytes / GIB:.3g} GiB{self._chunks}."
         if self.found.larger is None:

@@ -35,10 +35,12 @@ def effort(model: Model, layout: Layout) -> float:
     is_sharded = layout.sharding == "full"
     gathers_each_pass = is_sharded and layout.pipeline == 1  # in a pipeline, FSDP keeps a stage gathered
     # Count the collectives of one pass. Tensor parallelism, context parallelism and FSDP add some to every layer.
-    per_layer = 8 * (layout.tensor > 1) + 4 * (layout.context - 1) + 3 * gathers_each_pass
-    routing = 10 * (layout.expert > 1) + 10 * (layout.expert > per_host)  # the further ones in a layer with experts
-    collectives = len(model.layers) * per_layer + experts_of(model.question.setup.problem).layers * routing
-    shares_links = gathers_each_pass or (layout.pipeline > 1 and layout.gpus // layout.pipeline % per_host > 0)
+    per_layer = (8 if layout.tensor > 1 else 0) + 4 * (layout.context - 1) + (3 if gathers_each_pass else 0)
+    per_expert_layer = (10 if layout.expert > 1 else 0) + (10 if layout.expert > per_host else 0)  # to route tokens
+    collectives = len(model.layers) * per_layer + experts_of(model.question.setup.problem).layers * per_expert_layer
+    gpus_per_stage = layout.gpus // layout.pipeline
+    stages_share_hosts = layout.pipeline > 1 and gpus_per_stage % per_host > 0
+    shares_links = gathers_each_pass or stages_share_hosts
     slow_passes = passes if shares_links else min(passes, _RUN_PASSES)  # their collectives are simulated one by one
     pipeline_effort = passes * layout.pipeline * layout.stages * _STAGE_PASS if layout.pipeline > 1 else 0.0
     model_effort = model.num_tensors * (_FSDP_TENSOR if is_sharded else _TENSOR) + _RANK * (layout.pipeline + 1)

@@ -1,7 +1,7 @@
 """Cheap estimates of time and memory. They decide which layouts are simulated, order ties, and are never printed.
 
-Both are a little low, since a needless simulation is better than a missed layout. Each simulation corrects the
-estimates of similar layouts.
+Both are a little low, since a needless simulation is better than a missed layout. Similar layouts form classes. An
+estimate is multiplied by the least ratio of simulated to estimated value in its narrowest class that has a simulation.
 """
 
 from collections.abc import Hashable
@@ -32,19 +32,20 @@ class Estimates:
         self.peak = cache(Memory(model).peak)
         self.effort = partial(effort, model)
         self._steps_s: dict[tuple[Layout, float], float] = {}
-        self._slower: dict[Hashable, float] = {}  # the least ratio of simulated to estimated time
-        self._fuller: dict[Hashable, float] = {}  # the least such ratio for the memory of activations
+        self._slower: dict[Hashable, float] = {}  # by class of layouts, the least ratio of simulated to estimated time
+        self._fuller: dict[Hashable, float] = {}  # the same for temporary memory, such as activations
 
     def learn(self, question: Question, found: Prediction) -> None:
-        """Correct the estimates by a simulation."""
+        """Correct the estimates of all classes of a layout by `found`, its simulation."""
         layout = found.layout
-        peak = self.peak(found.layout)
-        ratio = found.step_s / self._step_s(question, layout)
+        peak = self.peak(layout)
+        time_ratio = found.step_s / self._step_s(question, layout)
         for key in _classify_for_time(layout):
-            self._slower[key] = min(ratio, self._slower.get(key, ratio))
-        ratio = (found.memory_bytes - peak.state_bytes) / max(peak.passing_bytes, 1.0)
+            self._slower[key] = min(time_ratio, self._slower.get(key, time_ratio))
+        # Only the temporary memory is corrected. Weights, gradients and the optimizer's state are taken as exact.
+        memory_ratio = (found.memory_bytes - peak.state_bytes) / max(peak.passing_bytes, 1.0)
         for key in _classify_for_memory(layout):
-            self._fuller[key] = min(ratio, self._fuller.get(key, ratio))
+            self._fuller[key] = min(memory_ratio, self._fuller.get(key, memory_ratio))
 
     def step_s(self, question: Question, layout: Layout) -> float:
         """Return the estimated seconds of a step."""
@@ -52,7 +53,7 @@ class Estimates:
         return ratio * self._step_s(question, layout)
 
     def network_s(self, question: Question, layout: Layout) -> float:
-        """Return the estimated seconds that a step loses if the network is in doubt, and turns out slower."""
+        """Return the estimated seconds that a step loses if an unmeasured network is slower than it is modelled."""
         if not question.doubts_network:
             return 0.0
         return self._step_s(question, layout, guess_slowdown(layout.replicas)) - self._step_s(question, layout)
@@ -70,13 +71,13 @@ class Estimates:
 
 def _classify_for_time(layout: Layout) -> tuple[Hashable, ...]:
     """Return the keys of a layout's classes, from narrow to wide. Estimates of time in a class have a similar error."""
-    in_layers = layout.tensor, layout.context, layout.expert, layout.sharding == "full"
-    mesh = in_layers, layout.data, layout.pipeline
-    return (mesh, layout.stages), mesh, in_layers, None  # None is the class of all layouts
+    within_layers = layout.tensor, layout.context, layout.expert, layout.sharding == "full"  # how each layer is split
+    mesh = within_layers, layout.data, layout.pipeline
+    return (mesh, layout.stages), mesh, within_layers, None  # None is the class of all layouts
 
 
 def _classify_for_memory(layout: Layout) -> tuple[Hashable, ...]:
     """Return the keys of a layout's classes, narrow and wide. Estimates of memory in a class have a similar error."""
     degrees = layout.tensor, layout.context, layout.expert, layout.pipeline, layout.stages
     kind = layout.sharding == "full", layout.checkpointing
-    return (kind, degrees), (kind, *(degree > 1 for degree in degrees))
+    return (kind, degrees), (kind, *(degree > 1 for degree in degrees))  # the wide class only asks which axes are used

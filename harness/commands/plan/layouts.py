@@ -70,7 +70,7 @@ class Layout:
     def command(self, question: Question) -> str:
         """Return the command that predicts this layout."""
         mesh = question.algorithm.mesh
-        degrees = {}
+        degrees = {}  # the command always names tensor and pipeline, and other axes only where they differ
         for axis, size in self._degrees().items():
             if axis in ("tensor", "pipeline") or size != getattr(mesh, axis):
                 degrees[axis] = size
@@ -131,15 +131,15 @@ def _list_meshes(question: Question) -> Iterator[tuple[int, int, int, int, int]]
     gpus = question.gpus
     problem = question.setup.problem
     per_host = getattr(question.hardware.network, "devices_per_host", _MOST_TENSOR)
-    within_host = [size for size in divisors(gpus) if gpus <= per_host or per_host % size == 0]
+    within_host = [size for size in divisors(gpus) if gpus <= per_host or per_host % size == 0]  # no group spans hosts
     tensors = _degrees(question, "tensor", within_host)
     pipelines = _degrees(question, "pipeline", [size for size in divisors(gpus) if size <= _most_stages(question)])
     contexts = _degrees(question, "context", divisors(math.gcd(gpus, problem.tokens_per_sample or 1)))
     experts = _degrees(question, "expert", divisors(experts_of(problem).per_layer))
     for tensor, pipeline, context, expert in product(tensors, pipelines, contexts, experts):
         data, remainder = divmod(gpus, tensor * pipeline * context)
-        is_even = not (remainder or question.global_batch % data or gpus // pipeline % expert)
-        if is_even and data in _degrees(question, "data", [data]):
+        divides_evenly = remainder == 0 and question.global_batch % data == 0 and (gpus // pipeline) % expert == 0
+        if divides_evenly and data in _degrees(question, "data", [data]):  # the user may have fixed another degree
             yield data, tensor, pipeline, context, expert
 
 
@@ -155,8 +155,8 @@ def _most_stages(question: Question) -> int:
 
 def _splits_needlessly(question: Question, context: int, micro_batch: int) -> bool:
     """Return whether more replicas with smaller micro-batches give a GPU as many tokens, with less communication."""
-    is_free = question.searches("mesh.context") and question.searches("mesh.data") and not question.micro_batch
-    return is_free and math.gcd(context, micro_batch) > 1
+    may_change = question.searches("mesh.context") and question.searches("mesh.data") and not question.micro_batch
+    return may_change and math.gcd(context, micro_batch) > 1  # a common factor can move from both to the data axis
 
 
 def divisors(number: int) -> list[int]:
@@ -183,6 +183,7 @@ def _list_micro_batch_sizes(samples: int) -> list[int]:
 
 
 def _list_shardings(question: Question, replicas: int) -> list[Sharding]:
+    """Return the shardings that the switches `shard_data` and `distributed_optimizer` allow, searched or fixed."""
     if replicas == 1:
         return ["none"]
     shardings: list[Sharding] = []

@@ -7,10 +7,11 @@ from typing import NamedTuple
 TIGHT = 0.1  # fraction of a GPU's memory; with less free, fragmentation or a framework's buffers may end a run
 RISK = 0.15  # fraction of a step that is given up to avoid a layout with a `risk`
 AMPLE = 0.6  # the fraction above which more free memory is of no use
-# A GPU's whole memory is worth this fraction of a step. Doubling a micro-batch takes 15% or more, and gains up to 3%.
+# Among ties, each 1% of a GPU's memory that is used counts as a step that is `WORTH` % longer. For comparison, doubling
+# a micro-batch takes 15% or more of the memory, and shortens a step by up to 3%.
 WORTH = 0.2
 USUAL_ERROR = 0.05  # fraction of a step within which layouts tie if their error is unknown
-MANY_GPUS = 128  # from here on, a network that was not measured is in doubt
+MANY_GPUS = 128  # from this many GPUs on, a network that was not measured may be far slower than modelled
 SLOWER_NETWORK = 3  # the largest result of `guess_slowdown`
 
 
@@ -22,7 +23,8 @@ def guess_slowdown(replicas: int) -> float:
     >>> guess_slowdown(8), guess_slowdown(128), guess_slowdown(4096)
     (1.0, 2.2, 3.0)
     """
-    return 1 + (SLOWER_NETWORK - 1) * min(max(math.log2(replicas / 16) / math.log2(512 / 16), 0.0), 1.0)
+    position = math.log2(replicas / 16) / math.log2(512 / 16)  # 0 at 16 GPUs, and 1 at 512
+    return 1 + (SLOWER_NETWORK - 1) * min(max(position, 0.0), 1.0)
 
 
 class Standing(NamedTuple):
@@ -31,7 +33,7 @@ class Standing(NamedTuple):
     Args:
         free_frac: the fraction of the fullest GPU's memory that it leaves free.
         network_s: the seconds that its step would lose on a slower network; 0 if the network is not in doubt.
-        has_slow_pipeline: see `Question.doubts_pipelines`.
+        has_slow_pipeline: whether it has a pipeline, in a framework whose pipelines were far slower than predicted.
     """
 
     step_s: float
@@ -47,11 +49,12 @@ class Standing(NamedTuple):
     @property
     def among_ties(self) -> tuple[int, float]:
         """The sort key of ties: its risk, and its step on a slow network with a surcharge for memory."""
-        return self.risk, (self.step_s + self.network_s) * (1 + WORTH * max(0.0, AMPLE - self.free_frac))
+        memory_surcharge = WORTH * max(0.0, AMPLE - self.free_frac)
+        return self.risk, (self.step_s + self.network_s) * (1 + memory_surcharge)
 
     def rivals_s(self, error_frac: float) -> float:
-        """Return the longest step of a layout that may be preferred to this one, if this is the fastest."""
-        return self.step_s * (1 + max(error_frac, RISK * bool(self.risk)))
+        """Return the longest step of a layout that ties with this one, the fastest. A risk here widens the tie."""
+        return self.step_s * (1 + max(error_frac, RISK if self.risk else 0.0))
 
 
 def preferred(standings: Sequence[Standing], error_frac: float) -> Iterator[int]:

@@ -35,13 +35,13 @@ class PassMemory(NamedTuple):
 
 @dataclass
 class _Mark:
-    """The memory in use after the forward pass of a block, and what the block has added to it."""
+    """The memory of one block in a pass."""
 
-    parameters: int
-    shape: torch.Size
-    now_bytes: int
-    kept_bytes: int
-    backward_bytes: int = 0
+    parameters: int  # the number of its parameters
+    shape: torch.Size  # the shape of its output
+    now_bytes: int  # all memory in use after its forward pass
+    kept_bytes: int  # what its forward pass has added to that
+    backward_bytes: int = 0  # by how much the peak of its backward pass exceeds `now_bytes`
 
 
 class Watcher:
@@ -65,7 +65,7 @@ class Watcher:
         blocks = list(self._marks)
         loss_bytes = self._loss_bytes
         marks_by_size = defaultdict(list)
-        if len(blocks) > 1 and blocks[-1].shape != blocks[-2].shape:  # the last block is the model's head
+        if len(blocks) > 1 and blocks[-1].shape != blocks[-2].shape:  # another shape marks the model's head
             head = blocks.pop()
             loss_bytes = head.kept_bytes + max(loss_bytes, head.backward_bytes)
         for mark in blocks:
@@ -79,13 +79,14 @@ class Watcher:
 
     def _after_forward(self, module: nn.Module, _: Any, output: Any) -> None:
         output = output[0] if isinstance(output, tuple) and output else output
-        if not (isinstance(vars(module).get("forward"), Block) and isinstance(output, torch.Tensor)):
+        is_block = isinstance(vars(module).get("forward"), Block)  # the simulator replaces the `forward` of each block
+        if not (is_block and isinstance(output, torch.Tensor)):
             return
         if self._goes_backward:  # a new pass begins
             self._marks = []
             self._goes_backward = False
         memory = current_world().device.memory
-        before_bytes = self._marks[-1].now_bytes if self._marks else memory.kept_bytes
+        before_bytes = self._marks[-1].now_bytes if self._marks else memory.kept_bytes  # at first, the lasting state
         kept_bytes = memory.now_bytes - before_bytes
         self._marks.append(_Mark(count_parameters(module), output.shape, memory.now_bytes, kept_bytes))
         memory.peak_bytes = memory.now_bytes
@@ -93,7 +94,7 @@ class Watcher:
             output.register_hook(partial(self._before_backward, memory, len(self._marks)))
 
     def _before_backward(self, memory: DeviceMemory, next_block: int, _: torch.Tensor) -> None:
-        """Record the peak of the part that has just run backward: the loss at first, and later block `next_block`."""
+        """Record the peak of what follows a block, whose backward pass has just ended: the loss, or `next_block`."""
         if not self._goes_backward:
             self._loss_bytes = memory.peak_bytes - self._marks[-1].now_bytes
             self._goes_backward = True

@@ -85,7 +85,8 @@ class Question:
         return not (self._is_pinned(name) or name in self.not_offered)
 
     def _is_pinned(self, name: str) -> bool:
-        return not self.pinned.isdisjoint({f"algorithm.{name}", f"algorithm/{name}", f"algorithm.{name.split('.')[0]}"})
+        parent = name.split(".")[0]  # setting the whole "mesh" also pins "mesh.tensor"
+        return not self.pinned.isdisjoint({f"algorithm.{name}", f"algorithm/{name}", f"algorithm.{parent}"})
 
     def with_gpus(self, gpus: int) -> "Question":
         """Return the same question for a larger cluster."""
@@ -119,7 +120,8 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
     try:
         config = composed(overrides, config_dir, as_hydra=True)
         if added := _choose_problem_settings(config, keys) + _choose_device_settings(config, keys):
-            config = composed(overrides := [*overrides, *added], config_dir, as_hydra=True)
+            overrides = [*overrides, *added]
+            config = composed(overrides, config_dir, as_hydra=True)
     except MISTAKES as error:
         raise UserError(sentence(error)) from error
     setup = build_setup(config)
@@ -128,7 +130,7 @@ def asked(settings: Sequence[str], global_batch: int, micro_batch: int | None, c
 
 
 def _choose_problem_settings(config: Any, keys: frozenset[str]) -> list[str]:
-    """Return the settings that give a problem fake tensors and bfloat16."""
+    """Return the settings for fake tensors and bfloat16, except the user's `keys`; none if `autocast` is no setting."""
     problem = config.problem
     added = []
     if not problem.get("fake") and "problem.fake" not in keys:
@@ -141,14 +143,15 @@ def _choose_problem_settings(config: Any, keys: frozenset[str]) -> list[str]:
 
 def _choose_device_settings(config: Any, keys: frozenset[str]) -> list[str]:
     """Return the settings that price matmuls as float16 on GPUs whose tensor cores lack bfloat16."""
-    others = config.hardware.get("compute_from_rank") or {}
-    devices = {"compute": config.hardware.get("compute") or {}} | {f"compute_from_rank.{n}": others[n] for n in others}
+    devices = {"compute": config.hardware.get("compute") or {}}  # the kinds of GPU, by their keys under `hardware`
+    for rank, device in (config.hardware.get("compute_from_rank") or {}).items():
+        devices[f"compute_from_rank.{rank}"] = device
     added = []
     for name, device in devices.items():
         rates = device.get("flops_per_s") or {}
         key = f"hardware.{name}.matmul_precision"
-        is_slow = rates.get("float16", 0) > 2 * rates.get("bfloat16", float("inf"))
-        if is_slow and not device.get("matmul_precision") and not keys & {key, "problem.dtype"}:
+        lacks_bfloat16 = rates.get("float16", 0) > 2 * rates.get("bfloat16", float("inf"))  # under half of the rate
+        if lacks_bfloat16 and not device.get("matmul_precision") and not keys & {key, "problem.dtype"}:
             added.append(f"{key}=float16")
     return added
 

@@ -243,10 +243,8 @@ class _Search:
         return Standing(self._estimate_s(layout), 1 - used_frac, **self._find_risks(layout))
 
     def _find_risks(self, layout: Layout) -> dict[str, Any]:
-        return {
-            "network_s": self.estimates.network_s(self.question, layout),
-            "has_slow_pipeline": layout.pipeline > 1 and self.question.doubts_pipelines,
-        }
+        network_s = self.estimates.network_s(self.question, layout)
+        return {"network_s": network_s, "has_slow_pipeline": layout.pipeline > 1 and self.question.doubts_pipelines}
 
     def _estimate_s(self, layout: Layout) -> float:
         return self.estimates.step_s(self.question, layout)

@@ -74,7 +74,7 @@ class Report(Callback):
     def on_multirun_start(self, config: DictConfig, **kwargs: Any) -> None:
         """Hide unneeded GPUs, and pass the typed arguments, the sweep's folder and the swept keys on to the jobs."""
         overrides = config.hydra.overrides
-        if self.arguments:
+        if self.arguments:  # Hydra has not seen all typed settings: `for_hydra` in hydra_main.py may leave some out
             overrides.task = [word for word in self.arguments if is_override(word) and not of_hydra(word)]
         params = OmegaConf.select(config, "hydra.sweeper.params") or {}
         typed: Any = OmegaConf.to_container(overrides.task, resolve=False)  # each job resolves `${...}` itself
@@ -86,12 +86,14 @@ class Report(Callback):
         with open_dict(report):  # a copy of an earlier version's config.yaml lacks these keys
             report.directory = str(Path(config.hydra.sweep.dir).resolve())
             report.varies = list(varies)
+            # The width of the longest label of a job, "key=value key=value": each key adds an "=" and a space.
             report.width = max(0, sum(len(key) + length + 2 for key, length in varies.items()) - 1)
             report.command_id = new_run_id()
         directory = QuotedString(report.directory, Quote.single).with_quotes()
         passed = {"directory": directory, "varies": f"[{','.join(varies)}]", "width": report.width}
         passed["command_id"] = report.command_id
-        overrides.hydra += [f"++hydra.callbacks.report.{key}={value}" for key, value in passed.items()]
+        overrides.hydra += [f"++hydra.callbacks.report.{key}={value}" for key, value in passed.items()]  # for each job
+        # Under another sweeper, such as Optuna's, swap in our launcher, since Hydra's does not record Slurm's job ids.
         if is_slurm(config.hydra) and not config.hydra.sweeper._target_.endswith(".TwinclockSweeper"):
             launcher: Any = OmegaConf.to_container(config.hydra.launcher, resolve=True)
             del launcher["_target_"]
@@ -106,6 +108,7 @@ class Report(Callback):
 
         Report.sweep_folder = Path(config.hydra.sweep.dir).absolute()
         Report.failed = ending.conclude(Path(config.hydra.sweep.dir))
-        if error := objective.discard_empty_search(config, len(journal.read(Report.sweep_folder)) > Report.failed):
+        has_finished_jobs = len(journal.read(Report.sweep_folder)) > Report.failed
+        if error := objective.discard_empty_search(config, has_finished_jobs):  # Optuna has found no best trial
             say(error)
             Report.failed += 1

@@ -70,7 +70,8 @@ def help_page(arguments: Sequence[str]) -> str:
     Raises:
         MissingConfigException: if the arguments choose an option that does not exist.
     """
-    words = [word for before, word in pairwise(["", *arguments]) if before not in CONFIG_DIR]
+    # Skip the value of --config-dir, since a folder may be named like a group.
+    words = [word for previous, word in pairwise(["", *arguments]) if previous not in CONFIG_DIR]
     named_groups = [word for word in words if word in GROUPS]
     groups = GROUPS if "all" in words else named_groups
     sections = [_format_group(group) for group in groups]
@@ -78,7 +79,7 @@ def help_page(arguments: Sequence[str]) -> str:
         if not set(page).isdisjoint(words):
             sections.append(_format_table(_read_sections(page)))
     for word in words:
-        group, _, names = word.lstrip("+").partition("=")
+        group, _, names = word.lstrip("+").partition("=")  # such as algorithm=ddp,fsdp, or Hydra's group@place=name
         if names and group.partition("@")[0] in GROUPS:
             sections += [_format_option(group, name) for name in names.split(",") if name != "null"]
     return "\n\n".join(sections) or _format_first_screen()
@@ -94,17 +95,17 @@ def _format_first_screen() -> str:
     commands = {"run": typed("run"), "compare": f"{typed('compare')} runs"}
     commands["tune"] = f"{typed('tune')} algorithm=ddp,gossip"
     on_other_pages = LIMITS + LASTING + LOADING + MEASURED
-    all_rows = _read_sections(("",))  # every name begins with ""
+    all_rows = _read_sections(prefixes=("",))  # the empty prefix matches every setting
     common = {name: row for name, row in all_rows.items() if name in USUAL or not name.startswith(on_other_pages)}
-    column = len(commands["run"]) + 49  # where the descriptions of the first commands begin
+    column = len(commands["run"]) + 49  # aligns {compare} and {tune} with the three lines above them in FIRST
     return FIRST.format(groups=_format_table(groups), settings=_format_table(common), column=column, **commands)
 
 
-def _read_sections(sections: tuple[str, ...]) -> Rows:
-    """Return the settings of some sections of config.yaml."""
+def _read_sections(prefixes: tuple[str, ...]) -> Rows:
+    """Return the settings of config.yaml whose names begin with one of the prefixes, without Hydra's own."""
     text = (CONF / "config.yaml").read_text("utf-8")
     listed = [setting for setting in settings(text) if not setting.name.startswith("hydra")]
-    return {setting.name: (setting.value, setting.comment) for setting in listed if setting.name.startswith(sections)}
+    return {setting.name: (setting.value, setting.comment) for setting in listed if setting.name.startswith(prefixes)}
 
 
 def _format_group(group: str) -> str:
@@ -113,7 +114,7 @@ def _format_group(group: str) -> str:
 
 def _format_option(group: str, name: str) -> str:
     """Return the description of an option, the docstrings of its code, its settings and those of its parts."""
-    kind, _, place = group.partition("@")
+    kind, _, place = group.partition("@")  # Hydra's group@place puts an option under the key `place`
     title = _wrap_text(f"{group}={name}: {description(find_file(kind, name))}")
     try:
         rows = list_settings(kind, name, place or kind.replace("/", "."))
@@ -131,10 +132,10 @@ def _format_option(group: str, name: str) -> str:
 
 def _format_table(rows: Rows) -> str:
     """Format rows as two columns, and wrap the second column."""
-    typed = {name if value is None else f"{name}={value}": comment for name, (value, comment) in rows.items()}
-    column = max((len(left) for left in typed if len(left) <= WIDEST), default=0) + 4
+    comments = {name if value is None else f"{name}={value}": comment for name, (value, comment) in rows.items()}
+    column = max((len(left) for left in comments if len(left) <= WIDEST), default=0) + 4  # two spaces on each side
     lines = []
-    for left, comment in typed.items():
+    for left, comment in comments.items():
         start = f"  {left}  ".ljust(column)
         if len(start) > column and comment:
             lines.append(start.rstrip())

@@ -49,17 +49,18 @@ def command_line(main: Callable[[], None]) -> None:
             os.environ.setdefault("TORCH_CPP_LOG_LEVEL", "ERROR")  # our own message says which connection was lost
             status = _run_leader(world, main) if world.rank == 0 else _run_follower(world)
     if status == 130 or world is not None:
-        leave(status, at_once=world is not None)
+        leave(status, at_once=world is not None)  # exits without waiting for threads, or for ranks that are gone
     sys.exit(status)
 
 
 def _find_own_world(arguments: Sequence[str]) -> World | None:
-    """Return the group of ranks that this process joins, or None. Under srun, that depends on the run's hardware."""
+    """Return the group of ranks that this process joins, or None. A task of srun joins only with hardware=torchrun."""
     world = find_world(os.environ)
     here = os.getcwd()
-    may_submit = any(re.match("hydra/launcher=submitit|resume=(?!auto$)", argument) for argument in arguments)
     if world is None or world.launcher != SRUN:
         return joined_world(os.environ, arguments)
+    # A sweep may submit jobs to Slurm if it names submitit, or if it resumes an earlier sweep, which may have.
+    may_submit = any(re.match("hydra/launcher=submitit|resume=(?!auto$)", argument) for argument in arguments)
     if world.size == 1 and is_sweep(arguments) and may_submit:
         return None  # the sweep is typed in an interactive job, and submitit starts the ranks of its jobs
     if is_sweep(arguments) or asks_for_help(arguments):
@@ -69,7 +70,7 @@ def _find_own_world(arguments: Sequence[str]) -> World | None:
         arguments = continued(list(map(quoted, arguments)), says=False)
         if (config := composed_as_typed(arguments)) is not None:
             arguments = [*arguments, f"hardware={config.hardware._target_}".lower()]
-    os.chdir(here)  # `continued` may have changed the directory
+    os.chdir(here)  # `continued` expands resume=, and changes to the working directory of that run
     return joined_world(os.environ, arguments)
 
 
@@ -103,8 +104,8 @@ def _open_store_and_run(world: World, main: Callable[[], None]) -> None:
 def _run_follower(world: World) -> int:
     try:
         with suppress(*MISTAKES):  # rank 0 reports these mistakes
-            # this may change the directory
-            sys.argv[1:] = continued(list(map(quoted, from_agent(sys.argv[1:]))), says=False)
+            arguments = list(map(quoted, from_agent(sys.argv[1:])))
+            sys.argv[1:] = continued(arguments, says=False)  # expands resume=, and changes to that run's directory
         import_without_collecting("harness.commands.run.following")
         from harness.commands.run.following import following  # noqa: PLC0415 - imports torch, unlike --help
 
@@ -155,7 +156,7 @@ def _run_hydra(main: Callable[[], None]) -> int:  # noqa: C901 - one independent
 
 def _is_from_hydra(error: ValueError) -> bool:
     """Return whether Hydra's own code has raised an error, as it does for some mistakes in flags and overrides."""
-    *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+    *_, (frame, _) = traceback.walk_tb(error.__traceback__)  # the innermost frame
     return frame.f_globals.get("__name__", "").startswith("hydra.")
 
 
@@ -172,9 +173,9 @@ def for_hydra(arguments: Sequence[str]) -> list[str]:
     arguments = [quoted(argument) for argument in arguments]
     if is_sweep(arguments):
         check_sweeper_settings(arguments)
-    Report.arguments = continued(arguments)
+    Report.arguments = continued(arguments)  # with resume=, the arguments of the earlier command
     arguments = without_settings_of_swept(Report.arguments) if is_sweep(Report.arguments) else Report.arguments
-    return sorted(arguments, key=is_override)
+    return sorted(arguments, key=is_override)  # a stable sort: flags and their values, then overrides
 
 
 def _has_no_reader(pipe: int) -> bool:

@@ -12,15 +12,13 @@ LARGE = (
     "problem.key_value_heads=8 problem.context=256 problem.synthetic_characters=1000000 problem.evaluated_samples=1 "
     "problem.minibatch_size=16 problem.minibatch_learning_rate=0.01 budget.steps=24"
 )
+_EIGHT_SAMPLES = "problem=least_squares problem.samples=8 problem.features=4 budget.steps=4"
 # A replay cannot repeat which updates Hogwild's reads saw. So each gradient covers all samples, and uses a lock.
-_LOCKED = (
-    "problem=least_squares problem.samples=8 problem.features=4 budget.steps=4 algorithm.batch_size=8 "
-    "algorithm.locking=global_mutex"
-)
+_LOCKED = f"{_EIGHT_SAMPLES} algorithm.batch_size=8 algorithm.locking=global_mutex"
 _DEEP = f"{SMALL} problem.hidden_sizes=[16,16,16,16,16,16,16]"
 _ADAMW = "algorithm/optimizer=adamw"
 _SMALL_STEPS = "algorithm.learning_rate=0.001"
-_CLIENTS = "algorithm.num_clients=8 algorithm.participation=0.5 algorithm.local_epochs=1"
+_CLIENTS = "algorithm.num_clients=8 algorithm.participation=0.5 algorithm.local_epochs=1 algorithm.queue_clients=true"
 _CHOSEN = ("tracking", "runs_dir", "baseline", "replay", "resume", "hydra.run.dir")  # a user may not set these
 
 
@@ -61,7 +59,7 @@ class Case:
 
 CASES = (
     Case("data parallel", "ddp algorithm.accumulate=2"),
-    Case("convolutions, loaders", "all_reduce", "problem=cnn budget.steps=24 loader.num_workers=2", ""),
+    Case("convolutions, loaders", "all_reduce", "problem=cnn budget.steps=24 loader.num_workers=2", timed=""),
     Case("compression", "all_reduce algorithm/compression=power_sgd"),
     Case("sharded optimizer", f"zero1 {_ADAMW} {_SMALL_STEPS}"),
     Case("sharded model", f"fsdp {_ADAMW} {_SMALL_STEPS}"),
@@ -72,15 +70,8 @@ CASES = (
     Case("local updates", f"diloco algorithm.period=4 {_SMALL_STEPS}"),
     Case("gossip", "gossip", least_gpus=2),
     Case("parameter server", "parameter_server", least_gpus=2, servers=1),
-    Case(
-        "federated",
-        f"federated {_CLIENTS} algorithm.queue_clients=true",
-        "problem=digits_mlp budget.epochs=1",
-        "",
-        least_gpus=2,
-        servers=1,
-    ),
-    Case("shared model", "hogwild", _LOCKED, ""),
+    Case("federated", f"federated {_CLIENTS}", "problem=digits_mlp budget.epochs=1", timed="", least_gpus=2, servers=1),
+    Case("shared model", "hogwild", _LOCKED, timed=""),
 )
 
 

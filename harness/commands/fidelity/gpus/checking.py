@@ -18,7 +18,7 @@ from harness.records.record import Record
 
 TOLERANCE = 1e-9  # the allowed difference of a float64 weight; another order of summation changes it by about 1e-15
 INTERRUPTED = 130  # the exit status of a run that has saved and stopped
-USUAL = "baseline=none", "tracking=files", "target.loss=null"
+USUAL = "baseline=none", "tracking=files", "target.loss=null"  # the settings of every run
 TIMEOUT = "hardware.timeout_s=60"
 
 
@@ -77,7 +77,8 @@ class Check:
         case = self._case
         count = len(self._machine.devices)
         requested = self._choice.num_workers
-        if (needed := max(case.least_gpus, (requested or 0) + case.servers)) > count:
+        needed = max(case.least_gpus, (requested or 0) + case.servers)
+        if needed > count:
             self.result.skipped = f"needs {needed} GPUs, and there {f'are {count}' if count > 1 else 'is 1'}"
             return
         workers = requested or case.workers(count)
@@ -109,7 +110,8 @@ class Check:
             replay = []
         else:
             on_gpus = self._run("values", "the run on GPUs", [*settings, *self._gpus])
-            replay = [f"replay={on_gpus}"] if (on_gpus / DECISIONS).exists() else []
+            has_recorded_order = (on_gpus / DECISIONS).exists()
+            replay = [f"replay={on_gpus}"] if has_recorded_order else []
         on_cpu = self._run("cpu", "the run on the CPU", [*settings, "hardware=sim_cpu", *replay])
         actual, expected = (load_file(folder / "model.safetensors") for folder in (on_gpus, on_cpu))
         differences = [(actual[name] - expected[name]).abs().nan_to_num(float("inf")).max() for name in expected]
@@ -136,13 +138,14 @@ class Check:
         """Measure the throughput after the first evaluation point, since the first steps load kernels."""
         record = Record(self._run("timed", "the timed run", [*self._list_timed_settings(common), *self._gpus]))
         rows = [row for row in record.rows() if row["progress/sample"] > 0]
-        first = rows[0] if len(rows) > 1 else {"progress/sample": 0, "time/run_s": 0.0}
-        samples, seconds = (rows[-1][key] - first[key] for key in ("progress/sample", "time/run_s"))
+        start = rows[0] if len(rows) > 1 else {"progress/sample": 0, "time/run_s": 0.0}  # one point: use the whole run
+        samples = rows[-1]["progress/sample"] - start["progress/sample"]
+        seconds = rows[-1]["time/run_s"] - start["time/run_s"]
         self._record_rate("real", samples / seconds, record)
 
     def _predict(self, common: Sequence[str]) -> None:
-        switches = [setting for setting in self._choice.hardware if setting.startswith("hardware.tf32=")]
-        settings = [*self._list_timed_settings(common), "++problem.fake=true", *self._machine.twin(), *switches]
+        tf32 = [setting for setting in self._choice.hardware if setting.startswith("hardware.tf32=")]
+        settings = [*self._list_timed_settings(common), "++problem.fake=true", *self._machine.twin(), *tf32]
         record = Record(self._run("predicted", "the prediction", settings))
         summary = record.summary()
         if "predicted/step_s" not in summary:
@@ -156,7 +159,10 @@ class Check:
     def _run(
         self, name: str, title: str, settings: Sequence[str], status: int = 0, meanwhile: Callable[[], object] = tuple
     ) -> Path:
-        """Run a command in the folder `name`, and return it. Raise `_Failed` unless the exit status is `status`."""
+        """Run a command in the folder `name`, and return that. Raise `_Failed` unless the exit status is `status`.
+
+        `title` names the run in errors. `meanwhile` is called repeatedly during the run; the default does nothing.
+        """
         places = f"runs_dir={self._folder}", f"hydra.run.dir={self._folder / name}"
         self._run_command(name, title, [*_drop_repeats(settings), *places], status, meanwhile)
         return self._folder / name
@@ -179,8 +185,8 @@ def _drop_repeats(settings: Sequence[str]) -> list[str]:
     ['seed=2', 'problem=svm']
     """
     last: dict[str, str] = {}
-    for word in settings:
-        if (key := word.partition("=")[0]) == "problem":
-            last = {name: setting for name, setting in last.items() if name.partition(".")[0] != "problem"}
-        last[key] = word
+    for setting in settings:
+        if (key := setting.partition("=")[0]) == "problem":
+            last = {name: earlier for name, earlier in last.items() if name.partition(".")[0] != "problem"}
+        last[key] = setting
     return list(last.values())

@@ -22,8 +22,7 @@ from harness.terminal.console import Terminal
 def check_gpus(settings: Sequence[str], limit_s: float) -> int:
     """Run the cases and write the report. Return the exit status: 1 if a case has failed, or its values differ.
 
-    Args:
-        limit_s: the time after which a run counts as hanging.
+    A run counts as hanging after `limit_s` seconds.
 
     Raises:
         UserError: for a mistake in the settings, or if there is no GPU.

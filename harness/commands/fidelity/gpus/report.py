@@ -16,7 +16,8 @@ from harness.terminal.summary import time_fractions, written
 from twinclock_imports import ROOT
 
 LINES = 80  # the report shows this many last lines of a failed run's output
-_SECRET = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)
+_SECRET = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)  # in the name of a variable
+# An IPv4 address other than the loopback's 127.x.x.x, or an IPv6 address.
 _ADDRESS = re.compile(r"(?<![\w.])(?!127\.)\d{1,3}(\.\d{1,3}){3}(?!\w|\.\d)|\b[0-9a-f]{1,4}(:[0-9a-f]{0,4}){3,7}\b")
 
 
@@ -29,7 +30,7 @@ def verdict(result: Result) -> str:
         phrases += [f"values {'agree' if result.difference <= TOLERANCE else 'DIFFER'} ({result.difference:.0e})"]
     if "real" in result.rates:
         phrases += [f"{written(result.rates['real'])} samples/s"]
-    if len(result.rates) == 2:
+    if "real" in result.rates and "predicted" in result.rates:
         phrases += [f"predicted time {signed(result.rates['real'] / result.rates['predicted'] - 1)}"]
     return "; ".join(phrases)
 
@@ -78,13 +79,14 @@ def anonymous(text: str) -> str:
             text = text.replace(value, "<secret>")
     folders = {os.getcwd(): ".", os.path.expanduser("~"): "~", sys.base_prefix: "<python>"}
     folders |= {ROOT: "<twinclock>", sys.prefix: "<environment>"}
-    for folder in sorted((path for path in folders if len(path) > 1), key=len, reverse=True):
-        text = re.sub(rf"(?<![\w/]){re.escape(folder)}(?![\w.-])", folders[folder], text)
+    for folder in sorted(folders, key=len, reverse=True):  # the longest first, since one may lie within another
+        if len(folder) > 1:  # not "/"
+            text = re.sub(rf"(?<![\w/]){re.escape(folder)}(?![\w.-])", folders[folder], text)  # whole names only
     host = socket.gethostname()
     names = {host: "<host>", host.partition(".")[0]: "<host>"}
     with suppress(KeyError, OSError):  # a container's user may have no name
         names[getpass.getuser()] = "<user>"
     for name in (word for word in names if word not in ("", "root", "localhost")):
-        text = re.sub(rf"(?<![A-Za-z0-9]){re.escape(name)}(?![A-Za-z0-9])", names[name], text)
-    text = re.sub(r"(?<=://)[^/\s@]+@", "<secret>@", text)
-    return re.sub(r"GPU-[0-9a-f-]{36}", "<GPU>", _ADDRESS.sub("<address>", text))
+        text = re.sub(rf"(?<![A-Za-z0-9]){re.escape(name)}(?![A-Za-z0-9])", names[name], text)  # whole words only
+    text = re.sub(r"(?<=://)[^/\s@]+@", "<secret>@", text)  # the user:password of a URL
+    return re.sub(r"GPU-[0-9a-f-]{36}", "<GPU>", _ADDRESS.sub("<address>", text))  # GPU-... is a GPU's UUID
