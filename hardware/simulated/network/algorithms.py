@@ -58,7 +58,7 @@ class Request:
 
 def _plan_direct_all_reduce(ranks: int, payload_bytes: float) -> Plan:
     """Let every rank read all others' tensors if that is little, else reduce one part and then gather the parts."""
-    if (ranks - 2) * payload_bytes <= ROUND_BYTES:  # the rule of the real transport's `takes_one_round`
+    if (ranks - 2) * payload_bytes <= ROUND_BYTES:  # as the real `takes_one_round`, without its limit of one slot
         return plans.direct_all_gather(ranks, ranks * payload_bytes)  # each rank's part is its whole tensor
     exchange_parts = plans.direct_all_gather(ranks, payload_bytes)
     return plans.one_by_one(ranks, exchange_parts, exchange_parts)  # once to reduce them, and once to gather them
