@@ -36,7 +36,10 @@ def as_overrides(settings: Settings) -> list[str]:
 
 
 def run_trial(trial: Trial) -> Result:
-    """Run a trial and return its result. The trial's case says whether the run is recorded.
+    """Run a trial and return its result. The trial's case decides which of three kinds of run it is.
+
+    With `case.steps`, only that many steps are timed, for a prediction. With `case.folder`, it is a final run with a
+    fresh seed, which leaves a record. With neither, it is a trial of the search, which leaves none.
 
     Raises:
         UserError: if no trial of its case can have a result, or its record cannot be written.
@@ -45,18 +48,20 @@ def run_trial(trial: Trial) -> Result:
     assert isinstance(case, Case)
     overrides = [] if case.is_sequential else as_overrides(trial.settings)
     overrides += [f"seed={trial.seed}", "baseline=none"]
-    overrides += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"] if case.steps else []
+    if case.steps:
+        overrides += [f"budget.steps={case.steps}", "budget.epochs=null", "target.resolution=null"]
     try:
         config = case.config(*overrides)
         setup, notices = set_up_trial(config)
+        # A resumed tuning must evaluate a loss that mixes means and sums as it did at first: averaged, or pooled.
         setup = replace(setup, problem=keep_definition(setup.problem, {KEY: case.mixed_loss}))
-        setup = recall_own_steps(setup)  # the step times that the tuning has measured for its twins
+        setup = recall_own_steps(setup)  # a simulation reuses the real step times that the tuning has measured
         baseline = make_baseline_with(setup, trial.settings) if case.is_sequential else None
     except UserError as error:
         return Result(error=scrubbed(str(error)), is_refused=True)
-    if case.steps:  # it only times some steps, for a prediction
+    if case.steps:
         return _time_budget(setup)
-    if not case.folder:  # a trial of the search; the final runs below leave records
+    if not case.folder:
         return try_setup(baseline or setup, trial.seed, trial.stop_epochs)
     setup = replace(setup, tracking=Files())  # W&B gets the record at the end of the tuning, with its speedups
     if baseline is not None:
@@ -68,12 +73,11 @@ def run_trial(trial: Trial) -> Result:
 
 def _run_and_record(setup: Setup, config: dict[str, Any], notices: list[str], folder: Path) -> Result:
     """Run a winner with a fresh seed, and record it in `folder`, with a `config` that shows the budget it had."""
-    budget = setup.settings.budget
-    config["budget"] |= {"epochs": budget.epochs, "until_target": budget.until_target}
-    config["budget"] |= {"patience": None, "min_delta": 0.0}
+    budget = setup.settings.budget  # `stop_at_target` has replaced the user's budget, and dropped its early stopping
+    config["budget"].update(epochs=budget.epochs, until_target=budget.until_target, patience=None, min_delta=0.0)
     if "id" in config["tracking"]:
         config["tracking"]["id"] = None  # an id names one run, and a tuning has many
-    info = replace(describe_run(setup, config, None), group=folder.parent.name)
+    info = replace(describe_run(setup, config, group=None), group=folder.parent.name)  # groups the tuning's runs
     name = f"{setup.choices['algorithm']}-{setup.choices['hardware']}-w{info.num_workers}-s{info.seed}-{info.id}"
     outcome = execute_and_record(setup, info, notices, folder / name, _make_silent_progress())
     return replace(score_trial(setup, outcome), record=str(folder / name))
@@ -90,11 +94,12 @@ def _time_budget(setup: Setup) -> Result:
     no_early_end: dict[str, Any] = {"seconds": None, "until_target": False, "patience": None, "min_delta": 0.0}
     budget = replace(setup.settings.budget, observations=1, **no_early_end)
     setup = replace(setup, settings=replace(setup.settings, budget=budget))
-    outcome = execute_setup(setup, describe_run(setup, {}, None), "", _make_silent_progress())
+    outcome = execute_setup(setup, describe_run(setup, config={}, group=None), "", _make_silent_progress())
     if isinstance(outcome.failure, KeyboardInterrupt):
         raise outcome.failure
     if outcome.failure is not None:
         return Result(error=scrubbed(str(outcome.failure)))
+    # The end of the budget stands for the target: no gap to it is left, and a longer trial would get no further.
     return Result(outcome.summary["progress/epoch"], outcome.summary["time/run_s"], left=0.0, spent_epochs=math.inf)
 
 

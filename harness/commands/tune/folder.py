@@ -16,7 +16,7 @@ MAY_CHANGE = ("runs_dir=", "hydra/", "hydra.")  # the overrides that may be adde
 
 
 def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
-    """Make the folder of a new tuning, and save its arguments.
+    """Make the folder of a new tuning. Save its arguments, and the paths by which it finds a project that has moved.
 
     Raises:
         UserError: if the folder cannot be written.
@@ -24,9 +24,10 @@ def begin(runs_dir: Path, arguments: Sequence[str]) -> Path:
     folder = runs_dir / "tunings" / datetime.now().strftime("%Y-%m-%d_%H-%M-%S-%f")
     try:
         folder.mkdir(parents=True)
-        values = (argument.partition("=")[2] for argument in arguments)
-        content = {"arguments": list(arguments), mixed_loss.KEY: mixed_loss.AVERAGED}
-        content |= places_entry(folder, folders(arguments)[1:], values)
+        possible_paths = (argument.partition("=")[2] for argument in arguments)
+        content = {"arguments": list(arguments), mixed_loss.KEY: mixed_loss.AVERAGED}  # see `read_mixed_loss`
+        _built_in, *users_config_folders = folders(arguments)
+        content |= places_entry(folder, users_config_folders, possible_paths)
         (folder / ARGUMENTS).write_text(to_json(content, indent=2) + "\n", encoding="utf-8")
     except OSError as error:
         raise UserError(unwritable(folder, error)) from error
@@ -39,7 +40,7 @@ def began_with(folder: Path, flag: str) -> bool:
 
 
 def read_mixed_loss(folder: Path) -> str | None:
-    """Return how the tuning in a folder has evaluated a loss of means and sums since its first trial."""
+    """Return whether a tuning evaluates a loss that mixes means and sums "averaged" over batches, or "pooled"."""
     return mixed_loss.read_definition(json.loads((folder / ARGUMENTS).read_text(encoding="utf-8")))
 
 
@@ -56,14 +57,15 @@ def continued(arguments: Sequence[str]) -> tuple[list[str], Path | None]:
 
     rest = [argument for argument in arguments if argument not in resumes]
     name = resumes[-1].removeprefix("resume=")
-    typed_dirs = [word.removeprefix("runs_dir=") for word in rest if word.startswith("runs_dir=")]
-    runs_dir = typed_dirs[-1] if typed_dirs else "runs"
+    runs_dirs = [word.removeprefix("runs_dir=") for word in rest if word.startswith("runs_dir=")]
+    runs_dir = runs_dirs[-1] if runs_dirs else "runs"
     newest = max((Path(runs_dir).expanduser() / "tunings").glob("*"), default=Path(runs_dir))
     folder = newest if name == "last" else Path(name).expanduser()
     if (command := SavedCommand.read(folder, ARGUMENTS)) is None:
         raise UserError(f"resume={name} must name a tuning, such as runs/tunings/<time>: {folder} is none")
     for word in rest:
-        is_kept = "=" not in word or word.startswith(("-", *MAY_CHANGE)) or word in command.arguments
-        require(is_kept, f"resume={name}", "continues with its own settings: leave out others, or resume=", word)
-    saved, rest = command.entered(rest)  # changes to the tuning's working directory
-    return [*saved, *rest], command.places.now
+        is_setting = "=" in word and not word.startswith("-")  # any other word is a flag, or a flag's value
+        is_allowed = not is_setting or word.startswith(MAY_CHANGE) or word in command.arguments
+        require(is_allowed, f"resume={name}", "continues with its own settings: leave out others, or resume=", word)
+    saved, rest = command.entered(rest)  # changes to the tuning's working directory, and adapts the paths to that
+    return [*saved, *rest], command.places.now  # the tuning's folder, as an absolute path

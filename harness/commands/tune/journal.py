@@ -49,7 +49,7 @@ class Journal:
         return self._results.get(_drop_locations(self._restore_paths(trial)))
 
     def keep_definition(self, trial: Trial) -> Trial:
-        """Return a copy of a trial that evaluates a loss of means and sums as this tuning's earlier trials did."""
+        """Return a trial that evaluates a loss which mixes means and sums as this tuning began: averaged, or pooled."""
         if self._command is None or not isinstance(trial.case, Case):
             return trial
         return replace(trial, case=replace(trial.case, mixed_loss=read_mixed_loss(self._path.parent)))
@@ -66,10 +66,11 @@ class Journal:
             append_line(self._path, to_json({**asdict(trial), "result": asdict(result)}))
         except OSError as error:
             raise UserError(unwritable(self._path, error)) from error
+        # Note any data files that the trial has written, so that a resume does not take them for the user's edits.
         WrittenFiles(Record(self._path.parent)).mark()
 
     def _restore_paths(self, trial: Trial) -> Trial:
-        """Return a trial whose overrides name files as the tuning's first command did, before the project moved."""
+        """Return a trial with the paths that the tuning began with, so that it is recognised after a project's move."""
         if self._command is None or not isinstance(trial.case, Case):
             return trial
         overrides = tuple(map(self._command.restore_paths, trial.case.overrides))
@@ -80,15 +81,16 @@ class Journal:
 
         A baseline lies outside the tuning's folder and is only read, so a copied tuning may use the original's.
         """
-        if not isinstance(trial.case, Case):
+        if not isinstance(trial.case, Case):  # a trial's case may be any key, and only a `Case` has folders
             return record
-        moved = os.path.abspath(self._path.parent / os.path.relpath(record, Path(trial.case.folder).parent))
+        old_tuning_folder = Path(trial.case.folder).parent  # where the tuning was when the trial ran
+        moved = os.path.abspath(self._path.parent / os.path.relpath(record, old_tuning_folder))
         candidates = [moved, record] if trial.case.is_sequential else [moved]
         return next((folder for folder in candidates if Path(folder, "summary.json").exists()), None)
 
 
 def _drop_locations(trial: Trial) -> Trial:
-    """Return a trial without the folders that it uses, and without quotes, which only some paths need."""
+    """Return a trial as a key that outlasts a move: without its folders, and the quotes that some paths need."""
     case = trial.case
     if not isinstance(case, Case):
         return trial

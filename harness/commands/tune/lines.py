@@ -42,13 +42,11 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
         yield "scaled by", contest.setup.scaling.note
     if best.summaries or baseline:
         yield "fastest", _describe_fastest(contest)
-    for outcome, label, words in (
-        (TIED, "ties", "within 10% of row 1"),
-        (UNDECIDED, "undecided", "these seeds do not distinguish that from row 1"),
-    ):
+    meanings = {TIED: "within 10% of row 1", UNDECIDED: "these seeds do not distinguish that from row 1"}
+    for outcome, label in ((TIED, "ties"), (UNDECIDED, "undecided")):
         names = [str(row.winner.row) for row in contest.rows[1:] if row.rate_against(best) == outcome]
         if names:
-            yield label, f"{'; '.join(names)}: {words}"
+            yield label, f"{'; '.join(names)}: {meanings[outcome]}"
     if len(best.winner.runs) == 1:
         yield "seeds", "one seed does not show how much runs vary; use --seeds 5"
     if baseline is None:
@@ -56,7 +54,8 @@ def sentences(contest: Contest, scalings: Sequence[Scaling]) -> Iterator[tuple[s
     else:
         time = _format_time(contest, baseline.mean().value)
         time += f" ({_format_interval(baseline)})" if baseline.mean().is_known else ""
-        yield "baseline", f"sequential, {_format_tuned(baseline, True)}, {time}{_describe_missed_seeds(baseline)}"
+        settings = _format_tuned(baseline, with_rate=True)
+        yield "baseline", f"sequential, {settings}, {time}{_describe_missed_seeds(baseline)}"
     yield from (("efficiency", text) for text in explain_efficiencies(contest))
     yield from _list_caveats(contest)
     for scaling in scalings:
@@ -73,7 +72,7 @@ def _list_caveats(contest: Contest) -> Iterator[tuple[str, str]]:
         elif warnings:
             yield "warning", f"{row.winner.row}: {warnings[0]}"
     entries = [contest.entry(row) for row in contest.rows]
-    entries += [entries[0]["baseline"]] if contest.baseline else []
+    entries += [entries[0]["baseline"]] if contest.baseline else []  # a row's entry holds that of the baseline
     if any(entry["disturbed"] for entry in entries):
         yield "disturbed", "other programs took the cores of some runs, whose times are too long: tune on idle cores"
     if any(entry["rough"] for entry in entries):
@@ -91,9 +90,12 @@ def critical_batch(scaling: Scaling) -> str:
 
 def describe_critical_batch(fit: CriticalBatch) -> str:
     """Return a text that gives a fit's critical batch size with its interval, or else its only known bound."""
-    if fit.low == 0 or fit.high == math.inf:
-        bound = f"below {written(fit.high, 2)}" if fit.low == 0 else f"above {written(fit.low, 2)}"
-        return f"critical batch size {'unknown' if (fit.low, fit.high) == (0, math.inf) else bound}"
+    if fit.low == 0 and fit.high == math.inf:
+        return "critical batch size unknown"
+    if fit.low == 0:
+        return f"critical batch size below {written(fit.high, 2)}"
+    if fit.high == math.inf:
+        return f"critical batch size above {written(fit.low, 2)}"
     interval = f"{written(fit.low, 2)} to {written(fit.high, 2)}"
     return f"critical batch size {written(fit.batch, 2)} ({interval}), at least {written(fit.least_steps, 2)} steps"
 
@@ -120,8 +122,8 @@ def table(contest: Contest) -> list[Cells]:
         cells["speedup = throughput x stat."] = _format_speedup(entry)
         ends = entry["speedup_low"], entry["speedup_high"]
         cells["its interval"] = "" if None in ends else " to ".join(map(_format_factor, ends))
-        cells[" "] = "disturbed" if entry["disturbed"] else ""
-        needs_no_count = row.is_whole or not row.winner.runs
+        cells[" "] = "disturbed" if entry["disturbed"] else ""  # a column without a heading
+        needs_no_count = row.is_whole or not row.winner.runs  # all of its seeds held the target, or none ran
         cells["seeds"] = "" if needs_no_count else f"{len(row.summaries)} of {len(row.winner.runs)}"
         rows.append(cells)
     for key in list(rows[0]):  # drop the empty columns, and the hardware if all rows have the same

@@ -34,15 +34,17 @@ def draw_panels(table: Table | None) -> dict[str, Captioned]:
 
 
 def _read_runs(row: Measured) -> list[Run]:
-    """Read a row's runs. They are named without their tuned settings, so that a line joins all numbers of workers."""
+    """Read a row's runs, relabelled as jobs of one sweep over the workers and the settings that the user has varied.
+
+    The labels omit the tuned settings, which differ between numbers of workers and would split a figure's line.
+    """
     loaded = (read_run(Path(final.record)) for final in row.winner.runs.values() if final.record)
     runs, _ = with_readable_rows([run for run in loaded if isinstance(run, Run)])
-    settings = [word.partition("=") for word in _list_varied(row)]
-    varied = ",".join(f"{key.rpartition('.')[2]}={value}" for key, _, value in settings)
-    typed = {key.lstrip("+"): value for key, _, value in settings} | {WORKERS: row.num_workers}
-    as_sweep = {"group": "tuning", "varied": typed}  # the tuned settings then count as following the typed ones
-    manifests = [{**run.manifest, **as_sweep, "name": run.id} for run in runs]
-    return [run.changed(manifest=new, varied={"algorithm": varied}) for run, new in zip(runs, manifests, strict=True)]
+    settings = [word.partition("=") for word in _list_varied(row)]  # such as ("algorithm.period", "=", "8")
+    label = ",".join(f"{key.rpartition('.')[2]}={value}" for key, _, value in settings)  # such as "period=8"
+    swept_values = {key.lstrip("+"): value for key, _, value in settings} | {WORKERS: row.num_workers}
+    manifests = [{**run.manifest, "group": "tuning", "varied": swept_values, "name": run.id} for run in runs]
+    return [run.changed(manifest=new, varied={"algorithm": label}) for run, new in zip(runs, manifests, strict=True)]
 
 
 def _list_varied(row: Measured) -> list[str]:
@@ -53,7 +55,7 @@ def _list_varied(row: Measured) -> list[str]:
 def _compare_runs(row: Measured, baseline: Measured | None) -> list[Run]:
     """Return a row's runs with speedups whose geometric mean is that of the tuning's table.
 
-    A run that missed the target is compared with a run of the baseline, at their common value.
+    A run that missed the target is compared with a run of the baseline, at the best value that both have reached.
     """
     runs = _read_runs(row)
     if baseline is None:
@@ -61,8 +63,9 @@ def _compare_runs(row: Measured, baseline: Measured | None) -> list[Run]:
     baseline_runs = {run.seed: run for run in _read_runs(baseline) if run.seed in baseline.summaries}
     if not baseline_runs:
         return runs
-    compared = [against(run, baseline_runs.get(run.seed, next(iter(baseline_runs.values())))) for run in runs]
-    if row.summaries.keys() == baseline.summaries.keys():
+    fallback = next(iter(baseline_runs.values()))  # for the seeds with which the baseline has no result
+    compared = [against(run, baseline_runs.get(run.seed, fallback)) for run in runs]
+    if row.summaries.keys() == baseline.summaries.keys():  # both held the target with the same seeds, so runs pair up
         return compared
     return [_compare_with_mean(run, baseline) if run.seed in row.summaries else run for run in compared]
 
@@ -71,5 +74,5 @@ def _compare_with_mean(run: Run, baseline: Measured) -> Run:
     """Return a run with its speedups against the baseline's mean, for a row that has other seeds than the baseline."""
     speedup = baseline.mean("target/time_s").value / run.summary["target/time_s"]
     efficiency = baseline.mean("stat/epochs_to_target").value / run.summary["stat/epochs_to_target"]
-    speedups = zip(SPEEDUPS.values(), (speedup, speedup / efficiency, efficiency), strict=True)
-    return run.changed(summary={**run.summary, **dict(speedups)})
+    speedups = {"time_to_target": speedup, "throughput": speedup / efficiency, "statistical_efficiency": efficiency}
+    return run.changed(summary={**run.summary, **{key: speedups[name] for name, key in SPEEDUPS.items()}})

@@ -92,9 +92,10 @@ class Findings:
         batch, however far these are from the law.
         """
         by_law = Recipe("sgd", self.learning_rate, self.exponent, self.law.batch, epochs=1.0)
-        samples = 0.0
+        samples = 0.0  # the budget of the best batch, in samples, that suffices for every batch once it has grown
         for batch, steps in self.steps.items():
-            samples = max(samples, steps * batch / count_growth(by_law, batch, self.best.global_batch))
+            growth = count_growth(by_law, batch, usual_batch=self.best.global_batch)  # this batch's budget factor
+            samples = max(samples, steps * batch / growth)
         return float(f"{RESERVE * samples / self.setup.problem.num_samples:.2g}")
 
     @property
@@ -118,15 +119,16 @@ def fit_recipe(contest: Contest) -> Findings:
         UserError: if too few batches have reached the target.
     """
     baseline = contest.sequential
-    if not baseline.is_whole:
+    if not baseline.is_whole:  # a row is whole if it held the target with every seed
         cause = "some seeds missed the target: choose an easier one" if baseline.summaries else why_not(baseline)
         raise UserError(f"the sequential baseline has no reliable setting; {cause}")
     has_kernel = _runs_kernel(baseline)
     rows = [row for row in contest.rows if row.is_whole and is_large_batch_training(row.winner.row.setup)]
     rows = [row for row in rows if not _runs_kernel(row)]
-    # A native kernel has no batch to tune, so the row that is fastest with minibatches stands in for the baseline.
-    best = min(rows, key=lambda row: (row.num_workers, row.order()), default=baseline) if has_kernel else baseline
-    # If several rows have one batch, the last entry wins: that is `best`, or else the fastest row.
+    best = baseline
+    if has_kernel:  # a native kernel has no batch to tune, so the fastest row of those with the fewest workers is used
+        best = min(rows, key=lambda row: (row.num_workers, row.order()), default=baseline)
+    # The rows come fastest first. If several have one batch, the last entry wins: `best`, or else the fastest row.
     by_batch = {row.global_batch: row for row in [*reversed(rows), best] if has_same_optimizer(row, best)}
     by_batch = dict(sorted(by_batch.items()))
 
@@ -172,7 +174,7 @@ def _find_lowest_failure(row: Measured) -> float:
     search = row.winner.tuned.best
     rate = get_rate(row)
     if rate < search.rate:  # the tuning has lowered the rate, since a fresh seed missed the target
-        return rate_at(point_of(rate) + 1)
+        return rate_at(point_of(rate) + 1)  # the next higher rate of the search's grid, with which that seed missed
     failed = [tried for tried, epochs in search.tried.items() if tried > rate and epochs == math.inf]
     return min(failed, default=math.inf)
 

@@ -28,18 +28,19 @@ def list_scheduled_rows(rows: Sequence[Row]) -> list[Row]:
 def replace_schedule(
     settings: Sequence[str], row: Row, make_rows: Callable[[Sequence[str]], Sequence[Row]]
 ) -> list[str]:
-    """Return a tuning's settings with a constant schedule, which keeps the warmup of a row's schedule."""
+    """Return a tuning's overrides with a constant schedule, which keeps the warmup of a row's schedule."""
     schedule = row.setup.algorithm.known_settings.schedule
     unscheduled = [setting for setting in settings if not is_inside(get_key(setting), (SCHEDULE,))]
-    warmup = schedule if schedule and schedule.warmup_epochs else CONSTANT
-    by_option = [*unscheduled, "algorithm/schedule=constant"]
+    warmup = schedule if schedule and schedule.warmup_epochs else CONSTANT  # `CONSTANT` has no warmup
+    with_constant_file = [*unscheduled, "algorithm/schedule=constant"]
     if warmup.warmup_epochs:
-        by_option.append(f"{SCHEDULE}.warmup_epochs={warmup.warmup_epochs}")
-        by_option.append(f"{SCHEDULE}.warmup_start={warmup.warmup_start}")
-    with suppress(UserError):
-        if not list_scheduled_rows(make_rows(by_option)):
-            return by_option
-    # A preset or the algorithm's file has written settings of the schedule, which Hydra merges into any option.
-    target = f"{type(CONSTANT).__module__}.{type(CONSTANT).__name__}"
-    values = f"_target_:{target},warmup_epochs:{warmup.warmup_epochs},warmup_start:{warmup.warmup_start}"
+        with_constant_file.append(f"{SCHEDULE}.warmup_epochs={warmup.warmup_epochs}")
+        with_constant_file.append(f"{SCHEDULE}.warmup_start={warmup.warmup_start}")
+    with suppress(UserError):  # if these overrides are refused, the longer ones below are used
+        if not list_scheduled_rows(make_rows(with_constant_file)):
+            return with_constant_file
+    # Choosing constant.yaml was not enough: Hydra merges into it what a preset or the algorithm's file says about the
+    # schedule. So delete the whole section with "~", and add a new one with "+".
+    class_path = f"{type(CONSTANT).__module__}.{type(CONSTANT).__name__}"
+    values = f"_target_:{class_path},warmup_epochs:{warmup.warmup_epochs},warmup_start:{warmup.warmup_start}"
     return [*unscheduled, f"~{SCHEDULE}", f"+{SCHEDULE}={{{values}}}"]

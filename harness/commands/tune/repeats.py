@@ -20,15 +20,17 @@ class Repeats:
     """Remembers the longest trial of each training, whose result may answer other trials."""
 
     def __init__(self, rows: Sequence[Row]) -> None:
-        self._shared: dict[Hashable, tuple[Hashable, int]] = {}  # for each case, what it trains and with which batch
+        # For each case whose trials may be shared: a key of what it trains, and its batch size if a trial sets none.
+        self._shared: dict[Hashable, tuple[Hashable, int]] = {}
         self._longest: dict[Hashable, tuple[Trial, Result]] = {}  # by the key from `_identify`
         all_rows = [*rows, *baselines_of(rows)]
         timed_cases = {row.case for row in all_rows}
         for row in all_rows:
-            if row.cheap not in timed_cases and _trains_like_baseline(row.setup):
-                overrides = tuple(word for word in row.cheap.overrides if get_key(word) != BATCH)
-                most_epochs = stop_at_target(row.setup, 0, MOST_EPOCHS).epochs
-                self._shared[row.cheap] = ((overrides, most_epochs), row.setup.algorithm.batch_size)
+            counting_case = row.cheap  # the row's run on the quickest simulation, for trials that count epochs
+            if counting_case not in timed_cases and _trains_like_baseline(row.setup):
+                overrides = tuple(word for word in counting_case.overrides if get_key(word) != BATCH)
+                budget_epochs = stop_at_target(row.setup, seed=0, stop_epochs=MOST_EPOCHS).epochs
+                self._shared[counting_case] = ((overrides, budget_epochs), row.setup.algorithm.batch_size)
 
     def add(self, trial: Trial, result: Result) -> None:
         """Remember a trial's result, unless it was refused: another algorithm may accept its settings."""
@@ -41,8 +43,8 @@ class Repeats:
         if training not in self._longest:
             return None
         earlier, result = self._longest[training]
-        is_decided = result.reached and not result.is_cut_short
-        if is_decided or trial.stop_epochs <= max(earlier.stop_epochs, result.spent_epochs):
+        has_held_target = result.reached and not result.is_cut_short
+        if has_held_target or trial.stop_epochs <= max(earlier.stop_epochs, result.spent_epochs):  # or it ran as long
             return result
         return None
 

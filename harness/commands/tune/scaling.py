@@ -17,7 +17,7 @@ from harness.tuning.critical_batch import CriticalBatch, fitted
 from harness.tuning.learning_rate import SEEDS
 from harness.tuning.trials import RATE, Search, Trial, together
 
-BEYOND = 2  # predictions go up to this multiple of the largest number of workers that was tuned
+BEYOND = 2  # predictions go this factor above the most workers that were tuned, and below the smallest measured batch
 
 
 @dataclass(frozen=True)
@@ -54,21 +54,23 @@ def scalings(contest: Contest) -> Search[list[Scaling]]:
 def _fit_scaling(rows: Sequence[Measured], contest: Contest) -> Search[Scaling]:
     """Fit the critical batch size of one algorithm's rows, and predict the powers of two of workers that they lack."""
     setup = rows[0].winner.row.setup
-    steps = dict[int, list[float]]()
+    steps: dict[int, list[float]] = {}  # the steps to the target with each seed, by global batch
     if not setup.algorithm.synchronous or setup.algorithm.takes == "own":  # "own": it picks its samples itself
         return Scaling(rows, {}, None)
     for row in [*rows, *_select_comparable_baseline(rows[0], contest.baseline)]:
         epochs = [epoch for (epoch,) in row.samples("stat/epochs_to_target")]
         steps.setdefault(row.global_batch, [epoch * setup.problem.num_samples / row.global_batch for epoch in epochs])
-    scaling = Scaling(rows, steps, fitted(steps, partial(student, CONFIDENCE)))
+    scaling = Scaling(rows, steps, fit=fitted(steps, partial(student, CONFIDENCE)))  # with intervals by Student's t
     # Predictions need rows that differ only in workers and rate, and in which each worker takes its own batch.
-    is_alike = len({(row.winner.settings[:-1], row.global_batch / row.num_workers) for row in rows}) == 1
-    is_predictable = is_alike and rows[0].global_batch == rows[0].batch_size * rows[0].num_workers
+    variants = {(row.winner.settings[:-1], row.global_batch / row.num_workers) for row in rows}  # [:-1] omits the rate
+    has_batch_per_worker = rows[0].global_batch == rows[0].batch_size * rows[0].num_workers
+    is_predictable = len(variants) == 1 and has_batch_per_worker
     if scaling.fit is None or not scaling.fit.holds or not is_predictable:
         return scaling
-    most = math.floor(math.log2(BEYOND * rows[-1].num_workers))
-    counts = sorted({2**power for power in range(1, most + 1)} - {row.num_workers for row in rows})
-    counts = [count for count in counts if count * rows[0].batch_size >= min(steps) / BEYOND]
+    highest_power = math.floor(math.log2(BEYOND * rows[-1].num_workers))
+    untuned_counts = sorted({2**power for power in range(1, highest_power + 1)} - {row.num_workers for row in rows})
+    smallest_batch = min(steps) / BEYOND
+    counts = [count for count in untuned_counts if count * rows[0].batch_size >= smallest_batch]
     predictions = yield from together([_predict_entry(count, rows, scaling.fit, contest.baseline) for count in counts])
     return replace(scaling, predictions=predictions)
 
@@ -92,12 +94,13 @@ def _predict_entry(
     time_s = None
     epochs = steps * batch / row.setup.problem.num_samples
     if not row.case.is_real:
-        rate = min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2
+        rate = min(dict(tuned.winner.settings)[RATE] for tuned in rows) / 2  # it is only timed, but must not diverge
         settings = (*rows[0].winner.settings[:-1], (RATE, rate))  # the rate is always the last setting
         case = replace(row.case.with_workers(count), steps=math.ceil(steps))
-        (timed,) = yield [Trial(case, settings, SEEDS[0], math.inf)]
-        time_s = timed.time_s * epochs / timed.epochs if timed.reached else None
+        (timed,) = yield [Trial(case, settings, seed=SEEDS[0], stop_epochs=math.inf)]  # the caller sends its result
+        time_s = timed.time_s * epochs / timed.epochs if timed.reached else None  # `reached`: it ran without failing
     entry: Entry = {"algorithm": row.series[0], "hardware": row.series[1], "num_workers": count, "predicted": True}
     entry |= {"global_batch": batch, "steps_to_target": steps, "epochs_to_target": epochs, "time_to_target_s": time_s}
     entry["speedup"] = baseline.mean().value / time_s if baseline and time_s else None
-    return entry | {"statistical_efficiency": baseline and baseline.mean("stat/epochs_to_target").value / epochs}
+    entry["statistical_efficiency"] = baseline.mean("stat/epochs_to_target").value / epochs if baseline else None
+    return entry

@@ -102,10 +102,7 @@ def cells(runs: Sequence[Run]) -> list[Cell]:
     frame = tabulate_settings(runs)
     roles = runs[0].roles
     columns = [name for name in frame.columns if name not in (RUN, SEED) and roles.get(name) != REPETITION]
-    groups = []
-    for places in group_rows(frame, columns):
-        groups.append(least_disturbed([runs[place] for place in places]))
-    return groups
+    return [least_disturbed([runs[place] for place in places]) for places in group_rows(frame, columns)]
 
 
 def least_disturbed(runs: Sequence[Run]) -> Cell:

@@ -23,15 +23,15 @@ def identify_machine(run: Run) -> str:
         return digest([run.manifest.get("host", {}).get("cpu"), _list_gpus(run)])
     hardware = run.config.get("hardware", {})
     measured = run.config.get("measured") or {}
-    parts = [hardware.get("compute_factor"), measured.get("step_s"), measured.get("settings"), measured.get("run")]
-    parts.append("measured/step_s" in run.summary)
-    return digest([*parts, _describe_model(hardware.get("compute")), _describe_model(hardware.get("memory"))])
+    scaling = [hardware.get("compute_factor"), measured.get("step_s"), measured.get("settings"), measured.get("run")]
+    scaling.append("measured/step_s" in run.summary)  # whether a real step was timed to scale the simulation
+    return digest([*scaling, _describe_model(hardware.get("compute")), _describe_model(hardware.get("memory"))])
 
 
 def _describe_model(model: Any) -> Any:
-    """Return the settings of a model of computing or memory, in a form that outlasts a move of its classes."""
+    """Return a model's settings so that equal machines compare equal: without empty values, placement and modules."""
     if not isinstance(model, Mapping):
-        return float(model) if isinstance(model, int) else model
+        return float(model) if isinstance(model, int) else model  # 2 and 2.0 must have the same digest
     settings = {name: _describe_model(value) for name, value in model.items() if value and name not in _PLACEMENT}
     return settings | {"_target_": find_class_name(model)}
 
@@ -42,17 +42,19 @@ def is_another_machine(simulated: Run, real: Run) -> bool:
     That holds for a built-in machine with another GPU, with fixed costs, or with cores that were not measured. A user's
     own file of a machine is taken to describe the real one.
     """
-    if not (CONF / "hardware" / f"{simulated.machine}.yaml").is_file():
+    is_built_in = (CONF / "hardware" / f"{simulated.machine}.yaml").is_file()
+    if not is_built_in:
         return False
     compute = simulated.config.get("hardware", {}).get("compute") or {}
-    modelled = (compute.get("gpu") or {}).get("name")
-    if compute and (modelled or _list_gpus(real)):
-        return _list_gpus(real) != {modelled}
-    return "seconds_per_sample" in compute or _get_float32_rate(compute) in _read_data_sheet_rates()
+    modelled_gpu = (compute.get("gpu") or {}).get("name")
+    if compute and (modelled_gpu or _list_gpus(real)):  # if either run has a GPU, both must have the same one
+        return _list_gpus(real) != {modelled_gpu}
+    has_fixed_costs = "seconds_per_sample" in compute
+    return has_fixed_costs or _get_float32_rate(compute) in _read_data_sheet_rates()  # such a rate was not measured
 
 
 def choose_true_twin(real: Run) -> str:
-    """Return the built-in hardware that models the machine of a real run; "" if the user has to choose a model."""
+    """Return the built-in hardware that models a real run's own machine (its true twin); "" if the user must choose."""
     if _list_gpus(real) or real.machine == "torchrun":
         return ""
     return "sim_netns4" if real.machine == "netns4" else "sim_here"

@@ -15,7 +15,7 @@ Summary = Mapping[str, Any]
 Measure = Callable[[Summary], float | None]
 
 SHARES = ("compute", "comm", "idle", "other", "data")  # perf/*_frac: fractions of workers x run time, which sum to 1
-# A process's own peak is left out, since it is mostly Python.
+# The keys of peak memory. That of a whole process is left out, since it is mostly Python's.
 PEAKS = ("mem/device_peak_bytes_max", "predicted/peak_memory_bytes_max")
 SENT = "target/sent_bytes"
 HELD = ("parameter", "gradient", "optimizer", "activation")  # the kinds of memory in the keys mem/*_bytes_max
@@ -27,7 +27,7 @@ def value(summary: Summary, key: str) -> float | None:
 
 
 def throughput(summary: Summary, over: str) -> float | None:
-    """Return the throughput speedup if it was measured over `over`, "target" or "run"; None for a baseline."""
+    """Return the throughput speedup if it spans `over`: up to the "target", or the whole "run"; None for a baseline."""
     if _is_baseline(summary) or summary.get("speedup/throughput_over") != over:
         return None
     return summary["speedup/throughput"]
@@ -54,8 +54,8 @@ def held(summary: Summary) -> float | None:
 
 
 def sent(summary: Summary) -> float | None:
-    """Return the bytes that a run sent; for a script, per step, since twins may stop after different steps."""
-    if "perf/step_s" in summary:
+    """Return the bytes that a run sent; for a user's script, per step, since twins may stop after different steps."""
+    if "perf/step_s" in summary:  # only scripts record this key
         return value(summary, "comm/bytes_per_update")
     return value(summary, "comm/bytes_total")
 
@@ -80,8 +80,9 @@ def _infer_global_batch(run: Run) -> int | None:
     if not samples or not updates:
         return None
     batch_size = run.config.get("algorithm", {}).get("batch_size") or 1
-    for batches in (run.num_workers, math.ceil(samples / updates / batch_size)):  # two guesses of batches per update
-        full_batch = batches * batch_size
+    # An update takes a batch from every worker, or else as many batches as the mean update suggests.
+    for batches_per_update in (run.num_workers, math.ceil(samples / updates / batch_size)):
+        full_batch = batches_per_update * batch_size
         if (updates - 1) * full_batch < samples <= updates * full_batch:  # the last batch may be smaller
             return full_batch
     return round(samples / updates)
@@ -95,15 +96,17 @@ def step_samples(summary: Summary) -> float | None:
     updates = summary.get("progress/update")
     if not samples or not updates:
         return None
-    # Each asynchronous worker makes an update in a step. `predicted/steps` does not count the first step.
-    return samples / min(updates, summary.get("predicted/steps", updates) + 1)
+    # Asynchronous workers each make an update per step, so a run can have fewer steps than updates.
+    steps = summary.get("predicted/steps", updates) + 1  # that key does not count the first step
+    return samples / min(updates, steps)
 
 
 def tokens_per_s(summary: Summary) -> float | None:
     """Return the predicted tokens per second of all workers; None if unknown, or if workers step independently."""
     rate_per_device = summary.get("predicted/tokens_per_s_per_device")
-    is_together = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
-    if rate_per_device and (is_together or "predicted/period" in summary):
+    has_one_update_per_step = summary.get("progress/update", 0) <= summary.get("predicted/steps", 0) + 1
+    communicates_periodically = "predicted/period" in summary  # then the predicted step gives the run's throughput
+    if rate_per_device and (has_one_update_per_step or communicates_periodically):
         return rate_per_device * summary["run/num_workers"]
     return None
 
@@ -153,13 +156,14 @@ class Spread(NamedTuple):
 
 def measure_spread(cell: Cell, key: str) -> Spread:
     """Return the spread of a key of `summary.json`. As for intervals, the repetitions of a seed are averaged first."""
-    samples = list(by_seed(cell, lambda summary: summary.get(key)).values())
-    values = samples[0] if len(samples) == 1 else [fmean(repetitions) for repetitions in samples]
+    seeds = list(by_seed(cell, lambda summary: summary.get(key)).values())  # the repetitions of each seed
+    has_one_seed = len(seeds) == 1  # then its repetitions are the sample
+    values = seeds[0] if has_one_seed else list(map(fmean, seeds))
     if not values or not all(map(math.isfinite, values)):
-        return Spread(None, None, 0)
-    is_one_run = len(values) == 1 or (len(samples) == 1 and len(set(values)) == 1)  # a simulation repeats exactly
+        return Spread(mean=None, deviation=None, size=0)
+    is_one_run = has_one_seed and len(set(values)) == 1  # a simulation repeats exactly, which shows no spread
     if is_one_run:
-        return Spread(values[0], None, 1)
+        return Spread(mean=values[0], deviation=None, size=1)
     return Spread(fmean(values), stdev(values), len(values))
 
 

@@ -175,9 +175,7 @@ def kendall(pairs: Sequence[tuple[Reach, Reach]]) -> float | None:
         agreement = _compare_reaches(first[0], second[0]) * _compare_reaches(first[1], second[1])
         if agreement:
             agreements.append(agreement)
-    if not agreements:
-        return None
-    return fmean(agreements)
+    return fmean(agreements) if agreements else None
 
 
 def student(probability: float, freedom: int) -> float:

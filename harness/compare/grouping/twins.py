@@ -36,8 +36,8 @@ class Twins:
 def twins(cells: Sequence[Cell]) -> list[Twins]:
     """Pair real cells with simulated ones; a cell that has no twin stands alone.
 
-    Twins share an identity, the target, the budget with its evaluations, the schedule of checkpoints and faults, the
-    number of hosts, and the values of all hardware settings that both have.
+    Twins share the algorithm, problem, workers and a seed, the target, the budget with its evaluations, the schedule of
+    checkpoints and faults, the number of hosts, and the values of all hardware settings that both have.
 
     Namesakes are paired first: `numa2` with `sim_numa2`, and `cpu` with `sim_cpu` and `sim_here`. A real cell without a
     namesake is paired with every simulated machine that is left. One whose namesake models another machine is also
@@ -58,10 +58,7 @@ def twins(cells: Sequence[Cell]) -> list[Twins]:
     for cell in cells:
         if id(cell) in paired:
             continue
-        if cell.kind == "real":
-            pairs.append(Twins(cell, None))
-        else:
-            pairs.append(Twins(None, cell))
+        pairs.append(Twins(real=cell, simulated=None) if cell.kind == "real" else Twins(real=None, simulated=cell))
     return pairs
 
 
@@ -94,8 +91,7 @@ def _pair_cells(
 def _collect_cell_ids(pairs: Sequence[Twins]) -> set[int]:
     ids = set()
     for pair in pairs:
-        for cell in pair.cells:
-            ids.add(id(cell))
+        ids.update(map(id, pair.cells))
     return ids
 
 
@@ -105,7 +101,7 @@ def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
     simulated_settings = settings(simulated.first_run.manifest, "hardware")
     if real_settings.get("hardware.network") == "Links" and simulated_settings.get("hardware.network") == "Switch":
         del real_settings["hardware.network"]  # these two classes describe the same network, each on its clock
-    transport = simulated_settings.pop("hardware.transport", None)
+    transport = simulated_settings.pop("hardware.transport", None)  # it may be "auto", so it is compared apart
     differences = []
     for name, value in real_settings.items():
         if simulated_settings.get(name, value) != value:
@@ -117,13 +113,13 @@ def unlike(real: Cell, simulated: Cell) -> list[tuple[str, Any, Any]]:
 
 def _compare_hosts(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
     """Return the difference if a simulation of CPUs spreads its ranks over hosts differently from the real run."""
-    # Network namespaces of one machine differ only in their addresses. A run on one host may have recorded none.
+    # Each rank's address tells its host, even among network namespaces. A run on one host may have recorded none.
     addresses = real.manifest.get("facts", {}).get("addresses") or [""] * real.num_workers
     hardware = simulated.config.get("hardware", {})
     per_host = hardware.get("network", {}).get("devices_per_host")
-    if hardware.get("memory"):
+    if hardware.get("memory"):  # a model of shared memory is one host with all ranks
         per_host = len(addresses)
-    elif not per_host or find_class_name(hardware.get("protocol", {})) != "Gloo":
+    elif not per_host or find_class_name(hardware.get("protocol", {})) != "Gloo":  # it models no hosts, or no CPUs
         return []
     used = sorted(Counter(addresses).values())
     modelled = sorted(Counter(rank // per_host for rank in range(len(addresses))).values())
@@ -133,7 +129,7 @@ def _compare_hosts(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
 
 
 def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]:
-    """Return the difference if two runs have exchanged tensors in different ways. `auto` may mean either."""
+    """Return the difference if the real run sent tensors by another transport than the one that is modelled."""
     modelled = simulated.config["hardware"].get("protocol", {}).get("transport", "gloo")
     used = real.manifest.get("facts", {}).get("transport", "gloo")
     if real.summary.get("comm/bytes_total") and used != modelled:
@@ -142,14 +138,14 @@ def _compare_transports(real: Run, simulated: Run) -> list[tuple[str, Any, Any]]
 
 
 def _list_identities(cell: Cell) -> set[tuple]:
-    """Return the keys by which twins are matched: `pair_id` or `settings_id`, and the settings that these lack.
+    """Return the keys by which twins are matched. Two cells train the same if they have a key in common.
 
-    The twins of a script may stop after different steps.
+    A key is a hash of what a run trains (`pair_id`, or `settings_id` across releases), with the settings it omits.
     """
     config = cell.first_run.config
     values = goal(config) | schedule(config) | list_shared_versions(cell.first_run.manifest)
-    if not cell.first_run.is_script:
-        values |= extent(config)
+    if not cell.first_run.is_script:  # the twins of a script may stop after different steps
+        values |= extent(config)  # the budget, and how often the run is evaluated
     shared_settings = frozenset(values.items())
     identities: set[tuple] = set()
     for run in cell.runs:
@@ -162,12 +158,12 @@ def _measure_distance(simulated: Cell, real: Cell) -> tuple:
     """Return a sort key that is smallest for the real cell that a simulated one describes best."""
     modelled = simulated.first_run.manifest
     measured = real.first_run.manifest
-    differing = settings(modelled, "algorithm").items() ^ settings(measured, "algorithm").items()
-    has_other_option = simulated.option != real.option
+    differing = settings(modelled, "algorithm").items() ^ settings(measured, "algorithm").items()  # in only one of them
+    has_other_algorithm = simulated.option != real.option
     has_other_placement = _read_placement(simulated) != _read_placement(real)
     is_elsewhere = modelled.get("host", {}).get("cpu") != measured.get("host", {}).get("cpu")
     common_seeds = {run.seed for run in simulated.runs} & {run.seed for run in real.runs}
-    return len(differing), has_other_option, has_other_placement, is_elsewhere, real.is_disturbed, -len(common_seeds)
+    return len(differing), has_other_algorithm, has_other_placement, is_elsewhere, real.is_disturbed, -len(common_seeds)
 
 
 def _are_namesakes(real: Cell, simulated: Cell) -> bool:
@@ -180,10 +176,10 @@ def _are_namesakes(real: Cell, simulated: Cell) -> bool:
 
 
 def _read_placement(cell: Cell) -> tuple:
-    """Return the number of sockets, the pin policy and the kind of memory policy, on either clock."""
+    """Return the number of sockets, the pin policy and the memory policy, such as "bind" for "bind:1"."""
     run = cell.first_run
     hardware = run.config.get("hardware", {})
-    placement = hardware.get("memory") or hardware
+    placement = hardware.get("memory") or hardware  # a simulation has these settings in its model of memory
     cores = run.manifest.get("facts", {}).get("topology") or ()
     sockets = placement.get("sockets", len({core["socket"] for core in cores}))
     return sockets, placement.get("pin_policy"), str(placement.get("memory_policy")).partition(":")[0]

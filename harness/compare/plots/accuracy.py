@@ -104,12 +104,8 @@ def _draw_errors(group: Sequence[Look]) -> Line:
         mean = 100 * ratio.value - 100
         counts.append(look.cell.num_workers)
         means.append(mean)
-        if ratio.is_known:
-            low.append(100 * ratio.low - 100)
-            high.append(100 * ratio.high - 100)
-        else:
-            low.append(mean)
-            high.append(mean)
+        low.append(100 * ratio.low - 100 if ratio.is_known else mean)
+        high.append(100 * ratio.high - 100 if ratio.is_known else mean)
     first = group[0]
     line = Line(counts, means, first.pair, first.tint, marks="filled", symbol=first.symbol)
     return replace(line, low=low, high=high, bars=True)
@@ -137,8 +133,7 @@ def _select_cells(table: Table, shown: Sequence[Look]) -> Selection:
     """Return the selection of both cells of each drawn pair, with the reason why each other cell is left out."""
     shown_ids = set()
     for look in shown:
-        for cell in look.row.twins.cells:
-            shown_ids.add(id(cell))
+        shown_ids.update(map(id, look.row.twins.cells))
 
     def is_shown(look: Look) -> bool:
         return id(look.cell) in shown_ids

@@ -37,16 +37,18 @@ def curve(cell: Cell, over: str, key: str = LOSS) -> Curve | None:
     runs = _read_columns(cell, [progress, over, key])  # each of shape (rows, 3): the epochs, x and y
     if min(map(len, runs)) < 2:
         return None
+    run_epochs = [run[:, 0] for run in runs]
     if all(map(_has_ended_at_target, cell.runs)):
-        runs = [run / [run[-1, 0] or 1, 1, 1] for run in runs]  # the epochs become fractions of the run's last one
-    epochs = min(runs, key=lambda run: run[-1, 0])[:, 0]  # those of the shortest run
-    epochs = epochs[epochs >= max(run[0, 0] for run in runs)]  # a script may log its first value late
-    if len(epochs) < 2:
+        run_epochs = [epochs / (epochs[-1] or 1) for epochs in run_epochs]  # fractions of each run's length
+    shortest = min(run_epochs, key=lambda epochs: epochs[-1])
+    latest_start = max(epochs[0] for epochs in run_epochs)  # a script may log its first value late
+    grid = shortest[shortest >= latest_start]  # the epochs at which all runs are compared
+    if len(grid) < 2:
         return None
-    epochs = epochs[np.linspace(0, len(epochs) - 1, min(POINTS, len(epochs))).round().astype(int)]
-    x = np.stack([np.interp(epochs, run[:, 0], run[:, 1]) for run in runs])
-    y = np.stack([np.interp(epochs, run[:, 0], run[:, 2]) for run in runs])
-    return _add_band(np.maximum.accumulate(x, axis=1), y)  # rows of asynchronous runs may be out of order
+    grid = grid[np.linspace(0, len(grid) - 1, min(POINTS, len(grid))).round().astype(int)]  # thin it out evenly
+    x = np.stack([np.interp(grid, epochs, run[:, 1]) for epochs, run in zip(run_epochs, runs, strict=True)])
+    y = np.stack([np.interp(grid, epochs, run[:, 2]) for epochs, run in zip(run_epochs, runs, strict=True)])
+    return _add_band(np.maximum.accumulate(x, axis=1), y)  # x must not fall, but asynchronous runs may log out of order
 
 
 def smooth_if_noisy(values: np.ndarray) -> np.ndarray | None:
@@ -66,8 +68,8 @@ def smooth_if_noisy(values: np.ndarray) -> np.ndarray | None:
 def _read_columns(cell: Cell, names: list[str]) -> list[np.ndarray]:
     """Return for each run an array (evaluations, names) of these columns, without rows that have a non-finite value."""
     frame = cell.evaluations
-    if not all(name in frame and frame[name].dtype.kind in "iufb" for name in names):
-        return [np.empty((0, len(names)))]
+    if not all(name in frame and frame[name].dtype.kind in "iufb" for name in names):  # int, unsigned, float or bool
+        return [np.empty((0, len(names)))]  # one run without rows, which gives no curve
     values = np.column_stack([frame[name].to_numpy(float) for name in names])
     ends = np.cumsum([len(run.evaluations) for run in cell.runs])
     return [rows[np.isfinite(rows).all(axis=1)] for rows in np.split(values, ends[:-1])]
@@ -82,7 +84,7 @@ def _add_band(x: np.ndarray, y: np.ndarray) -> Curve:
     """Return the mean of curves of shape (runs, points), and their range at each x that all of them cover."""
     mean_x = x.mean(axis=0)
     mean_y = y.mean(axis=0)
-    grid = np.unique(np.clip(mean_x, x[:, 0].max(), x[:, -1].min()))
+    grid = np.unique(np.clip(mean_x, x[:, 0].max(), x[:, -1].min()))  # from the latest start to the earliest end
     curves = [*zip(x, y, strict=True), (mean_x, mean_y)]
     values = np.stack([np.interp(grid, curve_x, curve_y) for curve_x, curve_y in curves])
-    return Curve(mean_x, mean_y, (grid, values.min(axis=0)), (grid, values.max(axis=0)))
+    return Curve(mean_x, mean_y, low=(grid, values.min(axis=0)), high=(grid, values.max(axis=0)))

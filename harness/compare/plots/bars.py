@@ -45,7 +45,6 @@ def bars(
     Args:
         values: the values of each name, from top to bottom.
         x: the axis of values.
-        title: the figure's title.
         colours: one colour per bar; the list is repeated if it is shorter.
         labels: the text at the end of each bar; by default the bar's mean.
         marks: the values at which a red line crosses the bars, such as the predictions of a formula.
@@ -64,8 +63,7 @@ def bars(
         bar_colours.append(colours[row % len(colours)])
         hover.append(f"{name}: {_describe_values(bar_values)}")
         if len(bar_values) > 1:
-            for value in bar_values:
-                dots.append((value, row))
+            dots += [(value, row) for value in bar_values]
     traces = [
         _draw_bars(means.values(), rows.values(), hover, marker={"color": bar_colours}),
         _draw_marks(dots, {"color": INK, "size": 4}),
@@ -138,17 +136,11 @@ def _draw_bars_of_clock(
 ) -> list[dict[str, Any]]:
     """Return the trace with the bars of one clock, and an empty grey bar that stands for them in the legend."""
     kind = drawn[0].kind
-    lengths = []
-    low = []
-    high = []
-    colours = []
-    hover = []
-    for bar in drawn:
-        lengths.append(bar.value)
-        low.append(bar.low)
-        high.append(bar.high)
-        colours.append(bar.colour)
-        hover.append(f"{bar.name}, {kind}: {bar.label}")
+    lengths = [bar.value for bar in drawn]
+    low = [bar.low for bar in drawn]
+    high = [bar.high for bar in drawn]
+    colours = [bar.colour for bar in drawn]
+    hover = [f"{bar.name}, {kind}: {bar.label}" for bar in drawn]
     pattern = {"shape": "/" if is_hatched else "", "bgcolor": "white", "size": 6, "solidity": 0.7}
     style: dict[str, Any] = {"width": width, "legendgroup": kind, "name": kind}
     if any(map(is_spread, low, high)):
@@ -219,9 +211,7 @@ def _draw_bars(
 
 
 def _format_mean(mean: float) -> str:
-    if mean >= 10:
-        return f"{mean:.0f}"
-    return f"{mean:.2g}"
+    return f"{mean:.0f}" if mean >= 10 else f"{mean:.2g}"
 
 
 def _describe_values(values: Sequence[float]) -> str:

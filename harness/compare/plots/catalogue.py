@@ -180,7 +180,8 @@ def choose_overview(figures: Mapping[str, go.Figure]) -> list[str]:
         return [first]
     fitting = []
     for name in others:
-        if name != WINNERS.name and not has_panels(figures[name]) and figures[name].layout.width is None:
+        has_usual_width = figures[name].layout.width is None
+        if name != WINNERS.name and not has_panels(figures[name]) and has_usual_width:
             fitting.append(name)
     panel_names = [first]
     for name in fitting[: OVERVIEW - 1]:
@@ -199,7 +200,7 @@ def overview(figures: Mapping[str, go.Figure]) -> go.Figure:
 
 def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.Figure]]:
     """Yield each plot for which a table has data, with its figure. The plot's `reading` is then the whole caption."""
-    races = _describe_races(table)
+    too_short_caveat = _describe_races(table)
     for plot in plots:
         figure = plot.draw(table)
         if figure is None:
@@ -209,8 +210,9 @@ def draw_plots(table: Table, plots: Sequence[Plot]) -> Iterator[tuple[Plot, go.F
         sentences = [get_caption(figure), plot.reading]
         if plot.draw is winners.winners:
             sentences += _describe_winners(table)
-        if (plot.setting and plot.quantity in ("result", "speedup")) or plot.draw in AT_TARGET:
-            sentences.append(races)
+        is_sweep_of_times = plot.setting and plot.quantity in ("result", "speedup")
+        if is_sweep_of_times or plot.draw in AT_TARGET:
+            sentences.append(too_short_caveat)
             if plot.draw is not curves.loss_over_time:  # curves do not depend on how a time to the target is found
                 is_speedup = plot.quantity == "speedup" or plot.draw in AGAINST_BASELINE
                 sentences += _describe_doubts(table, is_speedup)
@@ -232,10 +234,10 @@ def _describe_winners(table: Table) -> list[str]:
         sentences.append("A tile in colour is won by the method that it names first.")
     if any(contest.result.is_led_by_baseline for contest in won):
         sentences.append("A dark grey tile is won by the sequential baseline.")
-    keys = {contest.key for contest in won if contest.result.closest_duel}
-    if keys - {THROUGHPUT}:
+    measures_of_leads = {contest.key for contest in won if contest.result.closest_duel}  # of wins over a runner-up
+    if measures_of_leads - {THROUGHPUT}:  # all other measures are times
         sentences.append("The factor is the next competitor's time divided by the winner's.")
-    if THROUGHPUT in keys:
+    if THROUGHPUT in measures_of_leads:
         sentences.append("A factor in throughput is the winner's samples a second divided by the next competitor's.")
     if any(not contest.result.closest_duel for contest in won):
         sentences.append("A winner without a factor has no competitor with a result to compare.")
@@ -256,15 +258,15 @@ def _describe_races(table: Table) -> str:
 def _describe_doubts(table: Table, is_speedup: bool) -> list[str]:
     """Return a caption's caveats about times to the target, since a figure may be printed without its table."""
     caveats = []
-    rough = rough_sentence(table).partition(":")[0]
+    rough, _, _advice = rough_sentence(table).partition(":")  # about times that lie between distant evaluations
     if rough:
-        caveats.append(f"Rough: {rough.replace(' (~)', '')}.")  # only the table has that mark
+        caveats.append(f"Rough: {rough.replace(' (~)', '')}.")  # the table marks them with ~, but a figure does not
     if any(map(_rests_on_earlier_rule, table.lines)):
         caveats.append("Some times are those that an earlier release recorded, by its own rule.")
-    fresh = [line for line in table.lines if not _rests_on_earlier_rule(line)]
-    if any(line.has_ended_too_soon for line in fresh):
+    by_current_rule = [line for line in table.lines if not _rests_on_earlier_rule(line)]
+    if any(line.has_ended_too_soon for line in by_current_rule):
         caveats.append("A run ended just after its target, so a larger budget may move its time.")
-    if is_speedup and any(line.has_baseline_ended_too_soon for line in fresh):
+    if is_speedup and any(line.has_baseline_ended_too_soon for line in by_current_rule):
         caveats.append("A baseline ended just after its target, so a larger budget may move the speedups.")
     return caveats
 

@@ -120,11 +120,8 @@ def measure_final_value(lines: Sequence[Line], key: str) -> Measure:
 
 def measure_memory(lines: Sequence[Line]) -> Measure | None:
     """Return the memory of one worker, if it varies."""
-    sizes = []
-    for line in lines:
-        memory = line.quantity("memory")
-        if memory:
-            sizes.append(memory.value)
+    memories = [line.quantity("memory") for line in lines]
+    sizes = [memory.value for memory in memories if memory]
     if not _has_varied_values(sizes):
         return None
     name, size = unit(sizes, BYTES)
@@ -183,19 +180,13 @@ def _has_varied_values(values: Sequence[float]) -> bool:
 
 def _list_means(lines: Sequence[Line], read: Callable[[Line], Reading | None]) -> list[float]:
     """Return the means of a quantity, of the cells that have it."""
-    means = []
-    for line in lines:
-        reading = read(line)
-        if reading is not None:
-            means.append(reading.mean)
-    return means
+    return [reading.mean for reading in map(read, lines) if reading is not None]
 
 
 def _mark_simulated(lines: Sequence[Line]) -> str:
     """Return " (simulated)" for an axis's title if no cell is real, since no dashed line says so then; else ""."""
-    if any(line.cell.kind == "real" for line in lines):
-        return ""
-    return " (simulated)"
+    has_real = any(line.cell.kind == "real" for line in lines)
+    return "" if has_real else " (simulated)"
 
 
 def _name_clock(lines: Sequence[Line]) -> str:
