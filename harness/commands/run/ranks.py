@@ -16,24 +16,24 @@ from harness.settings.invocation import Invocation
 
 def run_as_rank(config: DictConfig, run: Callable[[], float]) -> float:
     """Call `run` on rank 0, and return its objective. If the hardware has no use for other tasks, they end at once."""
-    world = find_tasks_world(Invocation.current().hydra)
-    if world is None:
+    world = find_tasks_world(Invocation.current().hydra)  # this task's rank, and the number of tasks in its job
+    if world is None:  # submitit has not started this process
         return run()
-    if "torchrun" not in str(config.hardware.get("_target_")).lower():
-        with assume_world(replace(world, size=1)):
+    if "torchrun" not in str(config.hardware.get("_target_")).lower():  # only that hardware trains on several tasks
+        with assume_world(replace(world, size=1)):  # the run is told that its task is the only one
             return run() if world.rank == 0 else get_worst_objective()
     from hardware.real.world import follower, leader, world_store  # noqa: PLC0415 - other runs need no world
     from harness.commands.run.following import build_program  # noqa: PLC0415
 
-    objective = get_worst_objective()
+    objective = get_worst_objective()  # the other ranks have no result, and return this placeholder
     with assume_world(world):
         if world.rank > 0:
             follower.follow(world, partial(build_program, world.rank, lambda: config))
         else:
             try:
-                world_store.store_of(world)  # the other ranks now wait, however long this one prepares
+                world_store.store_of(world)  # open the store now, since the other ranks wait for as long as it exists
                 objective = run()
             finally:
-                leader.dismiss(world, 0)  # the journal says how the job has ended
+                leader.dismiss(world, status=0)  # let the other ranks end; a failure is recorded in the sweep's journal
     atexit.register(os._exit, 0)  # the exit handlers of libraries may wait for ranks that are gone
     return objective

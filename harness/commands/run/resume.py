@@ -28,7 +28,9 @@ def continued(arguments: Sequence[str], says: bool = True) -> list[str]:
     if name and name[0] in ("'", '"') and name[-1] == name[0]:
         name = name[1:-1]
     if is_sweep(arguments):
-        return sweep_restarted(others, name == AUTO) if name in (None, AUTO) else sweep_continued(str(name), others)
+        if name in (None, AUTO):  # a launcher may have restarted the sweep, which then goes on even without `resume=`
+            return sweep_restarted(others, is_asked=name == AUTO)
+        return sweep_continued(str(name), others)
     if name is None:
         return others
     return [*others, f"++{KEY}{AUTO}"] if name == AUTO else _continue_run(name, others, says)
@@ -46,12 +48,12 @@ def _continue_run(name: str, typed: Sequence[str], says: bool) -> list[str]:
     command = SavedCommand.read(directory, "manifest.json")
     if command is None:
         raise UserError(f"{setting} names a run without checkpoints: start a new one with checkpoint.every_s=600")
-    saved, typed = command.entered(typed, says)
+    saved, typed = command.entered(typed, says)  # this also changes to the run's working directory
     changed_keys = {_get_key(word) for word in filter(is_override, typed) if word not in saved}
-    replaced = [word for word in filter(is_override, saved) if _get_key(word) in changed_keys or word in typed]
-    still_valid = [word for word in saved if word not in replaced]
-    place = QuotedString(str(command.places.now), Quote.single).with_quotes()
-    resuming = [f"hydra.run.dir={place}", "hydra.output_subdir=null", "++resume=true"]
+    superseded = [word for word in filter(is_override, saved) if _get_key(word) in changed_keys or word in typed]
+    still_valid = [word for word in saved if word not in superseded]  # without those that were changed or typed again
+    run_folder = QuotedString(str(command.places.now), Quote.single).with_quotes()
+    resuming = [f"hydra.run.dir={run_folder}", "hydra.output_subdir=null", "++resume=true"]
     return [*_drop_obsolete(still_valid, typed, changed_keys), *typed, *resuming]
 
 
@@ -66,8 +68,9 @@ def _drop_obsolete(saved: Sequence[str], typed: Sequence[str], changed_keys: set
 
     if not doubtful or not composes():  # Hydra will say what is wrong
         return list(saved)
-    # Put back each override with which the run still composes. Options come first, since they bring their own settings.
-    for override in sorted(doubtful, key=lambda override: "/" not in _get_key(override)):
+    # Put back each override with which the run still composes. Those with a slash, such as algorithm/optimizer=adam,
+    # go first, since they choose the files that define the settings which the others change.
+    for override in sorted(doubtful, key=lambda override: "/" in _get_key(override), reverse=True):
         dropped.remove(override)
         if not composes():
             dropped.append(override)

@@ -36,13 +36,13 @@ def show_sweep(directory: Path) -> None:
     except NoAnswer as error:
         console.say(f"note: {error}")
         slurm_states = {}
-    ended = read_jobs(directory, slurm_states)  # the journal's entries, which include jobs that are still on Slurm
+    journalled = read_jobs(directory, slurm_states)  # by number, the jobs that have ended or were submitted to Slurm
     support = read_jobs(directory / SUPPORT, slurm_states)  # the jobs on Slurm that calibrate, or train baselines
-    entries = [*ended.values(), *support.values()]
-    is_running = bool(has_live_holder(directory)) or any(job.is_open for job in entries)
-    states = {number: f"; {job.result}" for number, job in ended.items() if job.is_open}
-    begun = _find_begun_jobs(sweep, ended)
-    ended = {number: job for number, job in ended.items() if number not in begun}
+    entries = [*journalled.values(), *support.values()]
+    is_running = bool(has_live_holder(directory)) or any(job.is_open for job in entries)  # "open": still on Slurm
+    slurm_notes = {number: f"; {job.result}" for number, job in journalled.items() if job.is_open}
+    begun = _find_begun_jobs(sweep, journalled)
+    ended = {number: job for number, job in journalled.items() if number not in begun}  # includes Slurm's open jobs
     console.say(f"{shown(directory)}: {_count_jobs(sweep, ended, is_running)}")
 
     labels = {number: _label_job(job, sweep) for number, job in begun.items()}
@@ -52,16 +52,16 @@ def show_sweep(directory: Path) -> None:
             console.say(ended[number].line(width))
         else:
             progress = _describe_job(directory / begun[number].folder)
-            console.say(f"{number:>3}  {labels[number]:<{width}}  {progress}{states.get(number, '')}")
-    for job in {job.folder: job for job in support.values()}.values():  # a baseline may have been submitted again
+            console.say(f"{number:>3}  {labels[number]:<{width}}  {progress}{slurm_notes.get(number, '')}")
+    for job in {job.folder: job for job in support.values()}.values():  # only the last submission of each baseline
         console.say(job.line(width))
 
     runs, skipped = read_runs(directory / job.folder for job in ended.values() if job.status == "finished")
     if runs:
         show(runs, skipped, console)
-    is_incomplete = any(job.is_settled for job in ended.values())
-    is_incomplete |= any(AWAITS_BASELINE in run.summary for run in runs)
-    has_stopped_early = not is_running and (is_incomplete or _lacks_jobs(sweep, ended))
+    has_failed_on_slurm = any(job.is_settled for job in ended.values())
+    lacks_baselines = any(AWAITS_BASELINE in run.summary for run in runs)
+    has_stopped_early = not is_running and (has_failed_on_slurm or lacks_baselines or _lacks_jobs(sweep, ended))
     if count_unsubmitted(directory) or has_stopped_early:
         console.say(how_to_continue(directory))
     if any(job.job_id for job in entries):
@@ -74,12 +74,12 @@ def _find_begun_jobs(sweep: SavedSweep, ended: dict[int, journal.Ended]) -> dict
     for number, job in enumerate(sweep.jobs or ()):
         folder = sweep.directory / job.folder
         has_begun = job.folder and folder.is_dir()
-        if has_begun and (number not in ended or _is_repeated(ended[number], folder)):
+        if has_begun and (number not in ended or _is_running_again(ended[number], folder)):
             begun[number] = job
     return begun
 
 
-def _is_repeated(job: journal.Ended, folder: Path) -> bool:
+def _is_running_again(job: journal.Ended, folder: Path) -> bool:
     # A killed job's lock looks alive for minutes, so an end that Slurm has confirmed (`is_settled`) takes precedence.
     return job.status != "finished" and not job.is_settled and bool(has_live_holder(folder))
 

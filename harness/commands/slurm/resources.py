@@ -19,8 +19,8 @@ def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpu
         most_gpus: the most GPUs that the job asks for; None for those of the launcher.
     """
     settings = dict(launcher)
-    gpu_keys = [key for key in launcher if "gpu" in key or key == "gres"]
-    flags = {key: settings.pop(key) for key in gpu_keys if launcher[key]}
+    gpu_keys = [key for key in launcher if "gpu" in key or key == "gres"]  # `gres` lists resources, such as "gpu:8"
+    flags = {key: settings.pop(key) for key in gpu_keys if launcher[key]}  # sbatch's flags; later sources win
     flags |= {key.replace("-", "_"): value for key, value in launcher["additional_parameters"].items()}
     flags |= {name.removeprefix("SBATCH_").lower(): value for name, value in find_gpu_variables().items()}
     if most_gpus == 0 and keeps_devices():  # the user wants every process to see a GPU
@@ -31,14 +31,14 @@ def fit_resources(launcher: Mapping[str, Any], has_ranks: bool = False, most_gpu
             flags["nodelist"] = first_host(flags["nodelist"])
         settings |= {"nodes": 1, "tasks_per_node": 1}
         flags = {key: value for key, value in flags.items() if key not in ("nodes", "ntasks", "ntasks_per_node")}
-    if most_gpus is not None:
+    if most_gpus is not None:  # for example, 1 turns gres="gpu:a100:8,disk:50" into "disk:50,gpu:a100:1"
         for key, (kind, count) in find_gpus(flags).items():
             requests = [request for request in str(flags.pop(key)).split(",") if not _is_for_gpus(key, request)]
-            if most_gpus:
+            if most_gpus:  # ask for GPUs again, but for fewer; without a kind, the request is only the number
                 requests.append(f"{kind}:{min(count, most_gpus)}".lstrip(":"))
             if requests:
                 flags[key] = ",".join(requests)
-    if most_gpus == 0:  # the job keeps the CPUs and the memory of one GPU
+    if most_gpus == 0:  # drop all flags about GPUs, but let the job keep the CPUs and the memory of one GPU
         renamed = {"cpus_per_gpu": "cpus_per_task", "mem_per_gpu": "mem"}
         flags = {renamed.get(key, key): value for key, value in flags.items() if key in renamed or "gpu" not in key}
     return settings | {"additional_parameters": flags}

@@ -43,22 +43,24 @@ def ask_states(job_ids: Collection[str], user_id: int) -> dict[str, State]:
     states = {}
     question = ["squeue", "--noheader", "--array", "--states=all", "--format=%i|%T|%r", arrays]
     lines = _call(*question, f"--user={user_id}")
-    if not {line.partition("|")[0] for line in lines} >= set(job_ids):  # a colleague may have resumed the sweep
+    listed_ids = {line.partition("|")[0] for line in lines}
+    if not listed_ids.issuperset(job_ids):  # ask about all users, since a colleague may have resumed the sweep
         lines = _call(*question)
     for line in lines:
         job_id, name, reason = line.split("|", 2)
         # A cancelled job keeps the reason for which it was waiting, which would read as the cause.
         has_reason = reason != "None" and (name != "CANCELLED" or reason == "DependencyNeverSatisfied")
         states[job_id] = State(name not in _ENDS, f"{name} ({reason})" if has_reason else name)
-    if not states.keys() >= set(job_ids):
-        cluster = os.environ.get("SLURM_CLUSTERS")  # sacct alone does not read it
+    if any(job_id not in states for job_id in job_ids):  # squeue forgets a job some time after its end
+        cluster = os.environ.get("SLURM_CLUSTERS")  # unlike squeue, sacct ignores this variable, and needs a flag
         flags = [arrays, f"--clusters={cluster}"] if cluster else [arrays]
         with suppress(NoAnswer):
             for line in _call("sacct", "--parsable2", "--format=JobID,State", *flags):
                 job_id, name, *_ = line.split("|")
-                # The jobs of an array that have not begun share one line, such as "7_[2-5]|PENDING".
-                states.setdefault(job_id.partition("_[")[0], State(name.partition(" ")[0] not in _ENDS, name))
-    forgotten = State(False, FORGOTTEN)
+                is_alive = name.partition(" ")[0] not in _ENDS  # sacct may write "CANCELLED by 1000"
+                # The jobs of an array that have not begun share one line, "7_[2-5]|PENDING". It is stored as "7".
+                states.setdefault(job_id.partition("_[")[0], State(is_alive, name))
+    forgotten = State(is_alive=False, text=FORGOTTEN)  # for a job that has no state, and whose array has none either
     return {job_id: states.get(job_id) or states.get(job_id.partition("_")[0], forgotten) for job_id in job_ids}
 
 

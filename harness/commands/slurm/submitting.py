@@ -24,8 +24,8 @@ ONE_CPU = (
 )
 TIME_LIMIT = "it came within hydra.launcher.signal_delay_s of its time limit: raise hydra.launcher.timeout_min"
 # submitit takes these settings under their own names, and all others with the prefix "slurm_".
-_COMMON = ("name", "timeout_min", "mem_gb", "nodes", "cpus_per_task", "gpus_per_node", "tasks_per_node")
-_OF_SITE = ("SLURM_CONF", "SLURM_CLUSTERS", "SLURM_JWT", "SBATCH_")  # these describe no job, but how to submit one
+_UNPREFIXED = ("name", "timeout_min", "mem_gb", "nodes", "cpus_per_task", "gpus_per_node", "tasks_per_node")
+_SITE_PREFIXES = ("SLURM_CONF", "SLURM_CLUSTERS", "SLURM_JWT", "SBATCH_")  # variables that say how to submit a job
 
 
 class QueueFull(UserError):
@@ -45,27 +45,29 @@ def submit(settings: Mapping[str, Any], tasks: Sequence[Callable[[], Any]], afte
     """
     check_cluster(settings)
     flags = dict(settings["additional_parameters"])
-    allows_requeue = [flags.pop("requeue", True), not flags.pop("no_requeue", False)]
-    flags["requeue" if all(allows_requeue) else "no_requeue"] = True  # with JobRequeue=0, a job must ask to be requeued
+    allows_requeue = flags.pop("requeue", True)  # sbatch always gets a flag, since a cluster may not requeue by default
+    forbids_requeue = flags.pop("no_requeue", False)
+    flags["requeue" if allows_requeue and not forbids_requeue else "no_requeue"] = True
     dependencies = list(filter(None, [flags.get("dependency"), *after]))
-    is_limited = settings["array_parallelism"] < len(tasks)  # Slurm applies this limit to each array
-    earlier: list[str] = []  # to keep that limit overall, each array depends on the one before
-    size = len(tasks)
+    # Slurm applies `array_parallelism` to each array. To keep that limit overall, each array waits for the one before.
+    chains_arrays = settings["array_parallelism"] < len(tasks)
+    after_previous_array: list[str] = []
+    array_size = len(tasks)  # halved whenever Slurm refuses an array as too large
     while tasks:
-        size = min(size, len(tasks))
-        if after or earlier:
-            flags["dependency"] = ",".join(dependencies + earlier)
-            flags["kill_on_invalid_dep"] = "yes"  # else such a job would wait for ever
+        array_size = min(array_size, len(tasks))
+        if after or after_previous_array:
+            flags["dependency"] = ",".join(dependencies + after_previous_array)
+            flags["kill_on_invalid_dep"] = "yes"  # else a job whose dependency has failed would wait for ever
         try:
-            jobs = _submit_array({**settings, "additional_parameters": flags}, tasks[:size])
+            jobs = _submit_array({**settings, "additional_parameters": flags}, tasks[:array_size])
             yield from jobs
-            earlier = [f"afterany:{jobs[0].job_id.partition('_')[0]}"] if is_limited else []
-            tasks = tasks[size:]
+            after_previous_array = [f"afterany:{jobs[0].job_id.partition('_')[0]}"] if chains_arrays else []
+            tasks = tasks[array_size:]
         except (RuntimeError, NameError, ValueError) as error:
-            reason = " ".join(str(error).partition("Valid param")[0].split())
+            reason = " ".join(str(error).partition("Valid param")[0].split())  # without submitit's list of parameters
             limit = re.search(r"\w*(Max|Grp)Submit\w*", reason)  # such as QOSMaxSubmitJobPerUserLimit
-            if size > 1 and (limit or "Invalid job array" in reason):  # Slurm says so above its MaxArraySize
-                size //= 2
+            if array_size > 1 and (limit or "Invalid job array" in reason):  # Slurm says so above its MaxArraySize
+                array_size //= 2
             elif limit:
                 raise QueueFull(f"Slurm accepts no more of your jobs for now ({limit[0]})") from error
             else:
@@ -79,17 +81,19 @@ def _submit_array(settings: dict[str, Any], tasks: Sequence[Callable[[], Any]]) 
     import submitit  # noqa: PLC0415 - an optional package
 
     del settings[HAS_LOST_GPUS]
-    gpu_variables = find_gpu_variables()  # hidden from sbatch, but set in the job: a baseline counts its run's GPUs
+    # These variables would override the fitted flags, so they are hidden from sbatch. The job's script sets them again,
+    # since the job of a baseline reads from them how many GPUs its run has.
+    gpu_variables = find_gpu_variables()
     exports = [f"export {name}={shlex.quote(value)}" for name, value in gpu_variables.items()]
     settings["setup"] = [*exports, *(settings["setup"] or ())]
     folder = settings.pop("submitit_folder")
     executor = submitit.AutoExecutor(folder, "slurm", slurm_max_num_timeout=settings.pop("max_num_timeout"))
-    executor.update_parameters(**{key if key in _COMMON else f"slurm_{key}": settings[key] for key in settings})
-    site_variables = {name: value for name, value in os.environ.items() if name.startswith(_OF_SITE)}
-    # A job would inherit the CPU binding and the memory of the job in which it is submitted.
+    executor.update_parameters(**{key if key in _UNPREFIXED else f"slurm_{key}": settings[key] for key in settings})
+    site_variables = {name: value for name, value in os.environ.items() if name.startswith(_SITE_PREFIXES)}
+    # Inside a job, clear Slurm's variables except the site's, or new jobs would inherit its CPU binding and memory.
     with submitit.helpers.clean_env() if "SLURM_JOB_ID" in os.environ else nullcontext():
         os.environ.update(site_variables)
-        # submitit prints the text of the error that it raises.
+        # Standard error is discarded, since submitit also prints the text of the error that it raises.
         with redirect_stderr(StringIO()), set_variables(dict.fromkeys(gpu_variables, "")):
             return executor.submit_array(tasks)
 

@@ -45,7 +45,6 @@ from harness.terminal.console import Terminal
 from harness.terminal.progress import Progress
 
 FILE = BASELINE_JOB_FILE
-_LIMIT = "speedup/baseline_limit"
 
 
 def is_waiting(folder: Path) -> bool:
@@ -116,7 +115,7 @@ def join_baselines(setup: Setup) -> str:
         baseline = Reference.left_out(difference)
         references = References(baseline, Reference([], {}))
     outcome = _read_outcome(record)
-    for key in (AWAITS_BASELINE, _LIMIT, "speedup/baseline_extent"):
+    for key in (AWAITS_BASELINE, "speedup/baseline_limit", "speedup/baseline_extent"):
         outcome.summary.pop(key, None)
     outcome.summary.update(summarize_speedups(outcome, setup, references, content["command_id"]))
     if baseline and baseline.extent == "none":  # a resume tries again

@@ -1,7 +1,8 @@
 """Applies each setting of a sweep or a tuning to the combinations whose options have it.
 
-With `algorithm=all_reduce,parameter_server algorithm.consistency=synchronous,asynchronous`, all-reduce runs once,
-without that setting. Only an attempt shows what an option has, since users' files and classes may add settings.
+An option is a chosen file of a config group, such as `algorithm=all_reduce`. If a sweep has that one beside
+`parameter_server`, and `algorithm.consistency=synchronous,asynchronous`, all-reduce runs once, without that setting.
+Only an attempt to build a run shows which settings an option has, since users' files and classes may add some.
 """
 
 import re
@@ -25,8 +26,7 @@ class Fitted(Generic[Built]):
     """One combination of values, without the settings that its options lack.
 
     Args:
-        overrides: the overrides that remain.
-        built: what the attempt has returned for them; None if they are refused.
+        built: what the attempt has returned for the remaining overrides; None if they are refused.
         refusal: why the combination cannot run, in one sentence; "" if it can.
         lacking: by the key of each override that was left out, the error that it causes in a single run.
     """
@@ -46,27 +46,26 @@ def fit_settings(
     A setting that no runnable combination has is a mistake, and the result then holds only refusals.
 
     Args:
-        combinations: the overrides of each combination.
         attempt: builds a run, given its overrides and its index in the result, or raises one of `MISTAKES`.
         may_omit: False to refuse a combination that lacks a setting.
     """
     attempts: dict[tuple[str, ...], tuple[Fitted[Built], str]] = {}  # the cached results of `_try_overrides`
     distinct: dict[tuple[tuple[str, ...], int], Fitted[Built]] = {}  # by the remaining overrides and the repetition
-    counts = Counter[tuple[str, ...]]()
+    times_typed = Counter[tuple[str, ...]]()  # numbers the repetitions of a combination, as with `seed=0,0,0`
     for typed in map(tuple, combinations):
-        counts[typed] += 1
+        times_typed[typed] += 1
         overrides = typed
         lacking: dict[str, str] = {}
-        while True:  # drop the unknown key and the keys below it, and try again
+        while True:  # drop the unknown key and the keys below it (for "a.b", also "a.b.c"), and try again
             if overrides not in attempts:
                 attempts[overrides] = _try_overrides(overrides, len(distinct), attempt)
-            fitted, unknown = attempts[overrides]
-            keys = [key for key in map(_read_key, overrides) if f"{key}.".startswith(f"{unknown}.")]
-            if not (may_omit and keys):
+            fitted, unknown_key = attempts[overrides]
+            keys_to_drop = [key for key in map(_read_key, overrides) if f"{key}.".startswith(f"{unknown_key}.")]
+            if not may_omit or not keys_to_drop:
                 break
-            lacking |= dict.fromkeys(keys, fitted.refusal)
-            overrides = tuple(word for word in overrides if _read_key(word) not in keys)
-        distinct.setdefault((overrides, counts[typed]), replace(fitted, lacking=lacking))
+            lacking |= dict.fromkeys(keys_to_drop, fitted.refusal)
+            overrides = tuple(word for word in overrides if _read_key(word) not in keys_to_drop)
+        distinct.setdefault((overrides, times_typed[typed]), replace(fitted, lacking=lacking))
     return _refuse_unused_setting(list(distinct.values()))
 
 
@@ -109,10 +108,11 @@ def _find_unknown_key(error: BaseException | None) -> str:
 def _refuse_unused_setting(combinations: list[Fitted[Built]]) -> list[Fitted[Built]]:
     """Return the combinations, or only refusals if all that can run lack the same setting."""
     runnable = [fitted for fitted in combinations if not fitted.refusal]
-    runnable = runnable or combinations  # if none can run, the setting that all lack is still the mistake
-    for key in runnable[0].lacking if runnable else ():
-        if all(key in fitted.lacking for fitted in runnable):
-            # If a combination has the setting, its refusal is the mistake, such as a wrong value.
+    candidates = runnable or combinations  # if none can run, a setting that all of them lack is still the mistake
+    suspect_keys = candidates[0].lacking if candidates else {}  # a key that all lack is also lacking in the first
+    for key in suspect_keys:
+        if all(key in fitted.lacking for fitted in candidates):
+            # Refused combinations may have the setting. Then report their own mistake, such as a wrong value.
             having = [fitted for fitted in combinations if key not in fitted.lacking]
             return having or [replace(fitted, built=None, refusal=fitted.lacking[key]) for fitted in combinations]
     return combinations

@@ -17,9 +17,9 @@ from harness.terminal.console import Terminal
 def print_job(directory: Path, ended: Ended, width: int, console: Terminal | None = None) -> None:
     """Print how a job of the sweep in a folder has ended. An error that has been printed is only referred to."""
     if ended.status in ("failed", "refused") and ended.number >= 0:
-        first = _get_printed_errors(directory.resolve()).setdefault(ended.result, ended.number)
-        if first != ended.number:
-            ended = replace(ended, result=f"see job {first}")
+        first_with_error = _get_printed_errors(directory.resolve()).setdefault(ended.result, ended.number)
+        if first_with_error != ended.number:
+            ended = replace(ended, result=f"see job {first_with_error}")
     (console or Terminal()).say(ended.line(width))
 
 
@@ -37,7 +37,7 @@ def list_notes(directory: Path, jobs: Sequence[Ended], runs: Sequence[Run]) -> I
     by_folder = {run.directory.resolve(): run for run in runs}
     finished = [job for job in jobs if job.status == "finished"]
     finished.sort(key=lambda job: job.number)
-    groups: dict[tuple[str, str], dict[Ended, str]] = {}  # each job's own text, by label and text without details
+    groups: dict[tuple[str, str], dict[Ended, str]] = {}  # ("note" or "advice", text without numbers) -> {job: text}
     for job in finished:
         run = by_folder.get((directory / job.folder).resolve())
         for label, text in _read_notes(run) if run else ():
@@ -64,13 +64,13 @@ def name_jobs(jobs: Sequence[Ended], finished: Sequence[Ended]) -> str:
     >>> name_jobs(jobs[3:], jobs), name_jobs([jobs[0], jobs[4]], jobs), name_jobs(jobs, jobs)
     ('jobs 3-5 (algorithm=sgd)', 'jobs 0, 4', 'all finished jobs')
     """
-    if len(jobs) == len(finished) > 1:
+    if len(jobs) > 1 and len(jobs) == len(finished):
         return "all finished jobs"
-    values = [re.split(r" (?=[\w./@]+=)", job.label) for job in jobs]
-    in_all = set.intersection(*map(set, values))
-    shared = " ".join(value for value in values[0] if value in in_all)
-    spans = []  # consecutive numbers have the same distance from their positions
-    for _, pairs in groupby(enumerate(jobs), key=lambda pair: pair[1].number - pair[0]):
-        numbers = [str(job.number) for _, job in pairs]
+    overrides_by_job = [re.split(r" (?=[\w./@]+=)", job.label) for job in jobs]  # split at the space before a `key=`
+    in_all = set.intersection(*map(set, overrides_by_job))
+    shared = " ".join(override for override in overrides_by_job[0] if override in in_all)
+    spans = []  # number minus position is constant while numbers are consecutive: 3, 4, 5, 9 gives 3, 3, 3, 6
+    for _, consecutive in groupby(enumerate(jobs), key=lambda pair: pair[1].number - pair[0]):
+        numbers = [str(job.number) for _, job in consecutive]
         spans += [f"{numbers[0]}-{numbers[-1]}"] if len(numbers) > 2 else numbers
     return f"{'job' if len(jobs) == 1 else 'jobs'} {', '.join(spans)}" + (f" ({shared})" if shared else "")

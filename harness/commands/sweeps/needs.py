@@ -50,18 +50,19 @@ def find_needs(config: DictConfig, setup: Setup) -> Needs:
     check_cluster(config.hydra.launcher)
     if setup.hardware.joins_world:
         setup.machine.check_size()
-    is_measured = bool(setup.calibration) and not stored_calibration.is_named()
-    needs = Needs(setup.hardware.joins_world, needs_cpus(setup), is_measured, gpus=find_most_gpus(config))
+    needs_calibration = bool(setup.calibration) and not stored_calibration.is_named()  # the user may name its file
+    needs = Needs(setup.hardware.joins_world, needs_cpus(setup), needs_calibration, gpus=find_most_gpus(config))
     # A baseline can come from another job only through files, and only if the run's objective is not a speedup.
     can_wait = setup.tracking.writes_files and not is_speedup(str(config.get("objective")))
-    if not (can_wait and needs_timings(setup) and setup.settings.baseline in (*FOUND, "tuned")):
+    is_chosen_by_harness = setup.settings.baseline in (*FOUND, "tuned")  # unlike "none", or the id of a run
+    if not (can_wait and needs_timings(setup) and is_chosen_by_harness):
         return needs
-    may_end_early = setup.settings.budget.may_end_early
-    baseline = make_sequential_baseline(match_run_length(setup, None) if may_end_early else setup)
+    may_end_early = setup.settings.budget.may_end_early  # the run's length is then unknown, so assume the longest
+    baseline = make_sequential_baseline(match_run_length(setup, outcome=None) if may_end_early else setup)
     # The baseline's job also times the algorithm on one worker, whose servers may have GPUs of their own.
     has_gpu_servers = setup.hardware.has_gpus and setup.algorithm.known_settings.servers_on == "devices"
     num_gpus = 1 + (setup.algorithm.servers() if has_gpu_servers else 0)
-    key = run_key(lift_limit(baseline) or baseline)
+    key = run_key(lift_limit(baseline) or baseline)  # baselines that end at the target are shared whatever their epochs
     return replace(needs, baseline=key, length=may_end_early, support_gpus=num_gpus)
 
 
@@ -82,7 +83,8 @@ def check_named_calibration(config: DictConfig) -> None:
 def must_run_alone(setup: Setup) -> bool:
     """Return whether no other job may run beside a job.
 
-    Real runs measure this machine's cores. A run with checkpoints needs its own handlers of signals.
+    Real runs measure this machine's cores. A run with checkpoints needs its own handlers of signals. A simulation runs
+    alone unless it computes on one CPU thread (`values_on`), and the times of its devices come from a formula.
     """
     hardware = setup.hardware
     if not isinstance(hardware, Simulated) or setup.settings.checkpoint.is_on:
@@ -91,7 +93,7 @@ def must_run_alone(setup: Setup) -> bool:
 
 
 def measures_cores(setup: Setup) -> bool:
-    """Return whether a job is a real run, or a twin that measures this machine."""
+    """Return whether a job is a real run, or a twin (a simulation of this machine) that measures its cores."""
     if not isinstance(setup.hardware, Simulated):
         return True
     return is_twin(setup.calibration) and not stored_calibration.is_named()

@@ -36,18 +36,18 @@ _BEST_AT = {  # the metrics whose direction is known
 def check_direction(config: DictConfig, direction: object) -> None:
     """Raise a UserError if a sweeper with this direction would search for the worst value of the objective."""
     key = str(config.get("objective", DEFAULT))
-    best = ""
+    right_direction = ""  # stays empty for an unknown metric, which is never refused
     for name, pattern in _BEST_AT.items():
         if re.fullmatch(pattern, key):
-            best = name
+            right_direction = name
     if key == config.target.get("metric"):  # the target and the search must agree on what is better
         if config.target.get("mode") in ("min", "max"):
-            best = f"{config.target.mode}imize"
+            right_direction = f"{config.target.mode}imize"
         elif is_rising(key):
-            best = "maximize"
-    if direction is not None and best not in str(direction):  # for an unknown metric `best` is "", which always passes
+            right_direction = "maximize"
+    if direction is not None and right_direction and right_direction not in str(direction):  # a text, or an enum
         setting = f"hydra.sweeper.direction={getattr(direction, 'name', direction)}"
-        fix = f"use hydra.sweeper.direction={best}"
+        fix = f"use hydra.sweeper.direction={right_direction}"
         raise UserError(f"{setting} would search for the worst value of objective={key}: {fix}")
 
 
@@ -76,14 +76,15 @@ def read_objective(summary: Summary, key: str) -> float:
     Raises:
         UserError: if the summary has no such number; the message names similar ones.
     """
-    is_lost = key in NEEDS_TARGET and summary.get("target/lost")  # earlier versions recorded a time for such a run
-    if is_lost or (BLEW_UP in summary and not key.startswith(("train/", "eval/"))):
+    did_not_hold_target = key in NEEDS_TARGET and summary.get("target/lost")  # earlier versions still recorded a time
+    is_void_after_blow_up = BLEW_UP in summary and not key.startswith(("train/", "eval/"))  # losses remain valid
+    if did_not_hold_target or is_void_after_blow_up:
         return get_worst_objective()
     value = summary.get(key)
     if isinstance(value, Real) and math.isfinite(value):
         return float(value)
     if value is None and key in NEEDS_TARGET:
-        if summary.get("target/reached") is False or Invocation.current().direction is None:
+        if summary.get("target/reached") is False or Invocation.current().direction is None:  # None: not a search
             return get_worst_objective()
         needs = "a baseline that reaches the target" if "target/reached" in summary else "a target.loss"
         raise UserError(f"objective={key} needs {needs}, and this run has none: set one, or use objective=train/loss")

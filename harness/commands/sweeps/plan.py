@@ -138,8 +138,6 @@ def plan(
     """Return the jobs of a sweep by their numbers, and print a note if they differ in more than their swept values.
 
     Args:
-        sweep: the configuration of the sweep itself.
-        loader: composes the configuration of a job.
         overrides: the sweep's overrides, with all values of each setting.
         saved: the sweep that goes on. Its jobs keep their numbers and folders, and new jobs follow them.
 

@@ -26,19 +26,18 @@ def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
     """Rewrite the summary of each job whose baseline is not the best one, also on W&B; yield lines for the user.
 
     A job with `baseline=none` stays without speedups. W&B also gets the speedups that a baseline's job on Slurm added.
-
-    Args:
-        announces: whether a line says that summaries were rewritten.
+    With `announces`, one of the lines says that summaries were rewritten.
     """
     recorded = {run.directory: run for run in runs}  # as in the files; the tables have copies with the new speedups
-    ranked = tables(runs, chooses_targets=False)  # a target that depends on other jobs stays out of a job's summary
-    ranked_runs = (run for table in ranked for line in table.lines for run in (*line.cell.runs, *line.cell.replaced))
-    joined = []  # the folders of the runs that have got their speedups from a baseline's job
+    ranking = tables(runs, chooses_targets=False)  # a target that depends on other jobs stays out of a job's summary
+    cells = (line.cell for table in ranking for line in table.lines)  # a cell has the runs that differ only in seed
+    ranked_runs = (run for cell in cells for run in (*cell.runs, *cell.replaced))  # disturbed ones were `replaced`
+    joined = []  # the folders of the runs to which a separate job for the baseline has added ("joined") the speedups
     for run in runs:
         is_joined = AWAITS_BASELINE not in run.summary and (run.directory / BASELINE_JOB_FILE).exists()
         if is_joined and not has_live_holder(run.directory):  # a live job may still be writing to W&B
             joined.append(run.directory)
-    changed = list(joined)
+    changed = list(joined)  # the folders to send to W&B: the joined ones, and then those that are rewritten here
     for run in ranked_runs:
         if _has_new_baseline(run, recorded[run.directory]):
             try:
@@ -51,14 +50,14 @@ def rebase(runs: Sequence[Run], announces: bool = False) -> Iterator[str]:
         yield f"note: the speedups against this ranking's baseline replace those in the files of {rewritten}"
     if changed:
         yield from update_runs(dict.fromkeys(changed))
-    for directory in joined:
+    for directory in joined:  # this file marks a joined summary that W&B has yet to get
         with suppress(OSError):  # the folder may be another user's
             (directory / BASELINE_JOB_FILE).unlink()
 
 
 def _has_new_baseline(run: Run, recorded: Run) -> bool:
     """Return whether a job has another baseline in the table (`run`) than in its files, or another timing of it."""
-    if ID not in recorded.summary or ID not in run.summary:
+    if ID not in recorded.summary or ID not in run.summary:  # `ID` is the key of the baseline's run id
         return False
     if any(recorded.summary.get(key, False) != run.summary.get(key, False) for key in (ID, TUNED)):
         return True
@@ -67,7 +66,7 @@ def _has_new_baseline(run: Run, recorded: Run) -> bool:
 
 def _rewrite_summary(run: Run, recorded: Run) -> None:
     """Replace the speedups in a job's summary, and note the change in the job's log."""
-    retained = {key: value for key, value in recorded.summary.items() if key in run.summary}
+    retained = {key: value for key, value in recorded.summary.items() if key in run.summary}  # drops obsolete keys
     new = {key: value for key, value in run.summary.items() if is_speedup(key)}
     Record(run.directory).finish(retained | new, "finished")
     with suppress(OSError), (run.directory / LOG).open("a", encoding="utf-8") as log:

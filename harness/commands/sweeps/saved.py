@@ -33,14 +33,10 @@ HYDRA_FILE = "multirun.yaml"  # the configuration of the sweep itself, which Hyd
 
 @dataclass(frozen=True)
 class SavedJob:
-    """A job that a sweep has numbered.
-
-    Args:
-        folder: the job's folder, relative to the sweep's; "" if it is unknown.
-    """
+    """A job that a sweep has numbered."""
 
     overrides: Sequence[str]
-    folder: str = ""
+    folder: str = ""  # relative to the sweep's folder; "" if it is unknown
 
 
 @dataclass(frozen=True)

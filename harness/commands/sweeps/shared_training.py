@@ -27,13 +27,9 @@ WORTH_A_NOTE_S = 120.0  # a sweep names the setting if it may have saved this mu
 
 
 class Training(NamedTuple):
-    """The identity of a job, apart from its network, stragglers, slowdowns and jitter.
+    """The identity of a job, apart from its network, stragglers, slowdowns and jitter."""
 
-    Args:
-        key: a hash of all other settings.
-    """
-
-    key: str
+    key: str  # a hash of all other settings
     has_user_code: bool
 
 
@@ -42,16 +38,16 @@ def identify_training(setup: Setup) -> Training | None:
     hardware = setup.hardware
     settings = setup.settings
     if type(hardware) is not Simulated or not all(isinstance(device, Roofline | Fixed) for device in hardware.devices):
-        return None
+        return None  # only simulations whose compute times come from a formula share a training
     if setup.problem.is_fake or setup.timed_as is not None or setup.algorithm.needs_shared_memory:
         return None
     has_faults = hardware.deaths or settings.faults.is_on or settings.faults.availability
     if has_faults or settings.checkpoint.is_on:
         return None
     components: list[Any] = [setup.problem, setup.algorithm, setup.data]
-    # A protocol may take its rates from the network. Ranks see only which library it is.
+    # The protocol's settings may hold the network's rates, so hash only what ranks can see: its class and its library.
     protocol = [class_path(hardware.protocol), hardware.protocol.library]
-    machine = _describe_settings(hardware.even()) | {"network": None, "protocol": protocol}
+    machine = _describe_settings(hardware.even()) | {"network": None, "protocol": protocol}  # `even`: no stragglers
     try:
         name = key({"machine": machine, "others": _describe_settings([*components, settings])})
     except TypeError:  # JSON cannot express a setting of a user's class, so two values might look equal
@@ -87,8 +83,8 @@ def order_jobs(numbers: Sequence[int], keys: Mapping[int, str], num_cores: int) 
     first_places: dict[str | int, int] = {}  # by training, the place in the queue of the job that records it
     places: dict[int, float] = {}
     for number in numbers:
-        training = keys.get(number, number)
-        if training in first_places:  # it starts after `num_cores` further trainings; the half breaks the tie
+        training = keys.get(number, number)  # a job that shares nothing has its own training, named by its number
+        if training in first_places:  # it begins after `num_cores` further trainings; the 0.5 puts it behind the last
             places[number] = first_places[training] + num_cores + 0.5
         else:
             first_places[training] = len(first_places)
@@ -108,8 +104,9 @@ def suggest_setting(directory: Path, trainings: Mapping[int, Training | None], n
         needs_setting = number in keys and number not in shared
         if not needs_setting or ended is None or ended.status != "finished":
             continue
-        depends_on_timing = (directory / ended.folder / interleaving.FILE).exists()
-        if keys[number] in trained and position >= num_cores and not depends_on_timing:
+        depends_on_timing = (directory / ended.folder / interleaving.FILE).exists()  # written by asynchronous runs
+        began_later = position >= num_cores  # the first jobs all begin at once, before any tape exists
+        if keys[number] in trained and began_later and not depends_on_timing:
             repetitions_s.append(ended.took_s)
         trained.add(keys[number])
     if sum(repetitions_s) < WORTH_A_NOTE_S:

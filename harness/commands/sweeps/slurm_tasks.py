@@ -50,7 +50,7 @@ class Task(ABC):
         self._directory = directory
         self._entry = entry
         self._jobs = jobs
-        self._hydra_state = Singleton.get_state()
+        self._hydra_state = Singleton.get_state()  # Hydra's global state, which the launcher restores on the node
 
     def record_submission(self, job_id: str) -> None:
         """Add the job to its journal."""
@@ -65,7 +65,7 @@ class Task(ABC):
         self._start_s = time.monotonic()
         try:
             self._work()
-        except UncompletedJobError:  # recorded as Slurm's time limit, unless the run had already finished
+        except UncompletedJobError:  # submitit raises this shortly before Slurm's time limit, if it will not requeue
             if journal.read(self._directory).get(self._entry.number, self._entry).status != "finished":
                 self._record_end("failed", TIME_LIMIT)
             raise
@@ -86,6 +86,7 @@ class Task(ABC):
     def _work(self) -> None: ...
 
     def _launch(self, launcher: Any, job: Job, *overrides: str) -> Any:
+        """Run a job in this process. The launcher takes its overrides, its folder's key, number and id, and a state."""
         return launcher([*job.for_launcher(), *overrides], "hydra.sweep.dir", job.number, "", self._hydra_state)
 
     def _record_end(self, status: Status, result: str) -> None:
@@ -156,6 +157,7 @@ class BaselineTask(SupportTask):
         served = 0
         for job in self._jobs:
             folder = self._directory.parent / job.folder
+            # A baseline that depends on its run's length can train only once the run has finished (`is_waiting`).
             if baseline_jobs.lacks_baseline(folder) and (baseline_jobs.is_waiting(folder) or not job.needs.length):
                 try:
                     self._call_as(job, baseline_jobs.train_baselines, _PART + BASELINE_PART)

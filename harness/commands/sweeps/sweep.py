@@ -48,8 +48,6 @@ def sweep(
 
     Args:
         config: the configuration of the sweep itself.
-        loader: composes the configuration of a job.
-        overrides: the sweep's overrides, with all values of each setting.
         at_once: the number of jobs to pass to the launcher at a time; None for all.
         arguments: the command line as it was typed, which is saved for `resume=`.
         launch_job: runs a job in another process, beside others; None if all jobs go to the launcher.

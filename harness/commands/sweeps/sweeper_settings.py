@@ -23,7 +23,7 @@ from harness.settings.varied import parsed, settings_of
 from harness.terminal.calls import choose_wording
 from harness.terminal.commands import typed
 
-_OF_SPEED = ("n_jobs", "max_batch_size", "train_once")  # these settings of our sweeper change no job's result
+_SPEED_SETTINGS = ("n_jobs", "max_batch_size", "train_once")  # these settings of our sweeper change no job's result
 
 
 def check_sweeper_settings(arguments: Sequence[str]) -> None:
@@ -37,21 +37,21 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
         overrides = OverridesParser.create(loader).parse_overrides([*params, *list_task_overrides(shared)])
     except (*MISTAKES, ValueError):  # the sweep reports these mistakes
         return
-    expected = _read_settings(sweep)
-    separate = {}  # the choices of each swept group that would lose a setting, and so needs a command for each choice
+    in_effect = _read_settings(sweep)  # the sweeper and the launcher as Hydra builds them, with each group's default
+    groups_to_split = {}  # by swept group, its choices, if one of them sets something else; each needs its own command
     for override in overrides:
         if not override.is_discrete_sweep() or not loader.get_group_options(override.key_or_group):
-            continue
+            continue  # it does not sweep the options of a config group
         group = override.get_key_element()
         choices = [f"{group}={option}" for option in override.sweep_string_iterator()]
         for choice in choices:
-            if ignored := _find_ignored_setting([*shared, choice], expected, typed_keys):
+            if ignored := _find_ignored_setting([*shared, choice], in_effect, typed_keys):
                 reason = f"{choice} sets {ignored}, which Hydra ignores if {group} has several values"
-                separate[group] = choices
-    if separate:
-        common = [word for word in arguments if word.partition("=")[0] not in separate]
+                groups_to_split[group] = choices
+    if groups_to_split:
+        common = [word for word in arguments if word.partition("=")[0] not in groups_to_split]
         lines = [f"{reason}: run these commands instead"]
-        for combination in itertools.product(*separate.values()):
+        for combination in itertools.product(*groups_to_split.values()):
             lines.append(choose_wording(f"{typed('run')} {shlex.join([*common, *combination])}", "sweep", combination))
         raise UserError("\n  ".join(lines))
     if direction := sweep.hydra.sweeper.get("direction"):
@@ -61,11 +61,12 @@ def check_sweeper_settings(arguments: Sequence[str]) -> None:
             check_direction(sweep, direction)
 
 
-def _find_ignored_setting(arguments: Sequence[str], expected: Mapping[str, Any], typed_keys: Container[str]) -> str:
+def _find_ignored_setting(arguments: Sequence[str], in_effect: Mapping[str, Any], typed_keys: Container[str]) -> str:
     """Return "key=value" for a setting of the sweeper or launcher that a job changes and nobody has typed; else ""."""
     with suppress(*MISTAKES):  # the job reports these mistakes
         for key, value in _read_settings(load_command(arguments, RunMode.MULTIRUN)[1]).items():
-            if value != expected.get(key) and _get_key(key.partition(".params.")[2]) not in typed_keys:
+            swept_key = _get_key(key.partition(".params.")[2])  # "seed" for hydra.sweeper.params.seed; else ""
+            if value != in_effect.get(key) and swept_key not in typed_keys:  # typed values replace those in `params`
                 return f"{key}={value}"
     return ""
 
@@ -78,5 +79,5 @@ def _read_settings(config: DictConfig) -> dict[str, Any]:
     """Return the settings of the sweeper and the launcher as they are written, by their dotted keys."""
     sweeper: Any = OmegaConf.to_container(config.hydra.sweeper)
     if sweeper["_target_"].endswith(".TwinclockSweeper"):
-        sweeper = {name: value for name, value in sweeper.items() if name not in _OF_SPEED}
+        sweeper = {name: value for name, value in sweeper.items() if name not in _SPEED_SETTINGS}
     return dict(list_values({"sweeper": sweeper, "launcher": OmegaConf.to_container(config.hydra.launcher)}, "hydra"))

@@ -74,12 +74,12 @@ class TapedJob:
 
     def train(self, setup: Setup, info: RunInfo, progress: Progress, curves: Curves) -> Outcome:
         """Return what `train_and_evaluate` would. Play a valid tape, or record the first one if other jobs wait."""
-        folder = self._waiting.parents[1] / f"{self._waiting.name}-{_name_tape(setup)}"  # where the tape is published
-        if folder.is_dir():
+        folder = self._waiting.parents[1] / f"{self._waiting.name}-{_name_tape(setup)}"  # beside `waiting/`
+        if folder.is_dir():  # an earlier job has published its tape there
             recorded = pickle.loads((folder / FILE).read_bytes())
             changed = collect_dependencies(setup).changed(Record(folder))
             if changed:
-                recorded.tape.spoil(f"{scrubbed(changed[0])} may have changed")
+                recorded.tape.spoil(f"{scrubbed(changed[0])} may have changed")  # playing it now fails with this reason
             try:
                 outcome = play_training(recorded, setup, info, progress, curves.folder)
             except WorkerFailed as failure:
@@ -113,10 +113,10 @@ def record_training(
 
     executed = execute_run(setup, info.name, progress, curves, execute=execute)
     outcome = evaluate_run(executed, info)
-    if SHARED_STATE in executed.execution.metrics:
+    if SHARED_STATE in executed.execution.metrics:  # training has changed class attributes in the user's code
         recorded.tape.spoil("its ranks share the state of a class")
     if outcome.weights is not None and not recorded.tape.why_spoiled:
-        recorded.final_model = [join_snapshots(executed.live.last)[0]]
+        recorded.final_model = [join_snapshots(executed.live.last)[0]]  # one model from the workers' last snapshots
     return outcome, recorded
 
 
@@ -152,15 +152,15 @@ def play_training(
     return replace(outcome, weights=weights, facts=facts)
 
 
-def _intercept_evaluations(live: Any, evaluate: Callable[[Hashable, Callable[[], Any]], Any]) -> None:
-    """Replace each evaluation of a run by `evaluate(key, original)`. The key does not depend on any time."""
+def _intercept_evaluations(live: Any, intercept: Callable[[Hashable, Callable[[], Any]], Any]) -> None:
+    """Route a run's evaluations through `intercept(key, evaluate)`. Keys hold no times, so they match across jobs."""
 
     def evaluate_point(method: Callable[..., Any], point: Point, *rest: Any) -> Any:
         identities = {(snapshot.member, snapshot.is_probe, snapshot.milestone, snapshot.samples) for snapshot in point}
-        return evaluate((method.__name__, frozenset(identities)), partial(method, point, *rest))
+        return intercept((method.__name__, frozenset(identities)), partial(method, point, *rest))
 
     def evaluate_initial(method: Callable[..., Any], seeds: list[int]) -> Any:
-        return evaluate("initial", partial(method, seeds))
+        return intercept("initial", partial(method, seeds))
 
     live._evaluate_row = partial(evaluate_point, live._evaluate_row)
     live._points.evaluate = partial(evaluate_point, live._points.evaluate)
@@ -168,9 +168,9 @@ def _intercept_evaluations(live: Any, evaluate: Callable[[Hashable, Callable[[],
 
 
 def _name_tape(setup: Setup) -> str:
-    """Return the key of a checked job's training. An algorithm may read the ranks' hosts, which the network decides."""
+    """Return a hash of all that decides a job's training, including what is known only once its data are loaded."""
     training = identify_training(setup)
-    hosts = list(setup.machine.hosts)
+    hosts = list(setup.machine.hosts)  # the network decides each rank's host, and an algorithm may read it
     data_versions = [setup.problem.data_version(), *setup.settings.weights.version()]
     return key({"training": training, "hosts": hosts, "data": data_versions, "own_step": repr(setup.own_step)})
 

@@ -122,7 +122,6 @@ def rows_of(
 
     Args:
         keys: the settings to tune in addition to the learning rate.
-        hidden: see `Case`.
 
     Raises:
         UserError: if no combination can run, or if no row has one of the keys.

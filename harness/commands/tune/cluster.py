@@ -38,12 +38,12 @@ class Cluster:
         return cls(config) if is_slurm(config.hydra) else None
 
     def choose_caller(self, settings: Sequence[str], config_dir: Path | None) -> Callable[[Callable], Any] | None:
-        """Return a function that runs its argument as a job on Slurm; None unless the rows depend on a compute node."""
+        """Return a function that runs its argument as a job on Slurm; None if no row measures the node it runs on."""
         config = _find_measuring_config(settings, config_dir)
         if config is None:
             return None
         folder = Path(str(config.runs_dir)).expanduser()  # the tuning has no folder before it has rows
-        return lambda function: dict(self._call_all(folder, [function]))[0]
+        return lambda function: dict(self._call_all(folder, [function]))[0]  # the results by index; 0 is the only one
 
     def list_notes(self, rows: Sequence[Row]) -> list[str]:
         """Return a note if the launcher's default of one CPU limits the workers of some rows."""
@@ -74,8 +74,8 @@ def _call_as_job(function: Callable[[], Any], variables: dict[str, str]) -> Any:
 
 
 def _find_measuring_config(settings: Sequence[str], config_dir: Path | None) -> DictConfig | None:
-    """Return a combination whose hardware is the machine that runs it, or its twin; None if there is none."""
-    # A setting of one option would keep the other options from being composed.
+    """Return a combination whose hardware is real, or simulated from this machine's calibration; None if none is."""
+    # Keep only choices such as `algorithm=ddp,fsdp`. A dotted setting that one choice lacks would make that one fail.
     options = [quoted(setting) for setting in settings if "." not in setting.partition("=")[0]]
     with suppress(*MISTAKES):  # building the rows reports these mistakes
         for overrides in combinations(options):
