@@ -15,8 +15,8 @@ from harness.compare.ranking.laws import Law, amdahl, universal
 from harness.compare.ranking.lines import SPEEDUPS
 from harness.compare.ranking.rows import Table
 
-MOST = 12  # the most lines of one clock; the figures of `varied.py` have panels for all
-FITS = 1.5  # a law is drawn if it is within this factor of all values; Amdahl's cannot describe values that fall
+MOST = 12  # the most series of one clock in a figure; `varied.py` shows more by using several panels
+FITS = 1.5  # a law is drawn only if it is within this factor of all speedups; Amdahl's law cannot fit falling ones
 LAWS: tuple[tuple[Callable[..., Law | None], str, Stroke], ...] = (
     (amdahl, "Amdahl's law", "dot"),
     (universal, "universal scalability law", "dashdot"),
@@ -51,24 +51,25 @@ def parallel_efficiency(table: Table) -> go.Figure | None:
 
 
 def _plot_speedups(table: Table, name: str, title: str, meaning: str) -> go.Figure | None:
+    """Plot the speedup `name` of `SPEEDUPS`, with a caption that begins with `meaning`; None if workers do not vary."""
     selection = Selection(table).with_speedup(name)
     groups = _group_series(selection)
     if not groups:
         return None
-    fitted = {group[0].tint: group for group in reversed(groups)}  # of two twins, fit only the real one
+    # A real series and its simulated twin share a tint. Only the one that comes first, the real one, gets laws.
+    first_group_by_tint = {group[0].tint: group for group in reversed(groups)}
     fits = []
-    for group in fitted.values():
+    for group in first_group_by_tint.values():
         fits += _fit_laws(group, name)
     x = workers_axis(selection.kept, beyond=bool(fits))
     ends = [min(x.ticks), max(x.ticks)]
-    # The legend shows the first line of a group, so that line gets a neutral colour and not an algorithm's.
-    keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}.values()
+    # All fits of a law share the legend entry of the first one drawn. So draw a one-point line in neutral black first.
+    legend_keys = {fit.name: replace(fit, x=fit.x[:1], y=fit.y[:1], colour=INK) for fit in fits}
     ideal = [end / _count_baseline_workers(groups[0][0]) for end in ends]
     drawn = [Line(ends, ideal, "ideal", GREY, "dot", width=1), Line(ends, [1, 1], "baseline", INK, width=1)]
-    for group in groups:
-        drawn.append(_draw_series(group, name))
+    drawn += [_draw_series(group, name) for group in groups]
     axis_title = "speedup" if selection.kept[0].is_beside_real else "speedup (simulated)"
-    figure = lines([*drawn, *keys, *fits], x, Axis(axis_title, log=True, suffix="x"), title)
+    figure = lines([*drawn, *legend_keys.values(), *fits], x, Axis(axis_title, log=True, suffix="x"), title)
     sentences = [meaning, *_describe_series(drawn, selection.kept), captions.AT_ONE, captions.IDEAL]
     if fits:
         sentences.append("A law is fitted to the points of its colour, and continued to twice as many workers.")
@@ -87,13 +88,14 @@ def _count_baseline_workers(look: Look) -> int:
 
 
 def _group_series(selection: Selection) -> list[list[Look]]:
-    """Group the cells by series; empty unless some series has several numbers of workers."""
-    pairs = list(dict.fromkeys(look.pair for look in selection.kept))[:MOST]
-    groups = series(selection.keep(lambda look: look.pair in pairs, f"only {MOST} lines fit").kept)
+    """Group the cells that differ only in their number of workers; empty if no group would have several cells."""
+    shown_names = list(dict.fromkeys(look.pair for look in selection.kept))[:MOST]  # twins share the name `pair`
+    groups = series(selection.keep(lambda look: look.pair in shown_names, f"only {MOST} lines fit").kept)
     return groups if max(map(len, groups), default=0) > 1 else []
 
 
 def _draw_series(group: Sequence[Look], name: str, per_worker: bool = False) -> Line:
+    """Return the line of a series' mean speedups, with a band from its worst runs to its best ones."""
     first = group[0]
     workers = [look.cell.num_workers for look in group]
     points = []
@@ -101,10 +103,8 @@ def _draw_series(group: Sequence[Look], name: str, per_worker: bool = False) -> 
         mean = look.line.speedups[name].value
         run_speedups = look.cell.values(SPEEDUPS[name])
         points.append((min(mean, *run_speedups), mean, max(mean, *run_speedups)))
-    columns = np.transpose(points)
-    if per_worker:
-        columns = columns / np.divide(workers, _count_baseline_workers(first))
-    low, means, high = columns
+    divisor = np.divide(workers, _count_baseline_workers(first)) if per_worker else 1
+    low, means, high = np.transpose(points) / divisor
     return Line(workers, means, first.series, first.tint, low=low, high=high, **first.style)
 
 

@@ -145,11 +145,10 @@ class Axis:
         return layout
 
     def _select_visible_values(self, values: Sequence[float]) -> list[float]:
-        low, high = self.limits
-        inside = []
-        for value in values:
-            if (low is None or value >= low) and (high is None or value <= high):
-                inside.append(value)
+        """Return the values that lie within the limits, and the limits themselves."""
+        low = -math.inf if self.limits[0] is None else self.limits[0]
+        high = math.inf if self.limits[1] is None else self.limits[1]
+        inside = [value for value in values if low <= value <= high]
         return inside + [limit for limit in self.limits if limit is not None]
 
     def _complete_limits(self, places: Sequence[float]) -> list[float]:
@@ -182,17 +181,17 @@ def _choose_log_ticks(values: Sequence[float]) -> list[float]:
     positive = [value for value in values if value > 0 and math.isfinite(value)]
     if not positive:
         return []
-    decades = round(math.log10(max(positive) / min(positive)), 9)  # the last bits must not choose the ticks
+    decades = round(math.log10(max(positive) / min(positive)), 9)  # rounded, so that float errors cross no threshold
     if 0 < decades < 0.5:
         return []
-    digits: Sequence[float] = (1,)
+    digits: Sequence[float] = (1,)  # the ticks within one decade; a shorter axis has room for more
     if 0 < decades < 1:
         digits = (1, 1.5, 2, 3, 4, 5, 7)
     elif decades < 3:
         digits = (1, 2, 5)
     first_power = math.floor(math.log10(min(positive))) - 1
     last_power = math.ceil(math.log10(max(positive))) + 1
-    stride = 1 + (last_power - first_power) // 10
+    stride = 1 + (last_power - first_power) // 10  # a long axis skips powers, so that it shows at most 10
     ticks: list[float] = []
     for power in range(first_power, last_power + 1, stride):
         ticks += [digit * 10.0**power for digit in digits]
@@ -218,7 +217,7 @@ def titled(title: str) -> dict[str, Any]:
     layout: dict[str, Any] = {"title": {"text": text("\n".join(lines))}, "margin": {}}
     if num_extra_lines := len(lines) - 1:
         style = TEMPLATE["layout"]
-        # the padding refers to the middle of the title's lines
+        # Each further line takes 1.6 font sizes. The padding grows by half of that, since it places the title's middle.
         layout["title"]["pad"] = {"t": style["title"]["pad"]["t"] + 0.8 * FONT_SIZE * num_extra_lines}
         layout["margin"]["t"] = style["margin"]["t"] + 1.6 * FONT_SIZE * num_extra_lines
     return layout
@@ -232,22 +231,23 @@ def mark_timed(figure: Any, large: str) -> None:
 
 def legend_height(names: Sequence[str], margins: float = 70) -> float:
     """Return the height in pixels that a legend needs beyond its first row, in a column with these margins."""
-    lines = [name.split("<br>") for name in names]
-    widest = 44 + CHARACTER * max((len(line) for name in lines for line in name), default=0)
-    columns = max(1, int((WIDTH - margins) // widest))
-    rows = math.ceil(len(names) / columns) if columns > 1 else sum(map(len, lines))
+    lines = "<br>".join(names).split("<br>")  # a name may have several lines
+    entry_width = 44 + CHARACTER * max(map(len, lines))  # the symbol and the gaps, and the longest line
+    columns = max(1, int((WIDTH - margins) // entry_width))
+    rows = math.ceil(len(names) / columns) if columns > 1 else len(lines)
     return min(LEGEND, 1.6 * FONT_SIZE * max(0, rows - 1))
 
 
 def wrap_name(name: str) -> str:
     """Break a name into lines that fit the legend of a paper's column, after commas where possible."""
     lines = [""]
-    for part in re.split(r"(?<=,)", name):
+    for part in re.split(r"(?<=,)", name):  # each part keeps its comma
         if lines[-1] and len(lines[-1]) + len(part) > LEGEND_LINE:
             lines.append("")
         lines[-1] += part
-        while len(lines[-1]) > LEGEND_LINE:
-            lines[-1:] = lines[-1][:LEGEND_LINE], lines[-1][LEGEND_LINE:]
+        while len(lines[-1]) > LEGEND_LINE:  # a single part is too long, so it is cut
+            too_long = lines.pop()
+            lines += [too_long[:LEGEND_LINE], too_long[LEGEND_LINE:]]
     return "\n".join(lines)
 
 

@@ -17,11 +17,11 @@ from harness.compare.plots.style import Axis, unit
 from harness.compare.ranking.rows import Table
 
 FILE = "timeline.pt.trace.json.gz"
-# In drawing order, so that computing covers the communication that it overlaps.
+# The legend's word for each category of trace events. They are drawn in this order, so computing covers communication.
 DOING = {"communication": "communicating", "compute": "computing", "wait": "waiting"}
-COLOURS = "#F5D130", "#3B5673", WAITING  # yellow and slate, which no algorithm has
-SLICES = 16  # the mean number of slices that are drawn of a worker: a few steps, each wide enough to read
-WORKERS = 4  # the most workers that are drawn of a run
+COLOURS = "#F5D130", "#3B5673", WAITING  # in the order of `DOING`; no algorithm has this yellow or this slate
+SLICES = 16  # the mean number of activities drawn per worker: a few steps, each wide enough to read
+WORKERS = 4  # only this many workers of a run are drawn
 
 
 class Slice(NamedTuple):
@@ -39,17 +39,16 @@ def first_steps(table: Table) -> go.Figure | None:
     timelines = _find_fastest_timelines(selection.kept)
     if not timelines:
         return None
-    end_s = min(slices[-1].end_s for _, slices in timelines)
-    name, size = unit([end_s])
+    end_s = min(slices[-1].end_s for _, slices in timelines)  # the figure ends with the shorter timeline
+    time_unit, unit_s = unit([end_s])
     drawn: dict[str, list[tuple[str, float, float]]] = {doing: [] for doing in DOING.values()}  # (lane, begin, end)
-    shown = []
+    shown = [look for look, _ in timelines]
     for look, slices in timelines:
-        shown.append(look)
-        for activity in sorted(slices):
+        for activity in sorted(slices):  # by rank first
             if activity.begin_s < end_s:
                 lane = f"worker {activity.rank}, {look.cell.kind}"
-                drawn[activity.doing].append((lane, activity.begin_s / size, min(activity.end_s, end_s) / size))
-    x = Axis(f"run time ({clock(shown, name)})")
+                drawn[activity.doing].append((lane, activity.begin_s / unit_s, min(activity.end_s, end_s) / unit_s))
+    x = Axis(f"run time ({clock(shown, time_unit)})")
     shown_ids = {id(look) for look in shown}
     selection.keep(lambda look: id(look) in shown_ids, "only the fastest with a timeline is drawn")
     first = shown[0]
@@ -65,19 +64,19 @@ def first_steps(table: Table) -> go.Figure | None:
 
 
 def _find_fastest_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
-    """Return the timelines of the first row that has any, the simulated one first; empty if no row has one."""
+    """Return the timelines of the fastest row that has any, the simulated one first; empty if no row has one."""
     looks_by_row: dict[int, list[Look]] = {}
-    for look in looks:
-        looks_by_row.setdefault(id(look.row), []).insert(0, look)
+    for look in looks:  # they are in table order: the fastest row first, and in each row the real cell first
+        looks_by_row.setdefault(id(look.row), []).append(look)
     for row_looks in looks_by_row.values():
-        timelines = _read_timelines(row_looks)
+        timelines = _read_timelines(row_looks[::-1])
         if timelines:
             return timelines
     return []
 
 
 def _read_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
-    """Return the timeline slices of these cells; empty if no worker had more than one kind of activity."""
+    """Return the cells that have a timeline, each with its slices; empty if no timeline has two kinds of activity."""
     timelines = []
     has_several_kinds = False
     for look in looks:
@@ -86,9 +85,7 @@ def _read_timelines(looks: Sequence[Look]) -> list[tuple[Look, list[Slice]]]:
             timelines.append((look, slices))
         if len({activity.doing for activity in slices}) > 1:
             has_several_kinds = True
-    if not has_several_kinds:
-        return []
-    return timelines
+    return timelines if has_several_kinds else []
 
 
 def _read_slices(cell: Cell) -> list[Slice]:

@@ -48,12 +48,12 @@ def time_and_bytes(table: Table) -> go.Figure | None:
     shown = selection.keep(lambda look: sent_bytes(look.cell), "nothing was sent").limit(MOST, "points").kept
     if table.key != TARGET or len(shown) < 2:
         return None
-    time_unit, time_size = unit([look.line.reach.time_s for look in shown])
-    byte_unit, byte_size = unit([sent_bytes(look.cell) for look in shown], BYTES)
-    places = []
+    time_unit, unit_s = unit([look.line.reach.time_s for look in shown])
+    byte_unit, unit_bytes = unit([sent_bytes(look.cell) for look in shown], BYTES)
+    places = []  # the (x, y) of each shown cell
     places_by_clock: dict[str, list[tuple[float, float]]] = {"wall": [], "virtual": []}
     for look in shown:
-        places.append((look.line.reach.time_s / time_size, sent_bytes(look.cell) / byte_size))
+        places.append((look.line.reach.time_s / unit_s, sent_bytes(look.cell) / unit_bytes))
         places_by_clock[look.cell.clock].append(places[-1])
     paths = _draw_paths(shown, places)
     frontiers = []
@@ -86,18 +86,18 @@ def sent_bytes(cell: Cell) -> float:
 
 
 def _draw_paths(shown: Sequence[Look], places: Sequence[tuple[float, float]]) -> list[Line]:
-    """Return a line through the cells of each series. If workers vary, one clock's cells are labelled with them."""
+    """Return a line through the cells of each series. `places` has the (x, y) of each cell in `shown`."""
     place_by_look = dict(zip(map(id, shown), places, strict=True))
     do_workers_vary = len({look.cell.num_workers for look in shown}) > 1
-    labelled: set[str] = set()
+    labelled_tints: set[str] = set()  # twins share a tint, and only the first of them is labelled with its workers
     paths = []
     for group in series(shown):
         first = group[0]
         x, y = zip(*(place_by_look[id(look)] for look in group), strict=True)
         counts = []
-        if do_workers_vary and first.tint not in labelled:
+        if do_workers_vary and first.tint not in labelled_tints:
             counts = [str(look.cell.num_workers) for look in group]
-            labelled.add(first.tint)
+            labelled_tints.add(first.tint)
         path = Line(x, y, first.series, first.tint, width=1, labels=counts, are_labels_optional=True, **first.style)
         points = zip(group, x, y, strict=True)
         hover = [f"{look.name}: {point_x:.3g}, {point_y:.3g}" for look, point_x, point_y in points]
@@ -115,13 +115,13 @@ def _describe_paths(paths: Sequence[Line], shown: Sequence[Look]) -> list[str]:
 
 
 def _draw_equal_speedups(x_limits: tuple[float, float], y_limits: tuple[float, float]) -> Iterator[Line]:
-    """Yield hyperbolas within a box, on which throughput x statistical efficiency is a power of 2."""
-    first_power = math.ceil(math.log2(x_limits[0] * y_limits[0]))
-    end_power = math.ceil(math.log2(x_limits[1] * y_limits[1]))
-    for power in range(first_power, end_power):
+    """Yield the curves on which the speedup x * y is a power of 2. On logarithmic axes they are straight lines."""
+    x_low, x_high = x_limits
+    y_low, y_high = y_limits
+    for power in range(math.ceil(math.log2(x_low * y_low)), math.ceil(math.log2(x_high * y_high))):
         speedup = 2.0**power
-        left = max(x_limits[0], speedup / y_limits[1])
-        right = min(x_limits[1], speedup / y_limits[0]) / 1.06
+        left = max(x_low, speedup / y_high)  # the line enters the figure at its left edge or at its top
+        right = min(x_high, speedup / y_low) / 1.06  # it stops a little before the edge, since this end has a label
         label = f"{2**power}x" if power >= 0 else f"1/{2**-power}"
         yield Line([left, right], [speedup / left, speedup / right], "", GREY, "dot", width=1, labels=["", label])
 

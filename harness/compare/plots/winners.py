@@ -1,7 +1,7 @@
 """Draws the map of winners: a tile for each condition, in the colour of the method that wins there."""
 
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import plotly.graph_objects as go
@@ -31,51 +31,52 @@ def winners(table: Table) -> go.Figure | None:
     colour_by_cell = {id(line.cell): colour_by_row[id(row)] for row in rows for line in row.lines}
     tiles: dict[str, list] = {"base": [], "y": [], "hovertext": []}  # each tile is a horizontal bar of Plotly
     tile_colours = []
+    tile_texts = []
     notes = []
-    widest = 0  # the most characters in a line of a tile or a header
-    tallest = 1  # the most lines of a tile or of a row's name
     for (row, column), contest in winner_map.contests.items():
         x = winner_map.columns.index(column)
         y = winner_map.rows.index(row)
         heading, detail = describe_outcome(contest)
-        lines = _wrap_words(heading, TILE_CHARACTERS) + _wrap_words(detail, TILE_CHARACTERS)
-        tiles["base"].append(x - TILE / 2)
+        tile_texts.append("\n".join(_wrap_words(heading, TILE_CHARACTERS) + _wrap_words(detail, TILE_CHARACTERS)))
+        tiles["base"].append(x - TILE / 2)  # the bar's left end
         tiles["y"].append(y)
         tiles["hovertext"].append(text(contest.design.name_condition(contest.condition)))
         tile_colours.append(_choose_colour(contest, colour_by_cell))
-        notes.append({"x": x, "y": y, "text": text("\n".join(lines)), "showarrow": False})
-        widest = max(widest, *map(len, lines))
-        tallest = max(tallest, len(lines))
+        notes.append({"x": x, "y": y, "text": text(tile_texts[-1]), "showarrow": False})
     trace = tiles | {"type": "bar", "orientation": "h", "x": [TILE] * len(notes), "width": TILE, "hoverinfo": "text"}
     trace |= {"marker": {"color": tile_colours}, "showlegend": False}
-
-    headers = [column.replace("=", "=\n") for column in winner_map.columns]
-    for header in headers:
-        widest = max(widest, *map(len, header.split("\n")))
-    names = [_wrap_words(row, NAME_CHARACTERS) for row in winner_map.rows]
-    left = 20 + CHARACTER * max((len(line) for name in names for line in name), default=0)
-    tallest = max(tallest, *map(len, names))
     kinds = {contest.lines[0].cell.kind for contest in winner_map.contests.values()}
     layout: dict[str, Any] = {"template": TEMPLATE, "annotations": notes, "barmode": "overlay"}
     layout |= titled("The winner and its lead" + (" (simulated)" if kinds == {"simulated"} else ""))
-    layout["margin"]["l"] = left
-    layout["xaxis"] = _make_axis(headers) | {"tickangle": 0}
-    layout["yaxis"] = _make_axis(["\n".join(name) for name in names]) | {"range": [len(names) - 0.5, -0.5]}
-    layout["height"] = 90 + len(names) * (1.4 * FONT_SIZE * tallest + 16)
-    width = left + 16 + len(winner_map.columns) * (CHARACTER * widest + 16)
-    if width > WIDTH - 70:  # a page may give a figure less than a paper's column
-        layout["width"] = max(width, WIDTH)
+    _add_axes_and_size(layout, winner_map.rows, winner_map.columns, tile_texts)
     return go.Figure([trace], layout)
+
+
+def _add_axes_and_size(layout: dict[str, Any], rows: Sequence[str], columns: Sequence[str], texts: list[str]) -> None:
+    """Add the names of rows and columns to a layout, and the size in pixels at which they and the tiles' texts fit."""
+    headers = [column.replace("=", "=\n") for column in columns]
+    names = ["\n".join(_wrap_words(row, NAME_CHARACTERS)) for row in rows]
+    column_characters = max(map(len, "\n".join(texts + headers).split("\n")))
+    name_characters = max(map(len, "\n".join(names).split("\n")))
+    lines_per_row = 1 + max(block.count("\n") for block in texts + names)
+    layout["margin"]["l"] = 20 + CHARACTER * name_characters
+    layout["xaxis"] = _make_axis(headers) | {"tickangle": 0}
+    layout["yaxis"] = _make_axis(names) | {"range": [len(rows) - 0.5, -0.5]}  # the first row is at the top
+    layout["height"] = 90 + len(rows) * (1.4 * FONT_SIZE * lines_per_row + 16)
+    width = layout["margin"]["l"] + 16 + len(columns) * (CHARACTER * column_characters + 16)
+    if width > WIDTH - 70:  # fix the width of a wide map, since a page may give a figure less than a paper's column
+        layout["width"] = max(width, WIDTH)
 
 
 def _choose_colour(contest: Contest, colour_by_cell: Mapping[int, str]) -> str:
     result = contest.result
     if result.outcome != WON:
         return FAINT
-    return pale(colour_by_cell[id(result.first.cell)], WHITE) if result.first else GREY
+    return pale(colour_by_cell[id(result.first.cell)], WHITE) if result.first else GREY  # None is the baseline
 
 
 def _wrap_words(words: str, width: int) -> list[str]:
+    """Break a text into lines. A long one may also break before a bracket, as in "ddp(period=2)"."""
     return textwrap.wrap(words.replace("(", " (") if len(words) > width else words, width)
 
 

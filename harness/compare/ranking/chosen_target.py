@@ -24,8 +24,8 @@ from harness.terminal.caveats import has_invalid_time
 LEAST_FALL = 0.01  # a loss has hardly fallen if it has lost no more than this fraction of its initial value
 FEWEST_EVALUATIONS = 4  # a curve needs this number of evaluations after that of the initial model
 DIGITS = 4  # the target is rounded up to the digits that are printed, so that `--target` can repeat it
-ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of their change
-ROUNDING = 1e-6  # or by at most this fraction of themselves, which the rounding of float32 explains
+ALIKE = 0.01  # runs learn alike if their final losses differ by at most this fraction of the fall from the initial loss
+ROUNDING = 1e-6  # they also do if their final losses differ by at most this fraction, as float32's rounding may cause
 
 
 def choose_target(runs: Sequence[Run]) -> list[Run]:
@@ -55,7 +55,8 @@ def _end_alike(run: Run, other: Run) -> bool:
     if LOSS not in run.summary or LOSS not in other.summary:
         return False
     loss = run.summary[LOSS]
-    initial = (_list_losses(run) or [loss])[0]
+    losses = _list_losses(run)
+    initial = losses[0] if losses else loss
     return math.isclose(loss, other.summary[LOSS], rel_tol=ROUNDING, abs_tol=ALIKE * abs(initial - loss))
 
 
@@ -75,20 +76,22 @@ def _find_obstacle(runs: Sequence[Run], rows: Sequence[Cell]) -> str:
 
 
 def _choose_level(rows: Sequence[Cell]) -> float:
-    """Return the worst final loss of the best rows, rounded up."""
+    """Return the worst final loss of the best rows, rounded up. The top of this file says which rows are the best."""
+    # Rows that differ only in their machine have the same `settings_id`s. The sort leaves the worst of them here.
     row_by_training: dict[frozenset[str], Cell] = {}
-    for row in sorted(rows, key=_find_final_loss):  # of rows that differ only in their machine, the worst one stays
+    for row in sorted(rows, key=_find_final_loss):
         row_by_training[frozenset(run.settings_id for run in row.runs)] = row
     ordered = sorted(row_by_training.values(), key=_find_final_loss)
     better_half = ordered[: max(2, len(ordered) // 2)]
     limit = _find_halfway_loss(better_half[-1])
     level = max(loss for loss in map(_find_final_loss, rows) if loss <= limit)
-    return float(Context(prec=DIGITS, rounding=ROUND_CEILING).create_decimal(repr(level)))
+    rounding_up = Context(prec=DIGITS, rounding=ROUND_CEILING)
+    return float(rounding_up.create_decimal(repr(level)))  # without `repr`, 0.1 is 0.1000...055 and rounds to 0.1001
 
 
 def _describe_level(target: Target, counted: Sequence[Cell], num_rows: int) -> str:
     """Return words that tell which rows the target was taken from, such as "the row's final loss"."""
-    num_better = sum(target.gap({LOSS: _find_final_loss(row)}) <= 0 for row in counted)
+    num_better = sum(target.gap({LOSS: _find_final_loss(row)}) <= 0 for row in counted)  # they end at or below it
     if num_rows == 1:
         return "the row's final loss"
     if num_better == 1:

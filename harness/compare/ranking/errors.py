@@ -11,11 +11,11 @@ from harness.compare.ranking.baselines import against
 from harness.records.accuracy import AGREES
 
 TOLERANCE = 0.05  # the largest relative error with which a simulation does not count as "off"
-COUNTED = ("bytes", "memory")  # quantities that do not depend on timing
+COUNTED = ("bytes", "memory")  # quantities that are counted and not timed, so that disturbed runs have them right too
 SPEEDUP_NAMES = {"time_to_target_speedup": "speedup", "throughput_speedup": "throughput speedup"}  # as in sentences
-WHOLLY_MEASURED = "measured/is_whole_run"  # a twin with one worker has timed all that it simulates
-BADLY_MEASURED = "measured/warning"  # a twin's measurement is missing, disturbed or in doubt
-SAME_LENGTH = 0.01  # asynchronous runs with one budget may differ by a few batches
+WHOLLY_MEASURED = "measured/is_whole_run"  # marks a simulation of one worker, which only repeats a measured step time
+BADLY_MEASURED = "measured/warning"  # marks a simulation whose measurement is missing, disturbed or in doubt
+SAME_LENGTH = 0.01  # a relative tolerance for numbers of samples, since asynchronous runs may differ by a few batches
 
 
 @dataclass(frozen=True)
@@ -91,21 +91,17 @@ def error(real: Cell, simulated: Cell, measure: Measure) -> Error | None:
     seeds = sorted(measured.keys() & modelled.keys())
     if not seeds:
         return None
-    real_samples = []
-    simulated_samples = []
     real_values: list[float] = []
     relative_values = []  # the real values, each divided by the simulated mean of its seed
     for seed in seeds:
-        real_samples.append(measured[seed])
-        simulated_samples.append(modelled[seed])
         simulated_mean = geometric_mean([modelled[seed]]).value
-        for real_value in measured[seed]:
-            real_values.append(real_value)
-            relative_values.append(real_value / simulated_mean)
+        real_values += measured[seed]
+        relative_values += [real_value / simulated_mean for real_value in measured[seed]]
+    # A seed may change the real and the simulated value alike. That is no noise, and the division has removed it.
     noise = spread(real_values)
     if noise:
-        noise = min(noise, spread(relative_values) or 0.0)  # what seeds change on both clocks alike is no noise
-    return Error(ratio(simulated_samples, real_samples), noise)
+        noise = min(noise, spread(relative_values) or 0.0)
+    return Error(ratio([modelled[seed] for seed in seeds], [measured[seed] for seed in seeds]), noise)
 
 
 def undisturbed(cell: Cell, baselines_too: bool = False) -> Cell:
@@ -128,12 +124,12 @@ def _measure_error(real: Cell, simulated: Cell, name: str) -> Error | None:
     if name in SPEEDUP_NAMES:
         real = _restore_own_baselines(real)
         simulated = _restore_own_baselines(simulated)
-    if name == "bytes" and period(real) == "epoch":
+    if name == "bytes" and period(real) == "epoch":  # the period of a user's script is a step instead
         real = _take_equally_long(simulated, real)
     if name not in COUNTED:
         real = undisturbed(real, baselines_too=name in SPEEDUP_NAMES)
         simulated = predicted(simulated)
-    for measure in QUANTITIES[name]:
+    for measure in QUANTITIES[name]:  # a quantity may have several measures; use the first that both cells have
         quantity_error = error(real, simulated, measure)
         if quantity_error is None:
             continue
@@ -161,6 +157,7 @@ def _take_equally_long(simulated: Cell, real: Cell) -> Cell:
 
 def _restore_own_baselines(cell: Cell) -> Cell:
     """Return the cell with each run's original baseline, since the two clocks' best baselines need not be twins."""
+    # A run is left out if it has a baseline only because the table has given it one.
     return Cell([against(run, run.own_baseline) for run in cell.runs if run.own_baseline or not run.baseline])
 
 
@@ -172,14 +169,14 @@ def causes(twins: Twins) -> dict[str, float]:
     """
     if twins.real is None or twins.simulated is None:
         return {}
-    whole = errors(twins).get(f"time_per_{period(twins.real)}")
-    real = shares(undisturbed(twins.real))
-    simulated = shares(twins.simulated)
-    if whole is None or not real or not simulated:
+    total_error = errors(twins).get(f"time_per_{period(twins.real)}")
+    real = shares(undisturbed(twins.real))  # each activity's fraction of the real time
+    simulated = shares(twins.simulated)  # and of the simulated time, which is `total_error.ratio` times as long
+    if total_error is None or not real or not simulated:
         return {}
     parts = {}
     for activity in SHARES:
         if activity in real or activity in simulated:
-            parts[activity] = simulated.get(activity, 0.0) * whole.ratio.value - real.get(activity, 0.0)
-    assert math.isclose(sum(parts.values()), whole.signed, abs_tol=1e-9), (parts, whole)
+            parts[activity] = simulated.get(activity, 0.0) * total_error.ratio.value - real.get(activity, 0.0)
+    assert math.isclose(sum(parts.values()), total_error.signed, abs_tol=1e-9), (parts, total_error)
     return parts

@@ -58,21 +58,23 @@ def universal(num_workers: Sequence[float], speedups: Sequence[float]) -> Law | 
 
 
 def _fit_law(num_workers: Sequence[float], speedups: Sequence[float], parameters: int) -> Law | None:
-    """Fit non-negative parameters by least squares on the relative errors of 1 / speedup, which is linear in them."""
+    """Fit a law by least squares on its relative errors. `parameters` is 2 without crosstalk, and 3 with it.
+
+    For N workers, N / speedup = a + b (N - 1) + c N (N - 1), which is linear in a, b and c.
+    """
     if len(set(num_workers)) <= parameters:
         return None
     workers = np.asarray(num_workers, float)
-    measured = np.asarray(speedups, float)
     terms = np.stack([np.ones_like(workers), workers - 1, workers * (workers - 1)], axis=1)[:, :parameters]
-    terms *= (measured / workers)[:, None]  # now `terms @ coefficients` is measured / predicted, which should be 1
+    terms *= (np.asarray(speedups, float) / workers)[:, None]  # now `terms @ (a, b, c)` is measured / predicted
     fits = []
-    # Least squares may give negative coefficients. So fit each subset that has the first one, with the others at 0.
-    for used in product((True, False), repeat=parameters - 1):
+    # Least squares may make b or c negative. So try each way of fixing some of them at 0, and keep the best valid fit.
+    for is_fitted in product((True, False), repeat=parameters - 1):
         coefficients = np.zeros(3)
-        columns = np.flatnonzero((True, *used))
+        columns = np.flatnonzero((True, *is_fitted))  # a is always fitted
         coefficients[columns], *_ = np.linalg.lstsq(terms[:, columns], np.ones_like(workers), rcond=None)
         if coefficients[0] > 0 and coefficients.min() >= 0:
             squared_error = np.square(terms @ coefficients[:parameters] - 1).sum()
             fits.append((squared_error, *coefficients))
-    _, base, contention, crosstalk = map(float, min(fits))  # the coefficients are 1, contention and crosstalk over rate
-    return Law(1 / base, contention / base, crosstalk / base)
+    _, a, b, c = map(float, min(fits))
+    return Law(rate=1 / a, contention=b / a, crosstalk=c / a)

@@ -66,7 +66,7 @@ class Line:
 
     @property
     def has_rough_speedup(self) -> bool:
-        """Whether the cell has a speedup to the target, and its own time or its baseline's time is rough."""
+        """Whether the cell has a speedup to the target, and `is_rough` holds for its own time or its baseline's."""
         if "time_to_target" not in self.speedups:
             return False
         for run in self.cell.runs:
@@ -81,7 +81,10 @@ class Line:
 
     @property
     def has_ended_too_soon(self) -> bool:
-        """Whether a run ended too soon after the target to settle its noisy crossing, or used an earlier rule."""
+        """Whether a run ended so soon after reaching the target that its noisy curve leaves the time in doubt.
+
+        A time that was recorded by an earlier rule (`has_earlier_rule`) counts as such too.
+        """
         return self.key == TARGET and any(has_ended_too_soon(run.summary) for run in self.cell.runs)
 
     @property
@@ -131,9 +134,7 @@ class Line:
         for run in self._missed + self.lost:
             if run.target.metric in run.summary:
                 losses.append(run.summary[run.target.metric])
-        if not losses:
-            return None
-        return fmean(losses)
+        return fmean(losses) if losses else None
 
     @property
     def had_no_target(self) -> bool:
@@ -193,10 +194,7 @@ class Line:
         """
         if self.cell.has_blown_up:
             return {}
-        reached = []
-        for run in self.cell.runs:
-            if all(key in run.summary for key in SPEEDUPS.values()):
-                reached.append(run)
+        reached = [run for run in self.cell.runs if all(key in run.summary for key in SPEEDUPS.values())]
         speedups = _average_speedups(Cell(reached or self.cell.runs), SPEEDUPS)
         if reached:
             product = speedups["throughput"].value * speedups["statistical_efficiency"].value
@@ -216,9 +214,7 @@ class Line:
         if self.cell.has_blown_up:
             return {}
         speedups = _average_speedups(self.cell, COMMON)
-        if len(speedups) < len(COMMON):
-            return {}
-        return speedups
+        return speedups if len(speedups) == len(COMMON) else {}
 
     @property
     def has_rough_common_value(self) -> bool:
@@ -272,6 +268,7 @@ def _average_speedups(cell: Cell, keys: Mapping[str, str]) -> dict[str, Interval
         speedup = quantity(cell, partial(value, key=key))
         if speedup is None:
             continue
+        # Runs of one seed do not show how much seeds differ. So widen the interval by the noise that each has recorded.
         margins = []  # how far each run's recorded interval reaches above its value, as a fraction
         for run in cell.runs:
             if f"{key}_high" in run.summary:

@@ -30,14 +30,15 @@ def references(runs: Sequence[Run]) -> dict[str, Run]:
     """
     runs_by_id = {run.id: run for run in runs}
     indexes: dict[Path, dict[str, str]] = {}  # a cache: for each `runs_dir`, the folders of its runs by id
-    referrals = [(own_id(run), run) for run in runs]  # the id of a baseline, and a run that refers to it
-    referrals += [(run.summary.get(ID), run) for run in runs]
+    referrals = [(own_id(run), run) for run in runs]  # the id of a run's original baseline, and the run
+    referrals += [(run.summary.get(ID), run) for run in runs]  # the same for a baseline that may have replaced it
     for baseline_id, run in referrals:
         if baseline_id and baseline_id not in runs_by_id:
             baseline = _read_baseline(baseline_id, run, indexes)
             if baseline:
                 runs_by_id[baseline_id] = baseline
-    # Reconstruct the baselines that are still missing, preferably from a run that has a speedup to the target.
+    # Reconstruct each baseline that is still missing from the first run that refers to it. Runs with a speedup to the
+    # target come first, since it gives the baseline's time. Among equals, those that kept their original baseline do.
     for run in sorted(runs, key=lambda run: ("speedup/time_to_target" not in run.summary, OWN_ID in run.summary)):
         if ID in run.summary and run.summary[ID] not in runs_by_id:
             baseline = _reconstruct_baseline(run)
@@ -56,7 +57,7 @@ def _read_baseline(baseline_id: str, run: Run, indexes: dict[Path, dict[str, str
 
 
 def _find_folders(baseline_id: str, run: Run, indexes: dict[Path, dict[str, str]]) -> Iterator[Path]:
-    """Yield the folders that may hold a run's baseline. Its `runs_dir` may have been moved, or lie elsewhere."""
+    """Yield the folders that may hold a baseline. The run's parents come first, since its `runs_dir` may have moved."""
     roots = [*run.directory.resolve().parents, Path(str(run.config.get("runs_dir", "runs")))]
     for root in roots:
         with suppress(OSError):  # a parent folder may belong to another user
@@ -72,19 +73,19 @@ def _find_folders(baseline_id: str, run: Run, indexes: dict[Path, dict[str, str]
 def _reconstruct_baseline(run: Run) -> Run | None:
     """Reconstruct a run's baseline from the run's speedups; None if the run has no baseline."""
     try:
-        summary = _reconstruct_summary(run.scale_times(find_median_factor(run.summary)))
+        summary = _reconstruct_summary(run.scale_times(find_median_factor(run.summary)))  # at the run's median timing
     except (KeyError, ZeroDivisionError):
         return None
     name = summary["run/name"]  # such as "sim-sgd(batch_size=8)-numa2-w1-s0"
-    option = name.partition("-")[2].partition("-")[0].partition("(")[0]  # the algorithm, such as "sgd"
-    match = re.search(r"-w(\d+)-s\d+$", name)  # the number of workers
+    algorithm = name.partition("-")[2].partition("-")[0].partition("(")[0]  # "sgd" in this example
+    workers_match = re.search(r"-w(\d+)-s\d+$", name)
     manifest = {
         **run.manifest,
         "id": summary["run/id"],
         "name": name,
-        "num_workers": int(match[1]) if match else 1,
-        "tags": [option, run.machine, run.problem_option],
-        "config": {},  # by this, other code recognises a baseline whose folder is gone
+        "num_workers": int(workers_match[1]) if workers_match else 1,
+        "tags": [algorithm, run.machine, run.problem_option],
+        "config": {},  # an empty config tells other code that the baseline's folder is gone
     }
     time_scale = get_factor(run.summary, summary["run/id"]) or 1.0
     return Run(run.directory / "baseline", manifest, summary, time_scale=time_scale)
@@ -118,7 +119,7 @@ def _reconstruct_summary(run: Run) -> dict[str, Any]:
 
 
 def _is_usable(run: Run) -> bool:
-    """Return whether a run finished, and has the numbers that speedups are computed from."""
+    """Return whether a run finished and has the numbers that speedups need, as a comparison with itself shows."""
     try:
         return run.status == "finished" and "speedup/throughput" in compare_at_target(run.summary, run.summary)
     except (ArithmeticError, LookupError, TypeError):

@@ -127,9 +127,8 @@ class Table:
         Only the first of these tables has a family, and stands for all in figures and conclusions over that setting.
         """
         rows = [row for row in self.all_rows if _identify_family(row) == _identify_family(self.rows[0])]
-        if len(rows) <= len(self.rows) or rows[0] is not self.rows[0]:
-            return None
-        return replace(self, rows=rows)
+        has_other_tables = len(rows) > len(self.rows)
+        return replace(self, rows=rows) if has_other_tables and rows[0] is self.rows[0] else None
 
     @property
     def runs(self) -> list[Run]:
@@ -193,7 +192,7 @@ def tables(runs: Sequence[Run], metrics: Sequence[str] = (), *, chooses_targets:
     for (problem, key), recorded in runs_by_table.items():
         table_runs = choose_target(recorded) if key == EPOCH and chooses_targets else recorded
         ranked.append(_rank_problem(problem, _choose_ranked_time(table_runs[0]), table_runs))  # EPOCH may now be TARGET
-        if key:
+        if key:  # the table of primitives has the key "", and shares no colours and no design with the others
             all_rows += ranked[-1].rows
     design = Design([line.cell for line in _list_lines(all_rows)])
     for place, table in enumerate(ranked):
@@ -207,6 +206,7 @@ def rank_against(runs: Sequence[Run], baselines: Sequence[Baseline]) -> Table:
 
 
 def _rank_problem(problem: str, key: str, runs: Sequence[Run]) -> Table:
+    """Return the table of one problem's runs. Those that train by epochs get shared baselines first."""
     baselines: Sequence[Baseline] = []
     unit = ""
     if key in (TARGET, EPOCH):
@@ -248,7 +248,7 @@ def _choose_unit_of_work(runs: Sequence[Run]) -> str:
 def _count_work(cell: Cell, unit: str) -> float:
     if unit == "samples":
         return fmean(step_samples(run.summary) or 0.0 for run in cell.runs)
-    return cell.num_workers if unit else 1.0
+    return cell.num_workers if unit == "batches" else 1.0  # each worker takes one batch per step
 
 
 def _choose_ranked_time(run: Run) -> str:
@@ -289,7 +289,7 @@ def _make_rows_of_primitives(pairs: Sequence[Twins]) -> Iterator[Row]:
     keys: set[str] = set()
     for pair in pairs:
         for cell in pair.cells:
-            keys.update(*(run.summary for run in cell.runs))
+            keys.update(*(run.summary.keys() for run in cell.runs))
     matches = filter(None, map(PRIMITIVE.fullmatch, keys))
     for match in sorted(matches, key=lambda match: (match[1], int(match[2]))):  # by primitive, then by size
         primitive, size_bytes = match.groups()
@@ -306,21 +306,21 @@ def _rank_rows(rows: Sequence[Row]) -> list[Row]:
         ranked[id(line.cell)] = replace(line, rank=counts[line.cell.kind])
     ranked_rows = []
     for row in rows:
-        real = ranked.get(id(row.twins.real))
-        simulated = ranked.get(id(row.twins.simulated))
-        ranked_rows.append(replace(row, real=real, simulated=simulated))
+        real = ranked.get(id(row.twins.real))  # None if the row has no real cell
+        ranked_rows.append(replace(row, real=real, simulated=ranked.get(id(row.twins.simulated))))
     return sorted(ranked_rows, key=lambda row: (row.real is None, row.first_line.rank))
 
 
 def _order_line(line: Line) -> tuple:
-    """Return a line's sort key: first how many seeds held the target, then the time or the target's metric."""
-    penalty = line.failed_share + line.cell.has_blown_up + 3 * line.is_invalid  # 3 outweighs the other two terms
-    if line.time is not None and penalty < 1:
+    """Return a line's sort key: first a penalty for failed runs, then the time, or else the target's final metric."""
+    # Misses and a blow-up add at most 1 each. So the 3 puts a line with an invalid time behind all valid ones.
+    penalty = line.failed_share + (1 if line.cell.has_blown_up else 0) + (3 if line.is_invalid else 0)
+    if line.time is not None and penalty < 1:  # the line is valid, nothing blew up, and some run held the target
         return penalty, line.time.value / line.work
     if line.missed_loss is None:
         return penalty, math.inf
     if line.cell.first_run.target.rises:
         return penalty, -line.missed_loss
-    if line.had_no_target:  # as in a sweep over workers, all rows under one condition may miss the table's target
+    if line.had_no_target:  # many rows may miss the target that the table chose; if their losses agree, time decides
         return penalty, float(f"{line.missed_loss:.3g}"), line.missed_s or math.inf
     return penalty, line.missed_loss

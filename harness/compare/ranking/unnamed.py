@@ -18,14 +18,15 @@ BATCH = "algorithm.batch_size"  # the global batch has a column of its own
 def find_unnamed_settings(table: Table) -> dict[int, dict[str, Any]]:
     """Return the settings of the training in which cells differ although no label says so, by the cell's id."""
     cells = [line.cell for line in table.lines]
-    # The manifest's "suited" lists the defaults that have given way to the chosen options. `settings` would hide them.
+    # A manifest's "suited" lists the settings whose defaults were replaced to suit the run, as a learning rate may be.
+    # `settings` hides their values. They are needed here, so it gets a manifest with an empty list.
     values = {id(cell): settings({**cell.first_run.manifest, "suited": ()}, "algorithm") for cell in cells}
     names = {RATE}  # the settings that may need a column
-    cells_by_option: dict[str, list[Cell]] = {}
+    cells_by_algorithm: dict[str, list[Cell]] = {}
     for cell in cells:
         names.update(cell.first_run.manifest.get("suited", ()))
-        cells_by_option.setdefault(cell.option, []).append(cell)
-    for variants in cells_by_option.values():
+        cells_by_algorithm.setdefault(cell.option, []).append(cell)
+    for variants in cells_by_algorithm.values():
         names |= _find_hidden_differences(variants, values)
     unnamed: dict[int, dict[str, Any]] = {id(cell): {} for cell in cells}
     for name in sorted(names - {BATCH}):
@@ -42,13 +43,13 @@ def _find_hidden_differences(variants: Sequence[Cell], values: Mapping[int, Mapp
     """Return the settings in which one algorithm's cells differ, unless a label has the setting or its component."""
     differences: set[str] = set()
     for cell in variants[1:]:
-        differences.update(name for name, _ in values[id(cell)].items() ^ values[id(variants[0])].items())
-    labelled: set[str] = set()
-    for cell in variants:
-        labelled |= {name for name in differences if _is_named(name, cell)}
-    components = tuple(f"{name}." for name in labelled)
-    return {name for name in differences - labelled if not name.startswith(components)}
+        unshared_items = values[id(cell)].items() ^ values[id(variants[0])].items()
+        differences.update(name for name, _ in unshared_items)
+    labelled = {name for name in differences if any(_is_named(name, cell) for cell in variants)}
+    # A label with `optimizer=adam` also accounts for the settings below it, such as `algorithm.optimizer.weight_decay`.
+    labelled_prefixes = tuple(f"{name}." for name in labelled)
+    return {name for name in differences - labelled if not name.startswith(labelled_prefixes)}
 
 
 def _is_named(setting: str, cell: Cell) -> bool:
-    return f"{setting.rpartition('.')[2]}=" in cell.algorithm
+    return f"{setting.rpartition('.')[2]}=" in cell.algorithm  # a label such as "local_sgd(period=4)"

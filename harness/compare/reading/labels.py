@@ -17,11 +17,11 @@ LONG = 48  # the same for a table
 DIGITS = 10  # settings are shown with so many significant digits that different ones never look alike
 _BYTES = {"TB": 1e12, "GB": 1e9, "MB": 1e6, "kB": 1e3, "B": 1.0}
 _BINARY_BYTES = {"GiB": 2.0**30, "MiB": 2.0**20, "KiB": 2.0**10}
-_UNIT_SUFFIX = re.compile(r"(_bytes_per_s|_bytes|(?<!_per)_s)$")
-_NUMERIC_SETTING = re.compile(r"(?<=[(,])([\w.]+)=(\d[\d.]*(?:e[+-]?\d+)?)(?=[,)])")
-_CONSTANT = re.compile(r"(?<==)(True|False|None)(?=[,)]|$| )")
-_TYPED = {"True": "true", "False": "false", "None": "null"}
-_NUMBERS = re.compile(r"(?<==)\(([\d.e, -]*)\)")  # a list of numbers, which Python has written as a tuple
+_UNIT_SUFFIX = re.compile(r"(_bytes_per_s|_bytes|(?<!_per)_s)$")  # the "_s" of "latency_s", but not of "flops_per_s"
+_NUMERIC_SETTING = re.compile(r"(?<=[(,])([\w.]+)=(\d[\d.]*(?:e[+-]?\d+)?)(?=[,)])")  # "latency_s=5e-05" in brackets
+_CONSTANT = re.compile(r"(?<==)(True|False|None)(?=[,)]|$| )")  # the "True" of "bias=True"
+_AS_ON_COMMAND_LINE = {"True": "true", "False": "false", "None": "null"}
+_TUPLE_OF_NUMBERS = re.compile(r"(?<==)\(([\d.e, -]*)\)")  # the "(64, 32)" of "hidden_sizes=(64, 32)"
 
 
 def differing(found: Sequence[Mapping[str, Any]]) -> list[str]:
@@ -65,7 +65,7 @@ def format_value(name: str, value: Any) -> str:
     ('10 GB/s', '50 µs', '2 MiB')
     """
     if value is None or isinstance(value, bool):
-        return _TYPED[str(value)]
+        return _AS_ON_COMMAND_LINE[str(value)]
     if isinstance(value, tuple):
         return f"[{','.join(format_value('', member) for member in value)}]"
     if type(value) not in (int, float) or not math.isfinite(value):
@@ -76,7 +76,8 @@ def format_value(name: str, value: Any) -> str:
     if suffix == "_s":
         units = TIME_UNITS if value else {"s": 1.0}
     else:
-        units = _BINARY_BYTES if value % 1024 == 0 and value % 1000 else _BYTES
+        is_round_only_in_binary = value % 1024 == 0 and value % 1000 != 0
+        units = _BINARY_BYTES if is_round_only_in_binary else _BYTES
     unit, size = choose_unit(value, units, DIGITS)
     per_second = "/s" if suffix == "_bytes_per_s" else ""
     return f"{value / size:.{DIGITS}g} {unit}{per_second}"
@@ -93,17 +94,17 @@ def format_label(label: str) -> str:
 
     def format_match(match: re.Match) -> str:
         name, number = match.groups()
-        if drop_unit(name) == name or number.count(".") > 1:
+        if drop_unit(name) == name or number.count(".") > 1:  # there is no unit, or no number, as in "1.2.3"
             return match[0]
         return f"{drop_unit(name)}={format_value(name, float(number))}"
 
-    label = _NUMBERS.sub(lambda match: f"[{match[1].replace(' ', '').rstrip(',')}]", label)
+    label = _TUPLE_OF_NUMBERS.sub(lambda match: f"[{match[1].replace(' ', '').rstrip(',')}]", label)
     return _NUMERIC_SETTING.sub(format_match, spell_constants(label))
 
 
 def spell_constants(settings: str) -> str:
     """Return a text with settings, in which Python's True, False and None are written as they are typed."""
-    return _CONSTANT.sub(lambda match: _TYPED[match[0]], settings)
+    return _CONSTANT.sub(lambda match: _AS_ON_COMMAND_LINE[match[0]], settings)
 
 
 def in_brackets(name: str, option: str) -> str:
@@ -113,9 +114,9 @@ def in_brackets(name: str, option: str) -> str:
     'compression=top_k(0.1),period=2'
     """
     after_bracket = name.partition(f"-{option}(")[2]
-    depth = 1
+    depth = 1  # the number of open brackets
     for place, letter in enumerate(after_bracket):
-        depth += (letter == "(") - (letter == ")")
+        depth += {"(": 1, ")": -1}.get(letter, 0)
         if depth == 0:
             return after_bracket[:place]
     return ""
@@ -123,7 +124,7 @@ def in_brackets(name: str, option: str) -> str:
 
 def split_settings(text: str) -> list[str]:
     """Return the settings between the brackets of a label one by one. A value may contain commas."""
-    return re.split(r",(?=[\w./]+=)", text) if text else []
+    return re.split(r",(?=[\w./]+=)", text) if text else []  # split only at a comma that "name=" follows
 
 
 def labelled(option: str, *settings: str) -> str:
@@ -185,5 +186,5 @@ def list_common_settings(labels: Sequence[str]) -> list[str]:
 
 
 def _parse_label(label: str) -> tuple[str, list[str]]:
-    option, _, rest = label.partition("(")
+    option, _, rest = label.partition("(")  # "ddp(period=2,lr=1)" gives "ddp" and ["period=2", "lr=1"]
     return option, split_settings(rest[:-1])

@@ -11,11 +11,11 @@ from harness.compare.reading.settings import COLUMNS, UNSET, belongs_to_problem,
 def distinguished(runs: Sequence[Run]) -> list[Run]:
     """Return the same runs, with the differing settings added to labels that would otherwise be equal."""
     labelled_runs = [run.changed(varied={}) for run in runs]
-    for column in COLUMNS:
-        namesakes: dict[tuple, list[int]] = {}
+    for column in COLUMNS:  # a run has three labels, in its attributes `problem`, `algorithm` and `hardware`
+        namesakes: dict[tuple, list[int]] = {}  # the positions of the runs that have the same label
         for place, run in enumerate(labelled_runs):
             key: tuple = (getattr(run, column),)
-            if column == "algorithm":  # a default may depend on the problem and the workers, which a row shows too
+            if column == "algorithm":  # defaults may follow the problem and the workers, which a row shows anyway
                 key += (run.problem, run.num_workers)
             namesakes.setdefault(key, []).append(place)
         for places in namesakes.values():
@@ -26,13 +26,15 @@ def distinguished(runs: Sequence[Run]) -> list[Run]:
 
 
 def _list_shown_settings(run: Run, column: str) -> dict[str, Any]:
-    """Return the settings that a label may show. A setting of the problem that is a method goes to the algorithm."""
+    """Return the settings that a run's label in this column may show. Repetitions, such as seeds, are left out."""
     values = settings(run.manifest, column)
     for name, role in run.roles.items():
-        is_moved = role == METHOD and belongs_to_problem(name)
-        if role == REPETITION or (is_moved and column == "problem"):
+        # Methods compete within one problem's table. So a problem's setting with that role goes into the algorithm's
+        # label, since in the problem's label it would give each of its values a table.
+        moves_to_algorithm = role == METHOD and belongs_to_problem(name)
+        if role == REPETITION or (moves_to_algorithm and column == "problem"):
             values.pop(name, None)
-        elif is_moved and column == "algorithm":
+        elif moves_to_algorithm and column == "algorithm":
             values[name] = run.settings.get(name, UNSET)
     return values
 
@@ -45,10 +47,10 @@ def _separate_remaining_namesakes(runs: list[Run]) -> list[Run]:
     for places in namesakes.values():
         if len(places) == 1:
             continue
-        names: dict[str, Any] = {}
+        all_unset: dict[str, Any] = {}  # a run that lacks a setting gets `UNSET`, so that `differing` sees a difference
         for place in places:
-            names |= dict.fromkeys(runs[place].settings, UNSET)
-        labels = differing([_drop_repetitions(names | dict(runs[place].settings), runs[place]) for place in places])
+            all_unset |= dict.fromkeys(runs[place].settings, UNSET)
+        labels = differing([_drop_repetitions({**all_unset, **runs[place].settings}, runs[place]) for place in places])
         for place, label in zip(places, labels, strict=True):
             runs[place] = _extend_label(runs[place], "algorithm", label)
     return runs

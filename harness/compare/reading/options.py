@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from functools import cache
+from itertools import product
 from typing import Any
 
 from harness.compare.reading.labels import format_label, in_brackets, shorten_setting, split_settings
@@ -16,7 +17,7 @@ def spell_label(label: str, run: Run) -> str:
     for setting, value in run.settings.items():
         if isinstance(value, ClassName):
             key = shorten_setting(setting)
-            for opening, closing in ("()", "(,", ",)", ",,"):  # the characters that can surround a setting in a label
+            for opening, closing in product("(,", "),"):  # the characters that can surround a setting in a label
                 recorded = f"{opening}{key}={value}{closing}"
                 if recorded in label:
                     label = label.replace(recorded, f"{opening}{key}={name_option(setting, run)}{closing}")
@@ -47,17 +48,18 @@ def name_options(setting: str, runs: Sequence[Run]) -> list[Any]:
 
 
 def _name_components(setting: str, runs: Sequence[Run]) -> list[str]:
-    """Return an option for each of some runs whose component has the same class, as `adam` and `adamw` have."""
+    """Return each run's option, for runs whose components have one class, as the optimizers `adam` and `adamw` do."""
+    # A component is identified by its settings. Equal ones get one name, preferably one that the user has typed.
     runs_by_component: dict[frozenset, list[Run]] = {}
     components = []
     for run in runs:
-        component = frozenset(item for item in run.settings.items() if item[0].startswith(f"{setting}."))
+        component = frozenset((name, value) for name, value in run.settings.items() if name.startswith(f"{setting}."))
         components.append(component)
         runs_by_component.setdefault(component, []).append(run)
     names = {}
     for component, component_runs in runs_by_component.items():
-        typed = [run for run in component_runs if _find_typed_option(setting, run)]
-        names[component] = name_option(setting, (typed or component_runs)[0])
+        runs_with_typed_option = [run for run in component_runs if _find_typed_option(setting, run)]
+        names[component] = name_option(setting, (runs_with_typed_option or component_runs)[0])
     return [names[component] for component in components]
 
 
@@ -74,24 +76,24 @@ def _find_typed_option(setting: str, run: Run) -> str:
 
 
 def _find_built_in_option(setting: str, run: Run) -> str:
-    """Return the option in `conf/` with the component's class; "" unless one fits. Boolean settings break a tie."""
+    """Return the name of the YAML file in `conf/` that has the component's class; "" unless exactly one fits."""
     component: Any = run.config
     for key in setting.split("."):
         component = component.get(key) or {}
     target = update_class_name(str(component.get("_target_")))
     options = _list_options(setting).get(target, {})
-    if len(options) > 1:
+    if len(options) > 1:  # keep the options whose boolean settings all have the same values in the component
         options = {name: switches for name, switches in options.items() if switches.items() <= component.items()}
     return next(iter(options)) if len(options) == 1 else ""
 
 
 @cache
 def _list_options(setting: str) -> Mapping[str, Mapping[str, Mapping[str, bool]]]:
-    """Return the options that may fill a setting, by their class, each with its settings that are true or false."""
+    """Return {class: {option: its boolean settings}} for the YAML files in `conf/` that may fill a setting."""
     import yaml  # noqa: PLC0415 - few comparisons need it
 
     files = list(CONF.glob(f"{setting.replace('.', '/')}/*.yaml"))
-    if not files and setting.startswith("algorithm."):  # `algorithm.outer`, for one, takes an optimizer
+    if not files and setting.startswith("algorithm."):  # `algorithm.outer`, say, takes an option of another folder
         files = list(CONF.glob("algorithm/*/*.yaml"))
     options: dict[str, dict[str, dict[str, bool]]] = {}
     for file in files:

@@ -43,12 +43,12 @@ def assign_roles(runs: Sequence[Run]) -> list[Run]:
 def change_roles(runs: Sequence[Run], typed_roles: Mapping[str, str], option: str) -> list[Run]:
     """Return the same runs with the roles that the user has chosen.
 
-    A role for `algorithm.optimizer` holds for the settings below it too. A role for a whole `algorithm`, `hardware` or
-    `problem`, which are the `COLUMNS` of a table, does not.
+    A role for `algorithm.optimizer` also holds for the settings below it, such as its `weight_decay`. A role
+    for `algorithm`, `hardware` or `problem` (the `COLUMNS`) holds only for which of these a run has.
 
     Args:
         typed_roles: a role for each of some settings, such as {"algorithm.learning_rate": "condition"}.
-        option: the option with which the user has chosen them, such as "--role ".
+        option: the start of an error message: the command-line option that named the roles, such as "--role ".
 
     Raises:
         UserError: if a setting does not vary, or cannot have its role.
@@ -77,7 +77,7 @@ def get_default_role(setting: str) -> str:
 def list_varied_settings(runs: Sequence[Run]) -> list[str]:
     """Return the settings with several values, or that only some runs of one algorithm, hardware and problem have."""
     values_by_name: dict[str, set] = {}
-    swept_options: dict[str, set[str]] = {}  # as typed: `adam` and `adamw` differ, though their value is the same class
+    swept_options: dict[str, set[str]] = {}  # `adam` and `adamw` have one class, so only the sweep's values differ
     names_by_components: dict[tuple, list[frozenset]] = {}  # the names of each run's settings
     for run in runs:
         for name, value in run.settings.items():
@@ -85,10 +85,10 @@ def list_varied_settings(runs: Sequence[Run]) -> list[str]:
         for name, option in list_swept_settings(run.manifest).items():
             if isinstance(run.settings.get(name), ClassName) and isinstance(option, str):
                 swept_options.setdefault(name, set()).add(option)
-        components = run.kind, run.option, run.machine, run.problem_option  # real or simulated, and the three names
+        components = run.kind, run.option, run.machine, run.problem_option  # clock, algorithm, hardware and problem
         names_by_components.setdefault(components, []).append(frozenset(run.settings))
     for name_sets in names_by_components.values():
-        for name in frozenset.union(*name_sets) - frozenset.intersection(*name_sets):
+        for name in frozenset.union(*name_sets) - frozenset.intersection(*name_sets):  # some runs have it, some do not
             values_by_name[name].add(_LACKING)
     with_several_options = {name for name, option_names in swept_options.items() if len(option_names) > 1}
     return [name for name, values in values_by_name.items() if len(values) > 1 or name in with_several_options]
@@ -108,7 +108,7 @@ def _follows_seed(setting: str, runs: Sequence[Run]) -> bool:
             return False
         if setting not in run.settings:
             continue
-        may_follow_seed = "seed" in swept or _is_seed(setting)
+        may_follow_seed = "seed" in swept or _is_seed(setting)  # otherwise a match with the seed is taken for chance
         if not may_follow_seed or not _contains_seed(run.settings[setting], run.seed):
             return False
         seeds_and_values.add((run.seed, run.settings[setting]))

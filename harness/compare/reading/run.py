@@ -71,15 +71,17 @@ class Run:
     def changed(self, **changes: Any) -> "Run":
         """Return a copy of the run with some fields replaced, keeping the history rows that were already read."""
         copy = replace(self, **changes)
-        for name in ("rows", "evaluations", "settings"):  # cached properties; another manifest outdates `settings`
-            if name in vars(self) and (name != "settings" or "manifest" not in changes):
+        cached_names = ["rows", "evaluations"] if "manifest" in changes else ["rows", "evaluations", "settings"]
+        for name in cached_names:
+            if name in vars(self):  # `cached_property` has stored its value there
                 vars(copy)[name] = vars(self)[name]
         return copy
 
     @cached_property
     def settings(self) -> Mapping[str, Any]:
-        """All that decides the run's results apart from its seed, by dotted name, with the options first."""
-        # Labels hide the "suited" defaults. The algorithm's count here, since another release may have chosen others.
+        """All that decides the run's results apart from its seed, by dotted name, beginning with its three parts."""
+        # "suited" lists the settings whose defaults were replaced to suit the run, and `list_settings` hides these.
+        # Those of the algorithm are taken off the list, since another release may have chosen other values for them.
         hidden = [name for name in self.manifest.get("suited", ()) if not name.startswith("algorithm.")]
         values: dict[str, Any] = {"problem": self.problem_option, "algorithm": self.option, "hardware": self.machine}
         values[WORKERS] = self.num_workers
@@ -92,7 +94,8 @@ class Run:
         """The settings of the problem that vary within a table, such as the seed of generated data."""
         values = {}
         for name, role in self.roles.items():
-            if role != CONDITION and belongs_to_problem(name) and name not in self.manifest.get(VERSIONS, {}):
+            shares_table = role != CONDITION  # each value of a condition has a table of its own
+            if shares_table and belongs_to_problem(name) and name not in self.manifest.get(VERSIONS, {}):
                 values[name] = self.settings.get(name)
         return values
 
@@ -124,7 +127,7 @@ class Run:
             return True
         if self.is_script or self.summary.get("target/time_s"):
             return False
-        with suppress(UserError):  # earlier versions did not record it, and their history may be gone
+        with suppress(UserError):  # earlier versions did not record `BLEW_UP`, so ask the history, unless it is gone
             return has_blown_up({}, self.rows)
         return False
 
@@ -210,14 +213,14 @@ class Run:
 
     @cached_property
     def settings_id(self) -> str:
-        """A hash like `pair_id` that twins of different versions share too, if they were read together.
+        """A hash of what was trained. Unlike `pair_id`, it is equal across versions if the runs were read together.
 
         It is `pair_id` itself where the settings do not tell what was trained: for scripts, baselines, loaded weights
         and runs whose settings have changed.
         """
         config = self.config
         loads_weights = config.get("weights", {}).get("load")
-        is_baseline = "settings" in config
+        is_baseline = "settings" in config  # only a baseline's config has its budget and so on under this key
         if self.is_script or is_baseline or loads_weights or self.manifest.get("changes"):
             return self.pair_id
         parts: list[Any] = [self.option, self.problem_option, self.num_workers, self.seed]
@@ -239,7 +242,7 @@ class Run:
             if self.roles.get(f"algorithm.{setting.partition('=')[0]}") != REPETITION:
                 shown.append(setting)
         shown.append(self.varied.get("algorithm", ""))
-        if self.manifest.get("changes"):  # such a run records only the settings of its last part
+        if self.manifest.get("changes"):  # a resume has changed settings, and the manifest has only the last ones
             shown.append("changed")
         return labelled(self.option, *shown)
 

@@ -16,13 +16,14 @@ WORKERS = "hardware.num_workers"
 HOSTS = "host.hosts"  # the number of hosts of a real run, which is 1 without a launcher
 SCHEDULE = ("checkpoint.every_epochs", "checkpoint.every_s", "faults.times_s", "faults.mtbf_s")
 MEASURED = ("step_s", "settings", "run", "collectives")  # the compared keys of the config group `measured`
-SCALED = ("hardware.compute_factor", "hardware.protocol.timings")  # a baseline records these results of `measured`
+# These settings follow from `measured`. A baseline records them, so they are dropped before runs are compared.
+SCALED = ("hardware.compute_factor", "hardware.protocol.timings")
 HOST = ("cpu", "cores_usable")  # keys of the manifest that distinguish real machines
 UNSET = ""  # the value of a setting that labels do not show
 VERSIONS = "users_versions"  # the key under which `versions.py` adds its settings to a manifest in memory
 TRACE_VERSION = "faults.trace_version"
 MEASURED_VERSION = "hardware.measured_version"
-_STEADY_SCHEDULE = {"_target_", "warmup_epochs", "warmup_start", "decay", "every"}  # keys that ignore the budget
+_STEADY_SCHEDULE = {"_target_", "warmup_epochs", "warmup_start", "decay", "every"}  # none depends on the budget
 
 
 class ClassName(str):
@@ -41,7 +42,8 @@ def settings(manifest: Mapping[str, Any], column: str) -> dict[str, Any]:
     readers = {"problem": _read_problem, "algorithm": _read_algorithm, "hardware": _read_hardware}
     values = readers[column](manifest)
     for name, version in manifest.get(VERSIONS, {}).items():
-        if name.startswith(column) or (name, column) == (TRACE_VERSION, "algorithm"):
+        is_of_faults = name == TRACE_VERSION and column == "algorithm"  # the algorithm's label shows the faults too
+        if name.startswith(column) or is_of_faults:
             values[name] = version
     return values
 
@@ -72,7 +74,7 @@ def list_swept_settings(manifest: Mapping[str, Any]) -> dict[str, Any]:
     """
     values = {}
     for key, value in manifest.get("varied", {}).items():
-        group, _, package = key.partition("@")
+        group, _, package = key.partition("@")  # in Hydra, "group@package" puts a group's option at another place
         values[package or group.replace("/", ".")] = value
     return values
 
@@ -137,7 +139,7 @@ def _read_problem(manifest: Mapping[str, Any]) -> dict[str, Any]:
 def _read_algorithm(manifest: Mapping[str, Any]) -> dict[str, Any]:
     config = manifest["config"]
     values = _read_groups(config, "algorithm", "data") | extent(config) | schedule(config)
-    for name in manifest.get("suited", ()):  # the settings whose defaults have given way to the chosen options
+    for name in manifest.get("suited", ()):  # the settings whose defaults were replaced to suit the run
         if name in values:  # a default that follows the number of workers must not change an algorithm's label
             values[name] = UNSET
     if any(values[name] for name in SCHEDULE):  # the costs of checkpoints and restarts matter only if a run has any
@@ -157,7 +159,7 @@ def _read_hardware(manifest: Mapping[str, Any]) -> dict[str, Any]:
         values[f"measured.{key}"] = _make_hashable((config.get("measured") or {}).get(key) or UNSET)
     for name in SCALED:
         values.pop(name, None)
-    if "calibration" in manifest:  # its id stands for the dozens of settings that it gives
+    if "calibration" in manifest:  # a label shows the calibration's id, and not the dozens of settings that it gives
         calibrated = manifest["calibration"]["settings"]
         values = {name: value for name, value in values.items() if name.rpartition(".")[0] not in calibrated}
         values |= dict.fromkeys(calibrated, UNSET)
@@ -187,9 +189,9 @@ def _flatten(path: str, value: Any) -> Iterator[tuple[str, Any]]:
             yield from _flatten(f"{path}.{key}", child)
     elif path.endswith("._target_"):
         owner = path.removesuffix("._target_")
-        if owner not in COLUMNS:  # two options, such as two graphs for gossip, may differ in nothing but their class
+        if owner not in COLUMNS:  # a part's class is a setting, since two graphs for gossip may differ in nothing else
             yield owner, ClassName(update_class_name(str(value)).rpartition(".")[2])
-    elif path != WORKERS and not (value is None and path in COLUMNS):
+    elif path != WORKERS and not (value is None and path in COLUMNS):  # a missing config group is no setting
         yield path, _make_hashable(value)
 
 

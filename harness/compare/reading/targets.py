@@ -19,7 +19,7 @@ from harness.target import Target, drop_crossing
 Wanted = Target | str | float  # a target, a text such as "eval/accuracy>=0.9", or a value of each run's own metric
 TEST_SUBSET = "target/test_samples_max"  # marks a run whose new target may be measured on a part of the test set
 
-_TYPED = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+)")
+_METRIC_RELATION_LEVEL = re.compile(r"(?:([^<>=]+?)\s*(<=|>=|<|>|=)\s*)?([^<>=]+)")  # "eval/loss<=0.5", or only "0.5"
 _MODES: dict[str, Literal["auto", "min", "max"]] = {"<": "min", ">": "max", "=": "auto"}
 
 
@@ -27,7 +27,7 @@ def with_target(runs: Sequence[Run], wanted: Wanted, option: str) -> tuple[list[
     """Return the runs with their results at another target, and the runs that cannot be measured against it.
 
     Args:
-        option: the option with which the user has named the target, such as "--target ".
+        option: the start of an error message: the command-line option that named the target, such as "--target ".
 
     Raises:
         UserError: if the target cannot be read, or no run has its metric.
@@ -60,11 +60,12 @@ def retargeted(run: Run, target: Target) -> Run:
     settings = {"metric": target.metric, "value": target.level, "mode": "max" if target.rises else "min"}
     config = run.config
     evaluated_samples = config.get("problem", {}).get("evaluated_samples")
+    # Unless a run's own target was on the test set, it has evaluated at most `evaluated_samples` of that set.
     if evaluated_samples and target.metric.startswith("eval/") and not run.target.metric.startswith("eval/"):
         summary[TEST_SUBSET] = evaluated_samples
     return run.changed(
         manifest={**run.manifest, "config": dict(config) | {"target": config.get("target", {}) | settings}},
-        summary={key: value for key, value in summary.items() if key not in AT_TARGET},
+        summary={key: value for key, value in summary.items() if key not in AT_TARGET},  # drops the old speedups
         is_retargeted=True,
     )
 
@@ -77,7 +78,7 @@ def summarize_at(run: Run, target: Target) -> Summary:
     """
     summary = retarget(dict(run.summary), [dict(row) for row in run.evaluations], target)
     if run.status == "diverged" and summary.get("target/time_s"):
-        return drop_crossing(summary)
+        return drop_crossing(summary)  # a run that diverged later has not reached the target
     if "time/run_s" not in summary:  # a run that was resumed on the other clock has no times
         summary.pop("target/time_s", None)
         summary.pop("target/samples_per_s", None)
@@ -103,7 +104,7 @@ def _resolve_target(requested: Wanted, run_target: Target, option: str) -> Targe
     """
     if isinstance(requested, Target) and requested.level is not None:
         return requested
-    match = _TYPED.fullmatch(str(requested).strip())
+    match = _METRIC_RELATION_LEVEL.fullmatch(str(requested).strip())
     level = math.nan
     if match:
         with suppress(ValueError):
@@ -113,7 +114,7 @@ def _resolve_target(requested: Wanted, run_target: Target, option: str) -> Targe
         raise UserError(f"{option}{requested} must be a number, or a metric with its bound, {fix}")
     metric, relation, _ = match.groups()
     if metric:
-        return Target(None, metric, level, _MODES[relation[0]])
+        return Target(loss=None, metric=metric, value=level, mode=_MODES[relation[0]])  # "<=" counts as "<"
     return replace(run_target, value=level)
 
 

@@ -82,11 +82,8 @@ def _select_results(run: Run) -> dict[str, Any]:
 
 
 def _list_differing_keys(first: Mapping[str, Any], second: Mapping[str, Any]) -> list[str]:
-    keys = []
-    for key in {**first, **second}:
-        if not key.startswith(TIMED) and first.get(key) != second.get(key):
-            keys.append(key)
-    return keys
+    untimed_keys = [key for key in {**first, **second} if not key.startswith(TIMED)]
+    return [key for key in untimed_keys if first.get(key) != second.get(key)]
 
 
 def _compare_records(now: Record, then: Record, tolerance: float) -> Iterator[str]:
@@ -113,5 +110,5 @@ def _identify_row(record: Record) -> tuple:
 
 
 def _describe_row(record: Record) -> str:
-    machines = " and ".join(str(record[key]) for key in IDENTITY[3:] if key in record)
+    machines = " and ".join(str(record[key]) for key in ("real_hardware", "simulated_hardware") if key in record)
     return f"{record['problem']}, {record['algorithm']} on {machines} with {record['num_workers']} workers"

@@ -34,10 +34,7 @@ def write_figures(runs: Sequence[Run], folder: Path, metrics: Sequence[str] = ()
     Raises:
         UserError: if Kaleido or a browser is missing.
     """
-    problems = []
-    for table in tables(runs, metrics):
-        problems.append((table.problem, name_figures(drawn(table))))
-    write_drawn(problems, folder)
+    write_drawn([(table.problem, name_figures(drawn(table))) for table in tables(runs, metrics)], folder)
 
 
 def name_figures(figures: Iterable[tuple[Plot, go.Figure]]) -> dict[str, Captioned]:
@@ -60,16 +57,14 @@ def write_drawn(problems: Iterable[tuple[str, Mapping[str, Captioned]]], folder:
         prefix = stem if tables_per_stem[stem] == 1 else f"{stem}-{tables_per_stem[stem]}"
         if figures:
             figures_by_name[f"{prefix}-overview"] = _draw_overview(figures, prefix)
-        for name in sorted(figures, key=lambda name: name != WINNERS.name):  # that map continues the conclusion
+        for name in sorted(figures, key=lambda name: name != WINNERS.name):  # the map of winners comes first
             figures_by_name[f"{prefix}-{name}"] = figures[name]
     folder.mkdir(parents=True, exist_ok=True)
     files = {}
     for name, (_, figure) in figures_by_name.items():
         for suffix in ("pdf", "svg", "png"):
             files[folder / f"{name}.{suffix}"] = figure
-    captions = []
-    for name, (reading, figure) in figures_by_name.items():
-        captions.append(_format_caption(name, reading, figure))
+    captions = [_format_caption(name, reading, figure) for name, (reading, figure) in figures_by_name.items()]
     # The captions come first, so that an interrupt leaves no figure without one.
     replace_text(folder / "captions.txt", "\n".join(captions))
     save(files)
@@ -86,10 +81,8 @@ def _draw_overview(figures: Mapping[str, Captioned], prefix: str) -> Captioned:
 
 
 def _format_caption(name: str, reading: str, figure: go.Figure) -> str:
-    lines = [name, reading]
-    for omitted in left_out(figure).items():
-        lines.append(omission(*omitted))
-    return "\n".join(lines) + "\n"
+    omissions = [omission(reason, names) for reason, names in left_out(figure).items()]
+    return "\n".join([name, reading, *omissions]) + "\n"
 
 
 def find_browser() -> str:

@@ -58,7 +58,7 @@ def list_table_notes(table: Table, kind: str) -> Iterator[str]:
     for note in _collect_values(runs, "timed_as/note"):
         yield f"{note[:1].upper()}{note[1:]}."
     for note in _collect_values(runs, "measured/note"):
-        yield f"The simulation is scaled by {re.sub(': check [^;]*', '', note)}."
+        yield f"The simulation is scaled by {re.sub(': check [^;]*', '', note)}."  # without the advice to the user
     if _collect_values(runs, TEST_SUBSET):
         yield f"The runs evaluated at most {min(_collect_values(runs, TEST_SUBSET)):,} test samples."
     if any(TIMINGS in run.summary for run in runs):
@@ -79,7 +79,8 @@ def list_row_notes(table: Table, contest: Contest, line: Line, outcome: str) -> 
         outcome: how the row stands in its contest; "" if that is not shown.
     """
     notes = [*_describe_standing(contest, line, outcome), *_describe_runs(line), *_describe_speedup(table, line)]
-    for caveat in {identify_caveat(caveat): caveat for caveat in line.caveats}.values():
+    distinct_caveats = {identify_caveat(caveat): caveat for caveat in line.caveats}
+    for caveat in distinct_caveats.values():
         notes.append(caveat.traits.footnote or f"{caveat.traits.label.capitalize()}: {caveat.sentence}.")
     return list(dict.fromkeys(notes))
 
@@ -90,7 +91,7 @@ def _collect_values(runs: list[Run], key: str) -> list:
 
 
 def _name_baseline(cell: Cell) -> str:
-    settings = list_common_settings([name_algorithm(cell)])
+    settings = list_common_settings([name_algorithm(cell)])  # given one label, this lists all of its settings
     recorded = cell.first_run.config.get("algorithm", {})
     for name in STATED:
         if name in recorded and not any(setting.startswith(f"{name}=") for setting in settings):
@@ -102,7 +103,7 @@ def _describe_result(line: Line) -> str:
     """Return a clause with a baseline's time, which begins with a comma; "" if it has none, and missed no target."""
     if line.time is None:
         failure = "did not hold" if line.lost else "missed"
-        has_folder = bool(line.cell.first_run.config)
+        has_folder = bool(line.cell.first_run.config)  # a baseline whose folder is gone has an empty config
         return f", which {failure} the target" if line.key == TARGET and has_folder else ""
     seeds = {run.repetition for run in line.cell.runs if line.key in run.summary}
     basis = line.reached or counted(len(seeds), "seed")
@@ -125,7 +126,8 @@ def _describe_simulation(table: Table) -> str:
 def _describe_standing(contest: Contest, line: Line, outcome: str) -> Iterator[str]:
     """Yield what a row's place in its contest does not show."""
     result = contest.result
-    has_rivals = sum(result.rate(other) in (TIED, UNDECIDED) for other in contest.lines) > 1
+    contenders = [other for other in contest.lines if result.rate(other) in (TIED, UNDECIDED)]
+    has_rivals = len(contenders) > 1  # otherwise a tied or undecided row has only the baseline as its rival
     if outcome == TIED and has_rivals and not result.is_led_by_baseline:
         yield f"A tie: the methods in bold under this condition are within {NOISE - 1:.0%} of the fastest."
     elif outcome == TIED:
@@ -193,8 +195,8 @@ def _describe_speedup(table: Table, line: Line) -> Iterator[str]:
 
 
 def _describe_other_baselines(table: Table, line: Line) -> Iterator[str]:
-    """Yield the baselines of a row that are not the table's, and whether it has other seeds than the table's has."""
-    seeds = set()
+    """Yield a note for each run with another baseline than the table's, and one if that baseline had other seeds."""
+    seeds = set()  # those with a speedup to the target against the table's baseline
     for run in line.cell.runs:
         if any(baseline.is_that_of(run) for baseline in table.baselines):
             if "speedup/time_to_target" in run.summary:

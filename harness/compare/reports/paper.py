@@ -8,7 +8,7 @@ import re
 import unicodedata
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import zip_longest
+from itertools import chain, zip_longest
 
 from harness.compare.ranking.rows import Table
 from harness.compare.reading.labels import split_settings
@@ -22,12 +22,12 @@ GAP_PT = 6  # the space between two columns
 _MARKDOWN_STYLES = {WON: "**", TIED: "**", UNDECIDED: "*"}
 _LATEX_STYLES = {WON: r"\textbf", TIED: r"\textbf", UNDECIDED: r"\textit"}
 _LATEX = {"\\": r"\textbackslash{}", "~": r"\textasciitilde{}", "^": r"\textasciicircum{}", "<": "$<$", ">": "$>$"}
-_LATEX["λ"] = r"$\lambda$"  # Unicode spells it differently
+_LATEX["λ"] = r"$\lambda$"  # its Unicode name is "lamda", so it cannot be in `_GREEK`
 _LATEX |= {"|": "$|$", "±": r"$\pm$", "µ": r"$\mu$", '"': r'\texttt{"}', "[": "{[}", "]": "{]}", "*": "{*}", "`": "{`}"}
 _LATEX |= {letter: f"\\{letter}" for letter in "&%$#_{}"} | {letter: letter for letter in "ßæÆœŒøØłŁ"}
 _LATEX |= {"≈": r"$\approx$", "≤": r"$\leq$", "≥": r"$\geq$"}
 _ACCENTS = "\u0300\u0301\u0302\u0303\u0308\u030a\u030c\u0327"  # those that LaTeX's default font has
-_GREEK = "αβγδεζηθκμνξπρστφχψω"
+_GREEK = "αβγδεζηθκμνξπρστφχψω"  # the last word of their Unicode names is their command in LaTeX
 
 
 def write_markdown(ranked: Sequence[Table]) -> str:
@@ -117,10 +117,10 @@ def _write_latex_page(sheet: Sheet, has_headings: bool) -> list[str]:
 def _write_latex_row(row: SheetRow, has_headings: bool) -> list[str]:
     """Return the LaTeX lines of a row. The further lines of each column are set in smaller type."""
     stacks = [list(map(_escape_latex, stack)) for stack in _stack_row(row, has_headings)]  # the lines of each column
-    method = stacks[-len(row.results) - 1]  # the column before the results, which is edited in place
+    method = stacks[0 if has_headings else len(row.values)]  # the edits below change this column of `stacks` in place
     if row.outcome in _LATEX_STYLES:
         method[0] = f"{_LATEX_STYLES[row.outcome]}{{{method[0]}}}"
-    if row.letters:
+    if row.letters:  # they refer to the notes below the table
         method[0] += rf"\textsuperscript{{\,{','.join(row.letters)}}}"
     if has_headings:
         method[:] = [rf"\enspace {text}" for text in method]
@@ -141,10 +141,11 @@ def _stack_headers(sheet: Sheet, has_headings: bool) -> list[list[str]]:
 
 
 def _split_header(header: str) -> list[str]:
-    """Break a header into lines: before its unit and before its last word, or else after a slash."""
+    """Break a header before its last word, or else after a slash, and before its unit: "time to|target|(s)"."""
     name, bracket, unit = header.partition(" (")
     upper, separator, lower = name.rpartition(" " if " " in name else "/")
-    lines = [(upper + separator).rstrip(), lower] if upper and not name.endswith("/s") else [name]
+    is_rate = name.endswith("/s")  # a header such as "samples/s" stays on one line
+    lines = [(upper + separator).rstrip(), lower] if upper and not is_rate else [name]
     if lines[0] == "throughput":  # the word is twice as wide as its numbers
         lines[:1] = ["through-", "put"]
     return [*lines, f"({unit}"] if bracket else lines
@@ -164,9 +165,9 @@ def _estimate_width_pt(sheet: Sheet, has_headings: bool) -> float:
     width_pt = LETTER_PT * max(len(row.letters) for row in sheet.rows)
     for column in zip(*rows, strict=True):
         letters = 0.0
-        for stack in column:
-            for text in stack:
-                letters = max(letters, len(text) - 0.5 * len(re.findall(r"[ .,\[\]()ilt]", text)))
+        for text in chain.from_iterable(column):
+            num_narrow = len(re.findall(r"[ .,\[\]()ilt]", text))
+            letters = max(letters, len(text) - 0.5 * num_narrow)
         width_pt += GAP_PT + LETTER_PT * letters
     return width_pt
 
@@ -189,7 +190,8 @@ def _escape_latex(words: str) -> str:
     parts = []
     for letter in unicodedata.normalize("NFC", " ".join(words.split())):
         base, *accents = list(unicodedata.normalize("NFD", letter))
-        has_known_accent = base.isascii() and len(accents) == 1 and accents[0] in _ACCENTS and letter < "\u0180"
+        is_european = base.isascii() and letter < "\u0180"  # Unicode's block Latin Extended-A ends there
+        has_known_accent = is_european and len(accents) == 1 and accents[0] in _ACCENTS
         if letter in _LATEX:
             parts.append(_LATEX[letter])
         elif letter in _GREEK:
@@ -198,4 +200,4 @@ def _escape_latex(words: str) -> str:
             parts.append(letter)
         else:
             parts.append(f"U+{ord(letter):04X}")
-    return re.sub(r"-(?=-)|'(?=')", r"\g<0>{}", "".join(parts))  # two of these would become one sign
+    return re.sub(r"-(?=-)|'(?=')", r"\g<0>{}", "".join(parts))  # LaTeX would set -- as a dash, and '' as a quote

@@ -93,9 +93,7 @@ def require_known(metrics: Sequence[str], runs: Sequence[Run], option: str) -> N
     """
     numeric_keys = set()
     for run in runs:
-        for key, value in run.summary.items():
-            if isinstance(value, int | float):
-                numeric_keys.add(key)
+        numeric_keys |= {key for key, value in run.summary.items() if isinstance(value, int | float)}
     sorted_keys = sorted(numeric_keys)
     for key in metrics:
         if runs and key not in sorted_keys:
@@ -145,7 +143,7 @@ def read_records(path: Path) -> list[Record]:
 
 
 def _list_factors(table: Table, row: Row) -> Record:
-    """Return a row's values of the settings that the comparison varies, except those that its labels begin with."""
+    """Return a row's values of the varied settings, except for those that `_identify_row` or `_list_results` gives."""
     values = {}
     for design in (table.overall_design, table.design):
         if not design:
@@ -163,12 +161,11 @@ def _list_standings(table: Table) -> dict[int, Record]:
     standings: dict[int, Record] = {}
     for kind in KINDS:
         for contest in hold_contests(table, kind):
-            best = set()
-            if contest.key == table.key:  # otherwise no run has held the target
-                best = {id(line.cell) for line in (*contest.finishers[:1], *contest.tied)}
+            is_by_ranked_time = contest.key == table.key  # if no run has held the target, throughput decides instead
+            best = {id(line.cell) for line in (*contest.finishers[:1], *contest.tied)} if is_by_ranked_time else set()
             for rank, line in enumerate(contest.standing, start=1):
                 standing: Record = {f"{kind}_rank_in_condition": rank, f"{kind}_ties_with_best": id(line.cell) in best}
-                if contest.key == table.key and contest.result.outcome:
+                if is_by_ranked_time and contest.result.outcome:
                     standing[f"{kind}_outcome"] = contest.result.rate(line)
                 standings.setdefault(id(line.cell), standing)
     return standings
@@ -236,10 +233,10 @@ def _identify_row(table: Table, row: Row) -> Record:
 def _list_errors(row: Row) -> Iterator[tuple[str, Any]]:
     """Yield the simulator's errors in a row, and their causes."""
     errors = row.errors
-    if row.error and not errors:
+    if row.error and not errors:  # a communication primitive, for example, has only the error of its ranked time
         errors = {"time": row.error}
     for name, error in errors.items():
-        yield from _flatten_interval(f"{name}_error", error.ratio, less=1.0)
+        yield from _flatten_interval(f"{name}_error", error.ratio, subtract=1.0)  # a ratio of 1.1 is an error of 0.1
         if error.spread is not None:
             yield f"{name}_spread", error.spread
         yield f"{name}_verdict", error.verdict
@@ -289,7 +286,7 @@ def _list_results(line: Line) -> Iterator[tuple[str, Any]]:  # noqa: C901 - a fl
 
 
 def _list_caveats(line: Line) -> Iterator[tuple[str, Any]]:
-    first_by_kind = {caveat.kind: caveat for caveat in reversed(line.caveats)}
+    first_by_kind = {caveat.kind: caveat for caveat in reversed(line.caveats)}  # earlier ones overwrite later ones
     if line.caveats:
         yield "caveat_kinds", "; ".join(sorted(first_by_kind))
         yield "caveats", "; ".join(dict.fromkeys(caveat.sentence for caveat in line.caveats))
@@ -332,8 +329,8 @@ def _describe_races(line: Line, races: Sequence[Undecided]) -> Iterator[tuple[st
                 yield "deciding_command", command
 
 
-def _flatten_interval(name: str, interval: Interval, less: float = 0.0) -> Iterator[tuple[str, float]]:
-    yield name, interval.value - less
+def _flatten_interval(name: str, interval: Interval, subtract: float = 0.0) -> Iterator[tuple[str, float]]:
+    yield name, interval.value - subtract
     if interval.is_known:
-        yield f"{name}_low", interval.low - less
-        yield f"{name}_high", interval.high - less
+        yield f"{name}_low", interval.low - subtract
+        yield f"{name}_high", interval.high - subtract
