@@ -25,12 +25,14 @@ def checkpoint_at(path: Path) -> Path | None:
     """
     if (path / DESCRIPTION).is_file() or (path / "rank0.pt").is_file():  # the path is one checkpoint
         return path
-    is_run = (path / NAME / LATEST).is_file()
-    if not is_run and not (path.name == NAME and (path / LATEST).is_file()):
+    if (path / NAME / LATEST).is_file():  # the path is a run's folder, which has checkpoints/latest.json
+        if _has_final_weights(path):
+            return None
+        folder = CheckpointFolder(path)
+    elif path.name == NAME and (path / LATEST).is_file():  # the path is the folder `checkpoints` of a run
+        folder = CheckpointFolder(path.parent)
+    else:
         return None
-    if is_run and _has_final_weights(path):
-        return None
-    folder = CheckpointFolder(path if is_run else path.parent)
     checkpoints = folder.kept()
     finite = [checkpoint for checkpoint in checkpoints if checkpoint.is_finite]
     return folder.of((finite or checkpoints)[-1].number)

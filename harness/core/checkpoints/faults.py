@@ -43,10 +43,7 @@ class Faults(Component):
         return bool(self.times_s) or self.mtbf_s is not None
 
     def schedule(self, seed: int, hosts: Sequence[int]) -> Iterator[Fault]:
-        """Yield the faults in the order of time. Each kills the first rank of a host.
-
-        Args:
-            hosts: the host of each rank.
+        """Yield the faults in the order of time, given the host of each rank. Each kills the first rank of a host.
 
         >>> [each.time_s for each in Faults(times_s=[9.0, 2.0]).schedule(0, hosts=[0, 0, 1, 1])]
         [2.0, 9.0]

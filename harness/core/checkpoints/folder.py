@@ -92,13 +92,9 @@ def described(path: Path) -> Checkpoint:
 
 @dataclass(frozen=True)
 class CheckpointFolder:
-    """The files of a run's checkpoints. Its methods raise a UserError for a file that cannot be read or written.
+    """The files of a run's checkpoints. Its methods raise a UserError for a file that cannot be read or written."""
 
-    Args:
-        run: the folder of the run, which all ranks must reach under this absolute path.
-    """
-
-    run: Path
+    run: Path  # the folder of the run, which all ranks must reach under this absolute path
 
     @property
     def path(self) -> Path:

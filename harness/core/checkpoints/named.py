@@ -7,9 +7,8 @@ from typing import Any
 from harness.core.checkpoints.chunks import Reader, Shard
 from harness.core.checkpoints.writing import Item
 
-MODEL = "model"
-# as in torch's `get_state_dict`
-STATE = ("optimizer", "state")
+MODEL = "model"  # the first part of the keys of the weights
+STATE = ("optimizer", "state")  # the optimizer's keys begin with this or with `GROUPS`, as in torch's `get_state_dict`
 GROUPS = ("optimizer", "param_groups")
 
 

@@ -14,7 +14,7 @@ import torch
 
 from harness.core.checkpoints.files import readable, writable
 from harness.core.checkpoints.writing import note_of
-from harness.state.buffers import Buffers, mean_buffers
+from harness.state.buffers import Buffers, joined_buffers
 from harness.state.parameters import Slot
 
 
@@ -38,45 +38,44 @@ def collected(folder: Path, num_ranks: int) -> list[Snapshot]:
     for path in filter(Path.exists, (note_of(folder, "snapshot", rank) for rank in range(num_ranks))):
         with readable(path):
             snapshots.append(Snapshot(*torch.load(path, weights_only=True, mmap=True)))
-    if snapshots and snapshots[0].values.ndim == 2:
+    if snapshots and snapshots[0].values.ndim == 2:  # an ensemble's values have the shape (members, parameters)
         return [snapshots[0]._replace(values=snapshots[0].values[0])]
     return snapshots
 
 
 def buffers_of(snapshots: Sequence[Snapshot], are_replicas: bool) -> Buffers:
     """Return the mean of the replicas' buffers. Of a split model, take each from the lowest rank that changed it."""
-    if are_replicas:
-        return mean_buffers([snapshot.buffers for snapshot in snapshots])
-    return {name: buffer for snapshot in reversed(snapshots) for name, buffer in snapshot.buffers.items()}
+    return joined_buffers([snapshot.buffers for snapshot in snapshots], are_averaged=are_replicas)
 
 
 def parameters_of(snapshots: Sequence[Snapshot], layout: Sequence[Slot]) -> Iterator[tuple[str, torch.Tensor]]:
     """Yield the name and value of each parameter. Each element is averaged over the snapshots that hold it."""
-    slices_by_snapshot = [None if part is None else _slice_by_parameter(part, layout) for _, part, _ in snapshots]
-    for number, slot in enumerate(layout):
+    slices_by_snapshot = [{} if part is None else _slice_by_parameter(part, layout) for _, part, _ in snapshots]
+    for number, slot in enumerate(layout):  # a slot says where one parameter lies in the flat model
         pieces: list[tuple[slice | torch.Tensor, torch.Tensor]] = []  # (indices within the parameter, values)
-        for (values, part, _), slices in zip(snapshots, slices_by_snapshot, strict=True):
-            if slices is None or part is None:
+        for (values, flat_indices, _), slices in zip(snapshots, slices_by_snapshot, strict=True):
+            if flat_indices is None:  # the snapshot has the whole model, and so all of this parameter
                 pieces.append((slice(None), values[slot.start : slot.stop]))
-            else:
-                pieces += [(part[span] - slot.start, values[span]) for span in slices[number]]
+            else:  # the snapshot is a shard, which has any number of slices of this parameter
+                pieces += [(flat_indices[span] - slot.start, values[span]) for span in slices[number]]
         if pieces:
             yield slot.name, _average_pieces(pieces, slot.stop - slot.start).view(slot.shape)
 
 
 def _average_pieces(pieces: Sequence[tuple[slice | torch.Tensor, torch.Tensor]], length: int) -> torch.Tensor:
     """Return the elementwise mean. It sums differences from one replica, so the mean of equal replicas is exact."""
-    base = pieces[0][1].new_full((length,), torch.nan)  # for each element, the value in the last piece that has it
-    shift = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32))  # the sum of the differences
+    _, first_values = pieces[0]
+    base = first_values.new_full((length,), torch.nan)  # for each element, the value in the last piece that has it
+    differences = torch.zeros(length, dtype=torch.promote_types(base.dtype, torch.float32))
     counts = torch.zeros(length)
     for indices, values in pieces:
         base[indices] = values
         _release_pages(values)
     for indices, values in pieces:
-        shift[indices] += values.to(shift.dtype) - base[indices]
+        differences[indices] += values.to(differences.dtype) - base[indices]
         counts[indices] += 1
         _release_pages(values)
-    return shift.div_(counts).add_(base).to(base.dtype)
+    return differences.div_(counts).add_(base).to(base.dtype)
 
 
 def _release_pages(mapped: torch.Tensor) -> None:

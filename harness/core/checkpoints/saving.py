@@ -76,20 +76,22 @@ class ModelSaver:
         optimizer = [] if named is None else list(named.optimizer_items())
         changed = self._models.changed_in_first() if snapshot is None else snapshot.buffers
         buffers = list(self._list_buffers(changed))  # the buffers that training has changed
-        attributes = self._models.attributes_of_first()
-        extra = []  # the results of the modules' `get_extra_state`
+        attributes = self._models.attributes_of_first()  # the modules' other state, in the rank's first model
+        extra = []  # the results of the modules' `get_extra_state`, under the names that `state_dict` gives them
         for path, state in attributes["extra"].items():
             extra_name = plain_name(f"{path}._extra_state".lstrip("."))
             extra.append(Item((MODEL, extra_name), _convert_extra_state(state), Kind.CHANGED))
-        constant = self._list_constants({item.key for item in buffers})
+        constant = self._list_constants(changed={item.key for item in buffers})
         if snapshot is not None:
-            observed.leave(folder, self._rank, snapshot)
+            observed.leave(folder, self._rank, snapshot)  # writes it to a file, which rank 0 reads in `assign`
+        snapshot_values = None if snapshot is None else snapshot.values
         note = {  # rank 0 gets this in `notes`
-            "has_finite_weights": is_finite([[item.value for item in weights], snapshot and snapshot.values]),
+            "has_finite_weights": is_finite([[item.value for item in weights], snapshot_values]),
             "is_finite": is_finite([[item.value for item in optimizer], own, changed]),
             "groups": {} if named is None else named.groups(),
-            "changed": [*changed, *attributes["changed"], *attributes["extra"]],
-            "unmovable": [name for name, state in own.items() if not _is_empty(state)],  # see `Checkpoint`
+            "changed": [*changed, *attributes["changed"], *attributes["extra"]],  # only their names
+            # State in a rank's own file cannot be loaded in another layout.
+            "unmovable": [name for name, state in own.items() if not _is_empty(state)],
             "part_states": part_states or {},
         }
         buffers = [] if named is None else buffers  # without a `NamedState`, the snapshots provide the buffers
@@ -111,31 +113,33 @@ class ModelSaver:
         """On rank 0, write the parameter groups and the index files."""
         entries = joined_entries(folder, self._num_ranks)
         contents = self._models.contents
-        names = {} if contents is None else contents.names
+        names = {} if contents is None else contents.names  # maps each key of the `state_dict` to its first tied name
         layout = [] if contents is None else contents.layout
         trainable = [plain_name(slot.name) for slot in layout]
-        # Tied names share the entry of the first name. The model's entries come first, in its own order.
+        # A tied tensor was written once, under its first name. Its other names get the same entry.
         entries |= {(MODEL, key): entries[MODEL, first] for key, first in names.items() if (MODEL, first) in entries}
-        entries = {(MODEL, name): entries[MODEL, name] for name in names if (MODEL, name) in entries} | entries
-        groups = self._join_groups(trainable)  # ranks have keyed them by name, but the file numbers them
+        model_entries = {(MODEL, name): entries[MODEL, name] for name in names if (MODEL, name) in entries}
+        entries = model_entries | entries  # this only reorders: the model comes first, in the order of its `state_dict`
+        groups = self._join_groups(trainable)  # the ranks have keyed the groups by name, but the file numbers them
         entries = {_number_group(key, list(groups)): entry for key, entry in entries.items()}
         lists = [Item((*GROUPS, str(number), "params"), members) for number, members in enumerate(groups.values())]
         entries |= self._writer.write_more(folder, lists)
-        changers: dict[str, int] = {}  # by name, the lowest rank that has changed a buffer or an attribute
-        for rank in reversed(range(self._num_ranks)):
-            changers |= dict.fromkeys(self.notes[rank]["changed"], rank)
-        ranks_with_buffers = sorted({0, *changers.values()})
+        first_changers: dict[str, int] = {}  # by name, the lowest rank that has changed a buffer or an attribute
+        for rank in range(self._num_ranks):
+            for name in self.notes[rank]["changed"]:
+                first_changers.setdefault(name, rank)
+        ranks_with_buffers = sorted({0, *first_changers.values()})
         index_fields = {"state_dict": list(names), "trainable": trainable, "ranks_with_buffers": ranks_with_buffers}
         finish(folder, entries, index_fields)
 
     def _list_weights(self, named_state: NamedState) -> Iterator[Item]:
         """Yield the weights that would be evaluated. If the optimizer trains other weights, yield those too."""
         weights = {plain_name(name): shard for name, shard in named_state.weights().items()}
-        if not self._point.moves_weights:
+        if not self._point.moves_weights:  # the usual case: the weights that train are those that would be evaluated
             yield from (Item((MODEL, name), shard) for name, shard in weights.items())
             return
         yield from (Item((TRAINING, name), shard) for name, shard in weights.items())
-        with torch.no_grad(), self._point.entered():
+        with torch.no_grad(), self._point.entered():  # in this block, the parameters hold the weights to evaluate
             copies = [Item((MODEL, name), _copy_to_cpu(shard)) for name, shard in weights.items()]
         yield from copies
 
@@ -160,9 +164,10 @@ class ModelSaver:
         if not snapshots or (contents := self._models.contents) is None:
             return
         first = snapshots[0]
-        has_full_length = first.part is None and len(first.values) == contents.length  # with frozen parameters too
-        layout = contents.full_layout if has_full_length else contents.layout
-        if layout and (first.part is not None or len(first.values) >= layout[-1].stop):
+        is_shard = first.part is not None
+        includes_frozen = not is_shard and len(first.values) == contents.length
+        layout = contents.full_layout if includes_frozen else contents.layout
+        if layout and (is_shard or len(first.values) >= layout[-1].stop):
             for name, tensor in observed.parameters_of(snapshots, layout):
                 yield Item((MODEL, plain_name(name)), Shard.whole(tensor))
         yield from buffers
@@ -183,11 +188,9 @@ def is_finite(state: Any) -> bool:
             return True
         # Try the sum first: it needs no memory, but may overflow.
         return math.isfinite(state.sum()) or bool(state.isfinite().all())
-    return all(map(is_finite, state.values() if isinstance(state, Mapping) else _list_elements(state)))
-
-
-def _list_elements(state: Any) -> Sequence[Any]:
-    return state if isinstance(state, list | tuple) else ()
+    if isinstance(state, Mapping | list | tuple):
+        return all(map(is_finite, state.values() if isinstance(state, Mapping) else state))
+    return True
 
 
 def _is_empty(state: Any) -> bool:

@@ -3,8 +3,8 @@
     every rank `offer`s its pieces;  barrier;  rank 0 `assign`s each to a rank;  barrier;
     every rank `write`s;  barrier;  rank 0 joins the lists of chunks
 
-The ranks communicate through files in the checkpoint's folder, so they need no process group. A rank writes up to three
-files of chunks: number 0 has the values that change, 1 the constants, and 2 those of `write_more`.
+The ranks communicate through files in the checkpoint's folder ("notes"), so they need no process group. A rank writes
+up to three files of chunks: one with the values that change, one with the constants, and one for `write_more`.
 """
 
 import json
@@ -25,6 +25,7 @@ from harness.core.checkpoints.chunks import INDEX, Entry, Key, Shard, append, fi
 from harness.core.checkpoints.files import durable, read_json, write_json
 
 _NOTES = "unfinished-"  # the prefix of the files through which ranks exchange messages
+_CHANGING_FILE, _CONSTANT_FILE, _LATE_FILE = range(3)  # the numbers of a rank's three files of chunks
 
 
 class Kind(IntEnum):
@@ -65,25 +66,25 @@ class Writer:
         self._constant: tuple[list[str], Path, list[Any]] | None = None  # (labels, path, entries) of the last constants
 
     def offer(self, folder: Path, items: Iterable[Item], more: Mapping[str, Any]) -> None:
-        """Send rank 0 the list of pieces that this rank could write, together with the entries of `more`."""
+        """Send rank 0 the list of pieces that this rank could write. `assign` also returns `more` to rank 0."""
         self._offered = list(_split_items(items))
         offers = [(_label_offer(offer), offer.item.kind, _count_bytes(offer)) for offer in self._offered]
         write_json(note_of(folder, "offer", self._rank), {"offers": offers, **more})
 
     def write(self, folder: Path, further: Iterable[Item] = ()) -> int:
-        """Write the pieces assigned to this rank, then `further` one at a time. Return the bytes written."""
+        """Write the assigned pieces, then the items `further`, which no rank has offered. Return the bytes written."""
         assigned = [self._offered[number] for number in read_json(note_of(folder, "task", self._rank))]
         self._offered = []
         constant = [offer for offer in assigned if offer.item.kind == Kind.CONSTANT]
         changing = [offer for offer in assigned if offer.item.kind != Kind.CONSTANT]
-        written = self._write_file(folder, 0, chain(changing, _split_items(further)))
-        size_bytes = sum(entry.chunks[0].length for _, entry in written)
+        written = self._write_file(folder, _CHANGING_FILE, chain(changing, _split_items(further)))
+        size_bytes = sum(entry.chunks[0].length for _, entry in written)  # each new entry has exactly one chunk
         if constant:
             labels = list(map(_label_offer, constant))
-            path = folder / file_name(self._rank, 1)
+            path = folder / file_name(self._rank, _CONSTANT_FILE)
             entries = self._link_constants(labels, path)
             if entries is None:
-                entries = self._write_file(folder, 1, constant)
+                entries = self._write_file(folder, _CONSTANT_FILE, constant)
                 size_bytes += sum(entry.chunks[0].length for _, entry in entries)
             self._constant = labels, path, entries
             written += entries
@@ -92,7 +93,7 @@ class Writer:
 
     def write_more(self, folder: Path, items: Sequence[Item]) -> dict[Key, Entry]:
         """Write values that are known only after all ranks have written, and return their entries."""
-        return dict(self._write_file(folder, 2, _split_items(items))) if items else {}
+        return dict(self._write_file(folder, _LATE_FILE, _split_items(items))) if items else {}
 
     def _write_file(self, folder: Path, file_number: int, offers: Iterable[_Offer]) -> list[tuple[Key, Entry]]:
         file_id = self._rank, file_number
@@ -114,18 +115,21 @@ def assign(folder: Path, num_ranks: int, left_out: Iterable[Key] = ()) -> list[d
     """Choose a writer for each piece whose key is not in `left_out`. Return the metadata of each rank's offer."""
     notes = [read_json(note_of(folder, "offer", rank)) for rank in range(num_ranks)]
     holders = defaultdict(list)  # by label, which is "<key>@<offsets>", the offers of one piece
+    piece_bytes: dict[str, int] = {}  # by label
     unwanted = {json.dumps(key) for key in left_out}
     for rank, note in enumerate(notes):
         for number, (label, kind, size) in enumerate(note.pop("offers")):
             if label.rpartition("@")[0] not in unwanted:
                 holders[label].append((kind, size, rank, number))
+                piece_bytes.setdefault(label, size)
     tasks = [list[int]() for _ in notes]  # for each rank, the numbers of its offers that it has to write
     loads = [[0] * num_ranks for _ in Kind]  # the bytes assigned so far, by kind and rank
-    for offers in sorted(holders.values(), key=lambda offers: -offers[0][1]):  # the largest piece first
-        by_priority = [(kind, loads[kind][rank], rank, number, size) for kind, size, rank, number in offers]
+    for label in sorted(holders, key=piece_bytes.__getitem__, reverse=True):  # the largest first, to even out the loads
+        # The lowest kind wins, then the rank with the smallest load, then the lowest rank.
+        by_priority = [(kind, loads[kind][rank], rank, number, size) for kind, size, rank, number in holders[label]]
         kind, _, rank, number, size = min(by_priority)
         tasks[rank].append(number)
-        if kind != Kind.CHANGED:  # its loads stay 0, so that the lowest rank wins
+        if kind != Kind.CHANGED:  # the loads of CHANGED stay 0, so that the lowest rank always wins those pieces
             loads[kind][rank] += size
     for rank, task in enumerate(tasks):
         write_json(note_of(folder, "task", rank), sorted(task))

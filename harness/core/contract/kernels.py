@@ -11,13 +11,9 @@ from harness.kernels.merge import merge
 
 
 class PlaceKernels(ABC):
-    """Runs compiled code that updates a model sample by sample, and charges its time.
+    """Runs compiled code that updates a model sample by sample, and charges its time."""
 
-    Attributes:
-        runs_jobs: whether the hardware has `run_job`.
-    """
-
-    runs_jobs: bool = False
+    runs_jobs: bool = False  # whether the hardware has `run_job`
 
     @abstractmethod
     def run(

@@ -81,11 +81,7 @@ class PlaceMemory(ABC):
         return copied(name, kernel, shares, share, self.shared)
 
     def gather(self, source: Rows, target: Rows, rows: torch.Tensor, begin: int, end: int) -> None:
-        """Copy rows[begin] .. rows[end - 1] of `source` to positions begin .. end - 1 of `target`.
-
-        Args:
-            rows: int32 row numbers of `source.kernel`.
-        """
+        """Copy the rows with the int32 indices `rows[begin:end]` in `source.kernel` to `begin:end` of `target`."""
         data = source.kernel.row_data
         into = target.kernel.row_data
         assert data is not None and into is not None

@@ -28,19 +28,14 @@ class Place(PlaceCounters, PlaceMemory, PlaceKernels, PlaceCoordination, PlaceTi
         PlaceReporting      snapshots and measures for the harness    report
 
     Collectives and messages do not pass through this class. The hardware sets up `torch.distributed` for them.
-
-    Attributes:
-        on_gpu: whether the worker computes on a GPU, real or simulated.
-        mortal_ranks: the ranks that may die while the others go on.
-        loaders: the worker's loader processes; None if it has none.
     """
 
     rank: int
     num_workers: int  # all ranks, including the servers
     device: torch.device
-    on_gpu: bool = False
-    mortal_ranks: frozenset[int] = frozenset()
-    loaders: Loaders | None = None
+    on_gpu: bool = False  # whether the worker computes on a GPU, real or simulated
+    mortal_ranks: frozenset[int] = frozenset()  # the ranks that may die while the others go on
+    loaders: Loaders | None = None  # the worker's loader processes; None if it has none
 
     @property
     def hosts(self) -> Sequence[Hashable]:

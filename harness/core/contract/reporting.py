@@ -9,15 +9,10 @@ from harness.core.contract.observation import MeasuredNote, Observation, SentNot
 
 
 class PlaceReporting(ABC):
-    """Passes snapshots, measures and counts to the harness. A "probe" is an extra snapshot that locates the target.
+    """Passes snapshots, measures and counts to the harness. A "probe" is an extra snapshot that locates the target."""
 
-    Attributes:
-        interleaving: the worker's timing-dependent decisions, recorded for replay.
-        measures: the values of `worker.measure` and `worker.conclude`; see `harness.core.measuring.measures`.
-    """
-
-    interleaving: Interleaving
-    measures: dict[str, Any]
+    interleaving: Interleaving  # the worker's timing-dependent decisions, recorded for replay
+    measures: dict[str, Any]  # the values of `worker.measure` and `conclude`; see `harness.core.measuring.measures`
 
     @abstractmethod
     def report(self, observation: Observation) -> None:

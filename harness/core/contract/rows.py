@@ -1,4 +1,7 @@
-"""The data rows that native kernels read: in place, or copied into the order in which they are visited."""
+"""The data rows that native kernels read: in place, or copied into the order in which they are visited.
+
+A kernel stores the rows that it trains on. A `Share` is the range of the data set's rows that a worker visits.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -17,14 +20,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Rows:
-    """A worker's share of the rows, with the kernel that stores them.
-
-    Args:
-        first: the kernel's index of the share's first row.
-    """
+    """A worker's share of the rows, with the kernel that stores them."""
 
     kernel: Kernel
-    first: int
+    first: int  # the kernel's index of the share's first row
 
     def numbered(self, rows: torch.Tensor) -> torch.Tensor:
         """Convert the share's row indices to the kernel's, int32. It uses numpy, which costs no simulated time."""
@@ -46,15 +45,16 @@ def copied(
     data = kernel.row_data
     kernels = {}
     assert data is not None
-    for node, stored in shares.items():
+    for node, node_share in shares.items():
         title = name if node is None else f"{name} of node {node}"
 
         # The defaults bind the values of this iteration.
         def copy_to_node(array: str, tensor: torch.Tensor, title: str = title, node: int | None = node) -> torch.Tensor:
             return shared(f"{title}: {array}", tensor, node)
 
-        kernels[node] = kernel.over(data.part(stored.first, stored.stop).apply(copy_to_node))
-    return Rows(kernels[share.node], 0)
+        node_data = data.part(node_share.first, node_share.stop).apply(copy_to_node)
+        kernels[node] = kernel.over(node_data)  # the same kernel, on the copied rows
+    return Rows(kernels[share.node], first=0)
 
 
 class StoredRows:
@@ -106,9 +106,10 @@ class PermutedRows:
         self._order = order(self._source)
         self._epoch_rows = share.rows
         self._place = place
-        self._epoch = -1
+        self._epoch = -1  # the epoch that was prepared last
         self._begin, self._end = _find_rows_to_copy(share.rows, place.nodes, share.node, place.rank)
-        self._numbers = self._targets[0].numbered(torch.from_numpy(np.arange(share.rows, dtype=np.int32)))
+        positions = torch.from_numpy(np.arange(share.rows, dtype=np.int32))
+        self._numbers = self._targets[0].numbered(positions)  # for each position in an epoch, the kernel's row index
         self._compile()
 
     @property
@@ -138,7 +139,7 @@ class PermutedRows:
         data = self._source.kernel.row_data
         target = self._targets[0].kernel.row_data
         assert data is not None and target is not None
-        data.gather_into(target, self._order_rows(0), 0, 0, self._source.first)
+        data.gather_into(target, self._order_rows(0), 0, 0, self._source.first)  # the range from 0 to 0 is empty
 
     def _order_rows(self, epoch: int) -> torch.Tensor:
         return self._order.rows(epoch * self._epoch_rows, (epoch + 1) * self._epoch_rows)
@@ -153,7 +154,7 @@ class RowRange(NamedTuple):
 
 
 def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) -> Iterator[RowRange]:
-    """Cut batches at the ends of epochs. Every epoch is yielded, with an empty batch if necessary.
+    """Cut batches at the ends of epochs. An epoch in which this worker has no batch is yielded as an empty range.
 
     Args:
         positions: for each batch the position at which it starts, and its size.
@@ -179,6 +180,6 @@ def within_epochs(positions: Iterator[tuple[int, int]], rows: int, epochs: int) 
 
 def _find_rows_to_copy(rows: int, nodes: Sequence[int], node: int | None, rank: int) -> tuple[int, int]:
     """Return the rows that this worker copies. The workers of a node (all, if it is None) divide the rows evenly."""
-    sharers = [other for other, other_node in enumerate(nodes) if node in (None, other_node)]
+    sharers = [other for other, other_node in enumerate(nodes) if node is None or other_node == node]
     index = sharers.index(rank)
     return rows * index // len(sharers), rows * (index + 1) // len(sharers)

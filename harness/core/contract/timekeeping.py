@@ -13,13 +13,9 @@ NO_UNTIMED_MESSAGES = (
 
 
 class PlaceTime(ABC):
-    """Starts and pauses a worker's clock, lets time pass, and waits for the worker's device.
+    """Starts and pauses a worker's clock, lets time pass, and waits for the worker's device."""
 
-    Attributes:
-        clock: the clock, which shows real or virtual seconds.
-    """
-
-    clock: Clock
+    clock: Clock  # shows real or virtual seconds
 
     @abstractmethod
     def spend(self, seconds: float, idle: bool) -> None:

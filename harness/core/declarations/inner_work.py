@@ -12,12 +12,14 @@ from typing import ParamSpec, TypeVar
 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
-Watcher = Callable[[str], AbstractContextManager[object]]  # maps a marked function's name to a context
+# The simulator runs each marked call inside the context that its watcher returns for the function's name. That context
+# may yield a function `(name, send)`, which then handles the calls of `call_outside` during the marked call.
+Watcher = Callable[[str], AbstractContextManager[object]]
 
 
 class _Thread(threading.local):
     watcher: Watcher | None = None
-    outside: object = None  # what the watcher's context has yielded; if it is callable, it takes over `call_outside`
+    outside: object = None  # during a marked call, what the watcher's context has yielded
 
 
 _thread = _Thread()
@@ -30,7 +32,7 @@ def inner_work(function: Callable[Arguments, Result]) -> Callable[Arguments, Res
     def marked(*arguments: Arguments.args, **options: Arguments.kwargs) -> Result:
         if (watcher := _thread.watcher) is None:
             return function(*arguments, **options)
-        with watcher(function.__name__) as outside, watched_by(None):
+        with watcher(function.__name__) as outside, watched_by(None):  # nested marked calls find no watcher
             _thread.outside = outside
             try:
                 return function(*arguments, **options)
@@ -41,10 +43,10 @@ def inner_work(function: Callable[Arguments, Result]) -> Callable[Arguments, Res
 
 
 def call_outside(name: str, send: Callable[[], None]) -> None:
-    """Call `send` from marked work, as communication between replicas.
+    """Call `send` from inside a marked function, and let it count as communication between replicas.
 
-    With `timed_as`, `send` is postponed until the large model's work would reach the call of this name. The small
-    model's work is over by then. So each piece of work must use the same names with any model, and each name once.
+    With `timed_as`, the small model first finishes the marked function. `send` then runs at the time at which the large
+    model made the call of this `name`. So a marked function must use the same names with any model, and each name once.
     """
     if callable(_thread.outside):
         _thread.outside(name, send)

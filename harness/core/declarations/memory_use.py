@@ -10,15 +10,9 @@ NEGLIGIBLE = 0.02  # a setting that saves less than this fraction of the missing
 
 @dataclass(frozen=True)
 class Saving:
-    """A setting that saves memory, with an estimate of how much.
+    """A setting that saves memory, with a lower and an upper bound on how much."""
 
-    Args:
-        typed: the setting as a user types it.
-        least_bytes: a lower bound on the memory saved.
-        most_bytes: an upper bound on the memory saved.
-    """
-
-    typed: str
+    typed: str  # the setting as a user types it
     least_bytes: float
     most_bytes: float
 

@@ -55,8 +55,8 @@ class Gathering:
         self.likes = likes
         self._shards = shards
         self._device = device
-        share_bytes = sum(template.nbytes for template in likes.values()) // place.num_workers
-        self._buckets = _group_into_buckets(likes, min(BUCKET_BYTES, share_bytes // 4))
+        shard_bytes = sum(template.nbytes for template in likes.values()) // place.num_workers
+        self._buckets = _group_into_buckets(likes, min(BUCKET_BYTES, shard_bytes // 4))
         # For each parameter, the index of its bucket.
         self._numbers = {name: number for number, names in enumerate(self._buckets) for name in names}
         self._unused: dict[str, torch.Tensor] = {}  # the parameters of the last bucket that have not been handed out
@@ -72,7 +72,7 @@ class Gathering:
         if time.perf_counter() >= self._poll_s:
             self._poll_s = time.perf_counter() + POLL_S
             if self._should_stop():
-                self._run_round(_STOP)
+                self._run_round(_STOP)  # raises `Abandoned` on all workers
         if self._count_held(name) == self.likes[name].numel():  # this worker has all of it, and needs no round
             _, views = self._fill_buffer([name])
             return views[name]
@@ -87,44 +87,45 @@ class Gathering:
 
     def summed(self, values: Sequence[float]) -> list[float]:
         """Return the sums of some numbers over all workers."""
-        self.finish()
+        self.finish()  # other workers may still need this one's shards before they get here
         return self._all_reduce_(torch.tensor(values, dtype=torch.float64), ReduceOp.SUM).tolist()
 
     def averaged(self) -> tuple[Shards, float]:
         """Return this worker's CPU shards of the replicas' mean, and the replicas' mean squared distance from it."""
         means = {}
-        squares = 0.0
+        squared_distance = 0.0  # this worker's part of the result
         held_by_all = self.summed(list(map(self._count_held, self.likes)))
         for (name, template), num_held in zip(self.likes.items(), held_by_all, strict=True):
-            pieces = self._shards.get(name, ())
-            copies = num_held / max(1, template.numel())  # how many workers hold each element
-            # Differences from a common tensor are summed, so that the mean of equal replicas is exact, also in 16 bits.
-            common = self._all_reduce_(self._fill_buffer([name])[0], ReduceOp.MAX).view(template.shape)
-            shift = torch.zeros_like(common, dtype=torch.promote_types(template.dtype, torch.float32))
+            pieces = self._shards.get(name, ())  # `piece.of(tensor)` is the piece's slice of an unsharded tensor
+            num_replicas = num_held / max(1, template.numel())  # how many workers hold each element
+            # The mean is maximum + mean(replica - maximum). That is exact for equal replicas, also in 16 bits.
+            maximum = self._all_reduce_(self._fill_buffer([name])[0], ReduceOp.MAX).view(template.shape)
+            differences = torch.zeros_like(maximum, dtype=torch.promote_types(template.dtype, torch.float32))
             for piece in pieces:
-                piece.of(shift).copy_(piece.values).sub_(piece.of(common))
-            mean = self._all_reduce_(shift, ReduceOp.SUM).div_(copies).add_(common)
+                piece.of(differences).copy_(piece.values).sub_(piece.of(maximum))
+            mean = self._all_reduce_(differences, ReduceOp.SUM).div_(num_replicas).add_(maximum)
             for piece in pieces:
-                distance = (piece.values.to(self._device) - piece.of(mean)).abs().square_()
-                squares += float(distance.sum(dtype=torch.float64)) / copies
+                squares = (piece.values.to(self._device) - piece.of(mean)).abs().square_()
+                squared_distance += float(squares.sum(dtype=torch.float64)) / num_replicas
             dtype = template.dtype
             means[name] = [Piece(piece.offsets, piece.of(mean).to("cpu", dtype, copy=True)) for piece in pieces]
-        return means, self.summed([squares])[0]
+        return means, self.summed([squared_distance])[0]
 
     def _run_round(self, request: int) -> bool:
         """Take part in one round, keep the requested bucket in `_unused`, and return whether any worker wanted one."""
         requests = torch.zeros(self._place.num_workers, dtype=torch.int64)
         self._unused = {}
-        requests[self._place.rank] = request
-        numbers = set(self._all_reduce_(requests, ReduceOp.SUM).tolist()) - {_DONE}
-        if _STOP in numbers:
+        requests[self._place.rank] = request  # all other entries are 0, so the sum below gathers the requests
+        requested = set(self._all_reduce_(requests, ReduceOp.SUM).tolist()) - {_DONE}
+        if _STOP in requested:
             raise Abandoned
-        for number in sorted(numbers):
-            flat, views = self._fill_buffer(self._buckets[number])
+        for bucket_index in sorted(requested):
+            flat, views = self._fill_buffer(self._buckets[bucket_index])
             self._all_reduce_(flat, ReduceOp.MAX)
-            self._unused = views if number == request else self._unused
+            if bucket_index == request:
+                self._unused = views
             del flat, views  # frees a bucket that only other workers need, before the next is allocated
-        return bool(numbers)
+        return bool(requested)
 
     def _count_held(self, name: str) -> int:
         """Return how many elements of a parameter this worker holds."""
@@ -133,7 +134,7 @@ class Gathering:
     def _fill_buffer(self, names: Sequence[str]) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
         """Return a flat buffer with this worker's pieces of some parameters, -inf elsewhere, and a view for each."""
         sizes = [self.likes[name].numel() for name in names]
-        padded = [math.ceil(size / ALIGNED) * ALIGNED for size in sizes[:-1]] + sizes[-1:]
+        padded = [math.ceil(size / ALIGNED) * ALIGNED for size in sizes[:-1]] + sizes[-1:]  # the last needs no padding
         flat = torch.empty(sum(padded), dtype=self.likes[names[0]].dtype, device=self._device)
         _view_as_real(flat).fill_(-math.inf)
         parts = zip(names, flat.split(padded), sizes, strict=True)

@@ -88,17 +88,16 @@ class WorkerEvaluator:
         Raises:
             Abandoned: if the run is asked to stop during an evaluation other than its last.
         """
-        should_stop = bool if is_last else self._should_stop  # `bool()` is False
+        should_stop = (lambda: False) if is_last else self._should_stop
         gathering = Gathering(self._place, self._likes, shards, self._device, should_stop)
         rank = self._place.rank
         metrics = {}
+        share = EvaluationShare(self._batch_size)  # all batches
+        if self._problem.shares_evaluation:
+            share = EvaluationShare(self._batch_size, rank, self._place.num_workers, gathering.summed)
         if rank == 0 or self._problem.shares_evaluation:
-            sharing = (rank, self._place.num_workers, gathering.summed) if self._problem.shares_evaluation else ()
-            with (
-                self._build_lazy_model(gathering, buffers, is_saved=False) as model,
-                read_for_forward(model),
-                EvaluationShare(self._batch_size, *sharing).active(),  # without `sharing`, rank 0 takes all batches
-            ):
+            lazy_model = self._build_lazy_model(gathering, buffers, is_saved=False)
+            with lazy_model as model, read_for_forward(model), share.active():
                 metrics = self._problem.evaluate(model)
         gathering.finish()
         return {key: float(value) for key, value in metrics.items()}
@@ -121,7 +120,7 @@ class WorkerEvaluator:
         return {name: parameter.detach() for name, parameter in trainable(self._initial.model).items()}
 
     def _widen_templates(self, shards: Shards) -> dict[str, torch.Tensor]:
-        """Return `_likes`, in float32 if any worker holds master weights, since 16 bits would lose their updates."""
+        """Return `_likes`, with float32 for 16 bits if any shard is float32, so that master weights are not rounded."""
         pieces = chain.from_iterable(shards.values())
         num_masters = torch.tensor([sum(piece.values.dtype == torch.float32 for piece in pieces)])
         self._place.all_reduce_aside(num_masters, dist.ReduceOp.SUM)
@@ -132,15 +131,19 @@ class WorkerEvaluator:
 
     @contextmanager
     def _build_lazy_model(self, gathering: Gathering, buffers: Buffers, is_saved: bool) -> Iterator[nn.Module]:
-        """Yield a new model in eval mode, with freshly seeded random generators. The worker's are restored after."""
+        """Yield a new model in eval mode, with freshly seeded random generators. The worker's are restored after.
+
+        A model that `is_saved` is on the CPU, and `postpones` operators: their results are lazy tensors too.
+        """
         device = CPU if is_saved else self._device
 
         def read(name: str) -> torch.Tensor:
-            return (gathering.whole(name) if name in self._likes else self._initial.initial(name)).to(device)
+            is_trainable = name in self._likes  # a frozen parameter still has its initial values
+            return (gathering.whole(name) if is_trainable else self._initial.initial(name)).to(device)
 
         with _hide_other_ranks():
             model = on_meta(self._problem, self._seed, device).model
-            replace_parameters_(model, lambda name, _: gathering.likes.get(name))
+            replace_parameters_(model, lambda name, _: gathering.likes.get(name))  # their dtypes may have been widened
             # Saving caches the last read, since a file may store a parameter as several tensors, e.g. one per expert.
             source = lru_cache(1)(read) if is_saved else read
             make_lazy_(model, device, source, postpones=is_saved)
@@ -162,8 +165,8 @@ def _hide_other_ranks() -> Iterator[None]:
     original = dist.is_initialized
 
     def is_initialized() -> bool:
-        # Code that keeps this function after the block, when the original is back in place, gets the true answer.
-        return (get_ident() != thread or dist.is_initialized is original) and original()
+        is_block_running = dist.is_initialized is not original  # code may keep this function, and call it later
+        return False if get_ident() == thread and is_block_running else original()
 
     with patch(dist, "is_initialized", is_initialized):
         yield

@@ -13,14 +13,15 @@ from harness.problems.streams.overlap import WHOLE, Hashes, estimate_overlap, fi
 
 Measures = Mapping[str, Any]  # maps a key of docs/reference/metrics.md to a `Tally`, a list or a `Conclusion`
 MOST_BINS = tally.MOST_BINS
-# A rank appends its number to these prefixes, to get keys of its own. `_merge_keys_of_ranks` combines their values.
+# These are prefixes, to which a rank appends its number to get keys of its own. `_merge_keys_of_ranks` combines them.
 CHECKSUMS = "checksums of rank "  # the checksums of its parameters, which should be equal on all ranks
 USERS_SUMMARY = "wandb.summary of rank "  # the values that the user's code has put into `wandb.summary`
 SKETCHES = "sketches of rank "  # the hashes of the samples that it has read from a stream
 LOSS_WARNING = "loss warning of rank "  # a warning that a term of the loss lacks a weight
 DATA_WARNING = "data warning of rank "  # a warning that its process has made other samples than are evaluated
 PLAN_WARNING = "plan warning of rank "  # a warning that the tensor plan may no longer fit
-OTHER_SAMPLES = "data/other_samples"  # the first `DATA_WARNING`; this and the next keys are those of the summary
+# These are keys of the run's summary.
+OTHER_SAMPLES = "data/other_samples"  # the first `DATA_WARNING`
 OVERLAP = "data/overlap"  # the estimated fraction of a divided stream's samples that several readers got
 DIFFERS_AT = "data/differs_at"  # the position at which readers of the same stream got different samples
 UNWEIGHTED = "run/unweighted_loss"  # the first `LOSS_WARNING`
@@ -38,12 +39,9 @@ class Conclusion:
 
 
 def check_kind(measures: Measures, key: str, kind: type) -> None:
-    """Raise a UserError if a key is used with both `Worker.measure` and `Worker.conclude`.
-
-    Args:
-        kind: `Tally` for a call of `measure`, `Conclusion` for a call of `conclude`.
-    """
-    if key in measures and isinstance(measures[key], Conclusion) != (kind is Conclusion):
+    """Raise a UserError if a key is used with both `Worker.measure` (`kind` Tally) and `conclude` (Conclusion)."""
+    is_concluding = kind is Conclusion
+    if key in measures and isinstance(measures[key], Conclusion) != is_concluding:
         raise UserError(f"{key!r} is recorded by both worker.measure and worker.conclude: use one of them, or two keys")
 
 
@@ -79,15 +77,12 @@ def _select_measures(measures: Measures, keys: set[str]) -> Measures:
 
 
 def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
-    """Return mean, 95th percentile and maximum of every measure over all ranks.
+    """Return mean, 95th percentile and maximum of every measure over all ranks, given one mapping per rank.
 
     Integer measures also get a histogram of 0, 1, 2, ... if all values are in [0, `MOST_BINS`). Conclusions are
     returned unchanged, except that `CHECKSUMS` become the names of the parameters that differ between ranks.
     `SKETCHES` are compared too. If several ranks have the same kind of warning, or have set the same key of
     `wandb.summary`, the first rank's value counts.
-
-    Args:
-        measures: one mapping per rank.
 
     Raises:
         UserError: if two ranks set the same key with `worker.conclude`, since only one value would be kept.
@@ -103,9 +98,11 @@ def distributions(measures: Sequence[Measures]) -> dict[str, Any]:
                 fix = "use one rank, or worker.measure"
                 raise UserError(f"{key!r} is recorded by worker.conclude on several ranks: {fix}")
             summary[key] = conclusion.value
-    for key in sorted(set[str]().union(*measures) - set(summary)):
+    all_keys = set[str]().union(*measures)
+    for key in sorted(all_keys - set(summary)):  # the keys that are no conclusions
         values, counts = count_values(of_rank[key] for of_rank in measures if key in of_rank)
         if len(values):
+            # The values ascend, so this is the first one at which the running count reaches 95% of the total.
             p95 = values[np.searchsorted(100 * np.cumsum(counts), 95 * counts.sum())]
             mean = np.average(values.astype(float), weights=counts)
             summary |= {f"{key}_mean": float(mean), f"{key}_p95": p95.item(), f"{key}_max": values[-1].item()}
@@ -127,7 +124,9 @@ def _merge_keys_of_ranks(summary: dict[str, Any]) -> dict[str, Any]:
     for prefix, key in ((LOSS_WARNING, UNWEIGHTED), (DATA_WARNING, OTHER_SAMPLES), (PLAN_WARNING, UNCHECKED_PLAN)):
         for warning in _pop_prefixed(summary, prefix):
             summary.setdefault(key, warning)
-    sketches = [sketch for by_reader in _pop_prefixed(summary, SKETCHES) for sketch in by_reader.items()]
+    sketches: list[tuple[str, Hashes]] = []  # (reader, hashes), for each worker or loader that has read a stream
+    for hashes_by_reader in _pop_prefixed(summary, SKETCHES):
+        sketches += hashes_by_reader.items()
     return summary | _compare_sketches(sketches)
 
 
@@ -136,7 +135,7 @@ def _pop_prefixed(summary: dict[str, Any], prefix: str) -> list[Any]:
 
 
 def _compare_sketches(sketches: list[tuple[str, Hashes]]) -> dict[str, Any]:
-    """Return the keys that say how the readers of a stream have got wrong samples; {} if they seem right."""
+    """Return the summary's keys for a stream that was read wrongly, or {}. `WHOLE` names readers of all of it."""
     position = find_first_difference(sketches)
     if position is not None:
         return {DIFFERS_AT: position}

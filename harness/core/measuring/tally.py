@@ -15,15 +15,10 @@ _merging = Lock()  # background activities measure too
 
 @dataclass
 class Tally:
-    """The values of one measure.
+    """The values of one measure."""
 
-    Args:
-        pairs: earlier values, each with its count.
-        recent: the values since then.
-    """
-
-    pairs: list[Any] = field(default_factory=list)
-    recent: list[Any] = field(default_factory=list)
+    pairs: list[Any] = field(default_factory=list)  # earlier values, each as (value, count)
+    recent: list[Any] = field(default_factory=list)  # the values since then
 
     def append(self, value: float) -> None:
         """Count a value. Once `recent` is long, fold it into `pairs`."""
@@ -50,8 +45,8 @@ def count_values(measures: Iterable[Any]) -> tuple[np.ndarray, np.ndarray]:
             counts.append(np.ones(len(values[-1])))
     if not values:
         return np.zeros(0), np.zeros(0, np.int64)
-    distinct, places = np.unique(np.concatenate(values), return_inverse=True)
-    return distinct, np.bincount(places, np.concatenate(counts)).astype(np.int64)
+    distinct, distinct_indices = np.unique(np.concatenate(values), return_inverse=True)
+    return distinct, np.bincount(distinct_indices, weights=np.concatenate(counts)).astype(np.int64)
 
 
 def count_pairs(measures: Iterable[Any]) -> list[Any]:
@@ -62,13 +57,16 @@ def count_pairs(measures: Iterable[Any]) -> list[Any]:
     """
     values, counts = count_values(measures)
     if len(values) > MOST_VALUES and not has_histogram(values):
-        ends = np.cumsum(counts)  # where each distinct value ends in the sorted list of all values
-        groups = (ends - counts / 2) // (2 * ends[-1] / MOST_VALUES)  # MOST_VALUES / 2 groups, by each value's middle
-        groups[-1] += 1  # the maximum stays alone
-        firsts = np.unique(groups, return_index=True)[1]  # the index at which each group begins
-        sums = np.add.reduceat(values.astype(float) * counts, firsts)
-        counts = np.add.reduceat(counts, firsts)
-        values = np.append((sums / counts)[:-1], values[-1])
+        # In the sorted list of all values, each distinct value fills a stretch. It joins the group of its middle.
+        ends = np.cumsum(counts)
+        middles = ends - counts / 2
+        group_size = 2 * ends[-1] / MOST_VALUES  # this makes MOST_VALUES / 2 groups
+        groups = middles // group_size
+        groups[-1] += 1  # the maximum gets a group of its own
+        _, group_starts = np.unique(groups, return_index=True)
+        sums = np.add.reduceat(values.astype(float) * counts, group_starts)  # `reduceat` sums within each group
+        counts = np.add.reduceat(counts, group_starts)
+        values = np.append((sums / counts)[:-1], values[-1])  # the groups' means, and the maximum without rounding
     return list(zip(values.tolist(), counts.tolist(), strict=True))
 
 

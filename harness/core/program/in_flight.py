@@ -29,12 +29,14 @@ class InFlight:
         """Return the run's sample counts `before` and `after` a worker's `observe`, without all unfinished chunks."""
         if self.exact is not None:
             return before, after
-        own_unfinished = self._unfinished.pop(rank, 0)
-        others_unfinished = sum(list(self._unfinished.values()))
-        self._left[rank] = self._left.get(rank, 0) - (after - before)
+        piece_samples = after - before
+        unfinished_before = self._unfinished.pop(rank, 0)
+        of_others = sum(list(self._unfinished.values()))  # `list` copies, since other threads change the dict
+        self._left[rank] = self._left.get(rank, 0) - piece_samples
         if self._left[rank] > 0:  # this worker's chunk has further pieces
-            self._unfinished[rank] = own_unfinished + after - before
-        return before - others_unfinished - own_unfinished, after - others_unfinished - self._unfinished.get(rank, 0)
+            self._unfinished[rank] = unfinished_before + piece_samples
+        unfinished_after = self._unfinished.get(rank, 0)  # 0 if this piece has finished the chunk
+        return before - of_others - unfinished_before, after - of_others - unfinished_after
 
     def begin(self, rank: int, updates: int) -> None:
         """Record that a worker starts a kernel call with this many updates."""
@@ -51,9 +53,11 @@ class InFlight:
         """Estimate the samples in flight from each worker's last speed; a worker without one gets `rank`'s speed."""
         if self.exact is not None:
             return self.exact
-        done = 0.0
-        _, *default_speed = self._last.get(rank, (0.0, 0.0, 0.0))  # seconds per update, and samples per update
-        for other, updates in list(self._running.items()):
-            since_s, update_s, samples = self._last.get(other, (0.0, *default_speed))
-            done += samples * min(updates, max(0.0, time_s - since_s) / update_s) if update_s > 0 else 0.0
-        return round(done)
+        samples_done = 0.0
+        _, default_update_s, default_update_samples = self._last.get(rank, (0.0, 0.0, 0.0))
+        for other, updates_begun in list(self._running.items()):
+            since_s, update_s, update_samples = self._last.get(other, (0.0, default_update_s, default_update_samples))
+            if update_s > 0:  # a speed is known; assume that the worker has kept it since its last count
+                updates_done = min(updates_begun, max(0.0, time_s - since_s) / update_s)
+                samples_done += update_samples * updates_done
+        return round(samples_done)

@@ -172,13 +172,16 @@ class Program:
 
     def layout(self, num_ranks: int) -> str:
         """Return a description of the parallel layout. A checkpoint with another layout is resharded on loading."""
-        schedule = getattr(self.algorithm, "pipeline_schedule", None)
-        stages = [] if schedule is None else [type(schedule).__name__]
-        axes = "x".join(str(axis.size) for axis in self.preflight.axes)
+        axes = "x".join(str(axis.size) for axis in self.preflight.axes)  # such as "2x4"
         parts = [type(self.algorithm).__name__, f"{num_ranks} ranks", axes, self.algorithm.known_settings.balance]
-        sizes = {name: getattr(getattr(self.algorithm, "mesh", None), name, 1) for name in ("context", "expert")}
-        extra_axes = [f"{name} {size}" for name, size in sizes.items() if size != 1 and num_ranks > 1]
-        return ", ".join(filter(None, [*parts, *stages, *extra_axes]))
+        if (schedule := getattr(self.algorithm, "pipeline_schedule", None)) is not None:
+            parts.append(type(schedule).__name__)
+        mesh = getattr(self.algorithm, "mesh", None)
+        for name in ("context", "expert"):  # context and expert parallelism are named only if they are in use
+            size = getattr(mesh, name, 1)
+            if size != 1 and num_ranks > 1:
+                parts.append(f"{name} {size}")
+        return ", ".join(filter(None, parts))
 
     def name_of(self, rank: int, num_ranks: int, worker: str = "worker") -> str:
         """Return a rank's name for messages: "worker 1", "server 0 (rank 2)", "data server 0 (rank 3)".
@@ -215,9 +218,10 @@ class Program:
             return "the algorithm chooses its samples itself"
         if self.division is not None:
             return ""
-        batches = self.preflight.batch_of(0, workers)[1]  # the number of different batches in a step
+        _, num_batches = self.preflight.batch_of(0, workers)  # the number of different batches in a step
         # An example share, of a made-up size, shows whether several workers draw from the same order of samples.
-        if not algorithm.synchronous and self.data.share(batches, batches, 0, [0] * batches).workers > 1:
+        nodes = [0] * num_batches  # one worker for each batch, all on one node
+        if not algorithm.synchronous and self.data.share(num_batches, num_batches, 0, nodes).workers > 1:
             fix = "" if problem.training_stream else " (with data=sharded or data=replicated each has its own samples)"
             return f"an asynchronous worker takes whichever batch is next when it asks{fix}"
         return ""
@@ -240,18 +244,19 @@ class Program:
         """
         if self.problem.is_fake:
             return
-        self.algorithm.releases_gil(self.problem)  # this call builds the kernel
+        self.algorithm.releases_gil(self.problem)  # called for its side effect: it builds the native kernel, if any
         problem = self.problem
         is_split = self.algorithm.splits_model
         batch = problem._pick_first(max(samples, problem.traits.min_batch_size)).to(device)
+        # The warm-up must not advance the random generators, and its calls of wandb must not reach the run.
         with forked_generators(), send_calls_to(EARLY), ignore_users_errors(problem):
             if is_split and problem.is_large:
                 load_data(problem, batch)
             elif is_split and device.type != "cpu":
                 pass_of_one_layer(problem, batch, self.seed, self.compute_dtype)
             else:
-                whole_pass(problem, batch, self.seed, None if is_split else self.compute_dtype)
-            if self.data.servers():
+                whole_pass(problem, batch, self.seed, compute_dtype=None if is_split else self.compute_dtype)
+            if self.data.servers():  # cache the shapes of a row, which a worker needs to receive rows
                 self.problem.layout(torch.zeros(1, dtype=torch.int32))
         self.prepare_stream()
 

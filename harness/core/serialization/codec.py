@@ -155,14 +155,15 @@ class _Writer:
         """Return the list for a tensor. A sparse or quantized one is taken apart into plain tensors."""
         if tensor.layout != torch.strided:
             sparse = tensor.detach().to_sparse_coo().coalesce()
-            block = tensor.values().shape[1:3] if tensor.layout in (torch.sparse_bsr, torch.sparse_bsc) else None
-            parts = [tensor.layout, block, tensor.shape, sparse.indices(), sparse.values()]
+            block_size = tensor.values().shape[1:3] if tensor.layout in (torch.sparse_bsr, torch.sparse_bsc) else None
+            parts = [tensor.layout, block_size, tensor.shape, sparse.indices(), sparse.values()]
             return ["sparse", *self._convert_all(parts)]
         if tensor.is_quantized:
             return ["quantized", *self._convert_all([tensor.dequantize(), tensor.dtype, _read_scales(tensor)])]
         is_plain = type(tensor) is torch.Tensor and tensor.is_cpu
         if not is_plain or tensor.requires_grad or tensor.is_conj():
-            if tensor.is_meta or type(tensor).__torch_dispatch__ is not torch.Tensor.__torch_dispatch__:
+            is_wrapper = type(tensor).__torch_dispatch__ is not torch.Tensor.__torch_dispatch__  # such as a DTensor
+            if tensor.is_meta or is_wrapper:
                 raise NoData(f"a {type(tensor).__name__} without values of its own cannot be sent to another process")
             tensor = tensor.detach().as_subclass(torch.Tensor).resolve_conj().cpu()
         if self._aside is not None and (number := self._aside(tensor)) is not None:
@@ -201,15 +202,16 @@ class _Reader:
             case ["tensor", dtype, shape, span]:
                 content = bytearray(self._block(span))
                 if not content and 0 in shape:
-                    return torch.empty(shape, dtype=_look_up_constant(dtype))
-                return torch.frombuffer(content, dtype=_look_up_constant(dtype)).view(shape)
+                    return torch.empty(shape, dtype=_CONSTANTS[dtype])  # `frombuffer` refuses an empty buffer
+                return torch.frombuffer(content, dtype=_CONSTANTS[dtype]).view(shape)
             case ["sparse", *parts]:
-                layout, block, shape, indices, values = self._values(parts)
+                layout, block_size, shape, indices, values = self._values(parts)
                 sparse = torch.sparse_coo_tensor(indices, values, shape, check_invariants=True).coalesce()
-                return sparse.to_sparse(layout=layout, blocksize=block)
+                return sparse.to_sparse(layout=layout, blocksize=block_size)
             case ["quantized", *parts]:
                 values, dtype, scales = self._values(parts)
-                quantize: Any = torch.quantize_per_tensor if len(scales) == 2 else torch.quantize_per_channel
+                is_per_tensor = len(scales) == 2  # a scale and a zero point; per channel, there is also an axis
+                quantize: Any = torch.quantize_per_tensor if is_per_tensor else torch.quantize_per_channel
                 return quantize(values, *scales, dtype)
         return self._leaf(tree)
 
@@ -225,7 +227,7 @@ class _Reader:
             case ["aside", int(number)] if self._aside is not None:
                 return self._aside(number)
             case ["constant", name]:
-                return _look_up_constant(name)
+                return _CONSTANTS[name]
             case ["range", start, stop, step]:
                 return range(start, stop, step)
             case ["path", str(path)]:
@@ -255,21 +257,17 @@ class _Reader:
         return instance
 
     def _rebuild_error(self, names: list[str], text: str, scalars: dict[str, Any]) -> BaseException:
-        """Rebuild an error as its own class, or as the nearest base class that is allowed."""
+        """Rebuild an error as the first allowed class in `names`, which lists its own class and then its bases."""
         kinds = [allowed for allowed in self._classes.values() if issubclass(allowed, BaseException)]
         for kind in kinds:  # the list grows, so that the loop reaches all subclasses
             kinds += kind.__subclasses__()
         by_name = {_name(kind): kind for kind in kinds}
         for kind in (by_name[name] for name in names if name in by_name):
-            with suppress(TypeError):  # the class may derive from a built-in error with another memory layout
-                error = Exception.__new__(kind, text)
+            with suppress(TypeError):  # `Exception.__new__` refuses some, such as an OSError; then try the next base
+                error = Exception.__new__(kind, text)  # runs no constructor
                 vars(error).update({name: attribute for name, attribute in scalars.items() if not hasattr(kind, name)})
                 return error
         raise NoData(f"the error {names[0]!r:.100} is not allowed in a message")
-
-
-def _look_up_constant(name: str) -> Any:
-    return _CONSTANTS[name]
 
 
 def _read_scales(quantized: torch.Tensor) -> list[Any]:

@@ -30,7 +30,7 @@ MAPPED_BYTES = 1 << 20  # smaller tensors stay in memory, since a process may ha
 # Waiting snapshots stay in memory up to this size, and up to this fraction of the free memory.
 HELD_BYTES = 1 << 30
 HELD_FRAC = 1 / 8
-# Snapshots of this size get a third of that room, since their run needs more memory for its own copies of the model.
+# A snapshot of at least this size gets only a third of that room, since its run needs memory for copies of the model.
 BULKY_BYTES = 1 << 25
 
 _SNAPSHOTS = Decoder(Observation)
@@ -77,7 +77,7 @@ class TensorFile:
     def open(self) -> torch.Tensor:
         """Return the tensor, and unlink the file."""
         size = os.stat(self.path).st_size
-        if size < MAPPED_BYTES:  # read without torch, whose threads would spin on the workers' cores afterwards
+        if size < MAPPED_BYTES:  # Python reads it: after a copy, torch's threads would busy-wait on the workers' cores
             raw = torch.empty(size, dtype=torch.uint8)
             with open(self.path, "rb") as file:
                 file.readinto(raw.numpy().data)
@@ -127,7 +127,7 @@ def hold_or_spool(observation: Observation, folder: Path | None) -> Observation:
 
 
 def free_earlier_runs() -> None:
-    """Free the models of runs that have ended, if they are large. Reference cycles keep them until a collection."""
+    """Collect garbage if bulky snapshots remain, since reference cycles may keep those of ended runs alive."""
     with _holding:
         has_bulky = any(storage.nbytes() >= BULKY_BYTES for storage in {*_held, *_mapped})
     if has_bulky:
@@ -152,7 +152,8 @@ class Packer:
             large.append(tensor)
             return len(large) - 1
 
-        return encode((replace(observation, part=None) if has_same_part else observation, has_same_part), aside), large
+        to_send = replace(observation, part=None) if has_same_part else observation
+        return encode((to_send, has_same_part), aside), large
 
 
 class Unpacker:

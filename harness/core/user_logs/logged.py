@@ -24,15 +24,10 @@ FOLDER = "logged"
 
 @dataclass(frozen=True)
 class Logged:
-    """The values that metrics have logged during one evaluation.
+    """The values that metrics have logged during one evaluation."""
 
-    Args:
-        values: the keys and values, as W&B stores them in a row.
-        files: the files that these values name, relative to the folder `logged`.
-    """
-
-    values: dict[str, Any] = field(default_factory=dict)
-    files: list[str] = field(default_factory=list)
+    values: dict[str, Any] = field(default_factory=dict)  # the keys and values, as W&B stores them in a row
+    files: list[str] = field(default_factory=list)  # the files that these values name, relative to the folder `logged`
 
 
 @contextmanager
@@ -43,7 +38,7 @@ def catch_logs(folder: Path | None = None, samples: int | None = None) -> Iterat
         folder: the run's folder; None to discard what is logged.
         samples: the value of `progress/sample` in the row that is being evaluated; None to discard too.
     """
-    if isinstance(get_receiver(), _EvaluationReceiver):
+    if isinstance(get_receiver(), _EvaluationReceiver):  # an outer block already receives this thread's calls
         yield
         return
     logged_folder = None if folder is None or samples is None else folder / FOLDER
@@ -59,7 +54,7 @@ def read_logged(folder: Path | None, samples: object) -> Logged:
         return Logged()
     for key, value in list(logged.values.items()):
         if is_nested(value) and flatten_values({key: value}).keys() <= logged.values.keys():
-            del logged.values[key]  # it repeats the keys with dots
+            del logged.values[key]  # drop the nested form, since the keys with dots have the same values
     return logged
 
 
@@ -83,7 +78,7 @@ class _EvaluationReceiver(Receiver):
         stack: saves the row when it closes.
     """
 
-    records = True
+    records = True  # what is logged here reaches the run
 
     def __init__(self, folder: Path | None, samples: int, stack: ExitStack) -> None:
         super().__init__()
@@ -102,7 +97,7 @@ class _EvaluationReceiver(Receiver):
             if self._folder is not None:
                 self.summary = _get_summary(self._folder)
             self._stack.enter_context(wandb_media.use_own_temporary_folder())
-            self._stack.callback(self._save)
+            self._stack.callback(self._save)  # runs when the block of `catch_logs` ends
 
     @override
     def log_nested(self, data: Mapping[str, Any]) -> None:
@@ -123,7 +118,7 @@ class _EvaluationReceiver(Receiver):
         return str(self._folder)
 
     def _copy_converted(self, data: Mapping[str, Any], nested: dict[str, Any], prefix: str = "") -> None:
-        """Fill `nested` with the structure of `data` and the row's converted values, so that media are saved once."""
+        """Nest the row's values like `data`, into `nested`. They are JSON already, so no picture is saved twice."""
         for key, value in data.items():
             name = str(key)
             if is_nested(value):

@@ -38,7 +38,9 @@ class Compiler:
     def run(self, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call a function that calls compiled ones, and stop the clock whenever torch compiles, here or in a peer."""
         handler = torch_private.callback_handler
-        with ExitStack() as undo, ExitStack() as pause:  # torch's callbacks fill and close `pause` for each compilation
+        # `undo` removes the settings and the callbacks afterwards. `pause` keeps the clock stopped in a compilation:
+        # torch's start callback enters `_time_compilation` on it, and its end callback closes it again.
+        with ExitStack() as undo, ExitStack() as pause:
             # Torch logs a warning for a function that it fails to compile, and runs it eagerly.
             undo.enter_context(torch_private.config.patch(recompile_limit=_MOST_GRAPHS, suppress_errors=True))
             on_start = handler.register_start_callback(lambda _: pause.enter_context(self._time_compilation()))
@@ -48,11 +50,12 @@ class Compiler:
             try:
                 result = function(*arguments)
             except RuntimeError as error:
+                # Torch's message has one of these phrases if the loss takes a second backward pass through a block.
                 if "double backward" not in str(error) and "donated buffers" not in str(error):
                     raise
                 fix = "set algorithm.fused=false, or algorithm.inner.fused=false"
                 raise UserError(f"the loss differentiates the model, which compiled blocks refuse: {fix}") from error
-        self._worker._compile_pauses.catch_up_if_due()
+        self._worker._compile_pauses.catch_up_if_due()  # take the time of the peers' compilations off this clock too
         return result
 
     @contextmanager
@@ -74,7 +77,7 @@ def find_compiler(worker: Worker, static_shapes: bool, replica_ranks: Sequence[i
     if worker.clock.kind == "virtual":
         return None
     ranks = range(worker.num_workers) if worker.program.algorithm.synchronous else replica_ranks
-    worker._compile_pauses.peers = [rank for rank in ranks if rank != worker.rank]
+    worker._compile_pauses.peers = [rank for rank in ranks if rank != worker.rank]  # the workers that it waits for
     with worker.clock.paused():
         compiler = Compiler(worker, static_shapes)
         try:

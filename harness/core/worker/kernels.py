@@ -49,7 +49,7 @@ class Kernels(Stateful):
         """The batch size to ask for if each sample is a separate update. The first and last batches are smaller."""
         program = self._program
         workers = program.workers(self._place.num_workers)
-        most = program.chunk or chunk_size(program.budget_samples, workers, program.milestones[0])
+        most = program.chunk or chunk_size(program.budget_samples, workers, first_milestone=program.milestones[0])
         schedule = program.algorithm.known_settings.schedule
         num_samples = program.problem.num_samples
         rule = Chunking(num_samples, program.budget_samples, workers, program.chunk_growth, program.milestones[0])
@@ -97,7 +97,7 @@ class Kernels(Stateful):
         if not self._place.runs_jobs or self._observer is None or self._pools is None:
             return False
         if merge is not None and merge.turn is not None and len(set(self._pools)) > 1:
-            return False  # the ring's token would stay with a replica whose pool has ended
+            return False  # replicas pass a token to merge in turn, and one that has run out of samples would keep it
         program = self._program
         is_in_lockstep = program.algorithm.synchronous and self._place.num_workers > 1
         saves_permuted_rows = program.data.order == "permuted" and program.attempt.folder is not None
@@ -118,8 +118,8 @@ class Kernels(Stateful):
         Call it only if `can_run_all`, and inside a loop over `worker.state.intervals()` or `worker.sampler.epochs`.
 
         Args:
-            chunks: a generator over this worker's batches. It runs ahead of the training and off the clock. Of workers
-                with the same order of samples only the first one runs it, for all of them.
+            chunks: a generator over this worker's batches. It runs ahead of the training and off the clock. If workers
+                share one order of samples (a "pool"), only the first one's generator is used, for all of them.
             observed: the model of `worker.observe`.
             merge: how this worker's replica is merged; None if it has none.
         """
@@ -130,7 +130,7 @@ class Kernels(Stateful):
         self._salt = (self._salt + self._place.run_job(job)) % 2**63
 
     def group_batches(self, kernel: Kernel, batch_size: int) -> Iterator[tuple[Kernel, Iterator[torch.Tensor]]]:
-        """Yield the results of `batches` in groups for `run_all`. A checkpoint or a copy of the rows ends a group."""
+        """Yield groups of `batches` for `run_all`: one between two checkpoints, or one per epoch of permuted rows."""
         num_samples = kernel.count_samples()
         indices = self._sampler._indices
         indices.check_at_hand()
@@ -153,9 +153,9 @@ class Kernels(Stateful):
                 continue
             epochs = groupby(batches, attrgetter("epoch"))
             for epoch in range(indices.shares.count_epochs(num_samples)):
-                self._barrier()  # the run's clock has its full speed only while no worker is paused
-                rows.turn(epoch)
-                self._barrier()
+                self._barrier()  # a paused worker slows the run's clock, so let all pauses end before the timed copy
+                rows.turn(epoch)  # copy this worker's part of the rows into the epoch's order
+                self._barrier()  # wait for the other workers' parts
                 yield rows.kernel, read_epoch(epochs)
 
     def timing_only_kernels(self) -> AbstractContextManager[None]:
@@ -165,7 +165,7 @@ class Kernels(Stateful):
 
     @cached_property
     def _pools(self) -> list[int] | None:
-        """For each worker, the index of the counter from which it claims samples; see `IndexSampler.list_pools`."""
+        """For each worker, the pool from which it claims samples; None if a pool's workers differ in their order."""
         return self._sampler._indices.list_pools()
 
     def _observe_for_all(self, observed: Observed, samples: int, updates: int, in_flight: int) -> None:
@@ -179,4 +179,6 @@ class Kernels(Stateful):
 
     def _find_horizon(self) -> Horizon:
         assert self._observer is not None
-        return Horizon(self._observer.count_samples_to_snapshot(), *self._sampler._state._find_interval_left())
+        snapshot_samples = self._observer.count_samples_to_snapshot()
+        interval_samples, interval_s = self._sampler._state._find_interval_left()
+        return Horizon(snapshot_samples, interval_samples, interval_s)
