@@ -33,7 +33,7 @@ from harness.compare.verdict.repeating import list_sweep_commands
 from harness.environment.importing import rare_full_collections
 
 OPEN_LINES = 16  # a ranking with more lines is collapsed
-ILLUSTRATED = 4  # the most tables of one problem that get figures; the first one shows the sweep over all of them
+ILLUSTRATED = 4  # a sweep over a setting of the problem gives each value a table; only the first so many get figures
 REPEATED = 3  # a sentence that occurs in at least this many captions is shown only once, below their figures
 NAMED_FACTORS = 5  # the title names at most so many varied settings, apart from the hardware and the seed
 OPEN_NAMES = 3  # a longer list of the cells that a figure leaves out is collapsed
@@ -119,7 +119,7 @@ def html(runs: Sequence[Run], skipped: Sequence[Skipped], metrics: Sequence[str]
         runs, skipped: the results of `read_runs`.
         metrics: keys of `summary.json` to show too.
     """
-    figures: list[str] = []  # the JSON of all figures of the page; `_show_section` appends to it
+    figures: list[str] = []  # Plotly's JSON of each figure, which `_show_section` appends; number i fills #figure<i>
     body: list[str] = []
     tables_per_problem: Counter[str] = Counter()
     ranked = tables(runs, metrics)
@@ -151,7 +151,8 @@ def _name_study(ranked: Sequence[Table]) -> str:
             varied.append("target" if factor.startswith("target") else design.name_factor(factor))
     varied = list(dict.fromkeys(varied))
     if len(varied) > NAMED_FACTORS:
-        varied[NAMED_FACTORS - 1 :] = [counted(len(varied) - NAMED_FACTORS + 1, "other setting")]
+        num_named = NAMED_FACTORS - 1  # the last place goes to words such as "3 other settings"
+        varied = [*varied[:num_named], counted(len(varied) - num_named, "other setting")]
     if len({cell.machine for cell in cells}) > 1:
         varied.append("hardware")
     if not all(cell.has_one_seed for cell in cells):
@@ -186,10 +187,10 @@ def show_sentences(sentences: Iterable[tuple[str, str]], style: str = "answer") 
 
 def show_figures(named: Mapping[str, Captioned], figures: list[str]) -> list[str]:
     """Return the HTML of the captioned figures in `named`, side by side, and append their JSON to `figures`."""
-    captions = [re.split(r"(?<=\.) (?=[A-Z])", reading) for reading, _ in named.values()]
+    captions = [re.split(r"(?<=\.) (?=[A-Z])", caption) for caption, _ in named.values()]  # each as a list of sentences
     counts: Counter[str] = Counter()
     for caption in captions:
-        counts.update(caption[1:])  # the first sentence says what is shown
+        counts.update(caption[1:])  # the first sentence says what the figure shows, so it is not counted
     common = [sentence for sentence, count in counts.items() if count >= REPEATED]  # these move below the figures
     lines = ['<div class="figures">']
     for caption, (_, figure) in zip(captions, named.values(), strict=True):
@@ -216,10 +217,10 @@ def _show_commands(runs: Sequence[Run]) -> list[str]:
 
 def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures: list[str]) -> Iterator[str]:
     """Yield the HTML for one table with its plots, and append these, as JSON, to `figures`."""
-    folded = name_figures(plots)
+    captioned = name_figures(plots)
     open_names = _choose_open_figures(table, [plot for plot, _ in plots])
-    opened = {name: folded.pop(name) for name in open_names}
-    (heading, ranking), *others = parts(table)
+    opened = {name: captioned.pop(name) for name in open_names}  # the figures that remain are folded away at the end
+    (heading, ranking), *error_grids = parts(table)
     yield f"<h2>{escape(title(table))}</h2>"
     yield from show_sentences(summarize(table))
     yield fold(heading, _show_grid(ranking), is_open=ranking.row_count <= OPEN_LINES or not plots)
@@ -229,23 +230,24 @@ def _show_section(table: Table, plots: Sequence[tuple[Plot, go.Figure]], figures
     winners = lay_out_winners(table)
     if winners:
         yield fold(WINNERS, _show_grid(winners))
-    for other_heading, grid in others:
+    for other_heading, grid in error_grids:
         yield fold(other_heading, _show_grid(grid))
     notes = list(conclusions(table))
     if notes:
         yield fold("the simulator's choices, and runs that could not be compared", _show_list(notes))
-    yield from fold_figures(folded, figures)
+    yield from fold_figures(captioned, figures)
 
 
 def _choose_open_figures(table: Table, plots: Sequence[Plot]) -> list[str]:
     """Return the names of the figures that are not folded away. They include the metrics of `--metric`."""
+    # A panel is a main figure. Those with a `setting` plot a quantity, such as the speedup, over that swept setting.
     panels = {plot.quantity: plot.name for plot in plots if plot.is_panel and plot.setting}
     open_names = [panels.get("speedup") or panels.get("throughput"), panels.get("statistical_efficiency")]
     open_names += ["loss_over_epochs", "loss_over_time"]
     if list_true_twins(table):
         open_names.append("predicted_and_measured")
     for key in table.metrics:
-        open_names += [plot.name for plot in plots if plot.key == key][:1]  # the metric's first plot, if it has one
+        open_names.append(next((plot.name for plot in plots if plot.key == key), None))  # the metric's first plot
     names = {plot.name for plot in plots}  # a table may lack some of the figures above
     return [name for name in open_names if name in names]
 

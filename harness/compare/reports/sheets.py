@@ -104,23 +104,23 @@ def _fill_sheet(table: Table, kind: str) -> Sheet:
             factors.append(name)
     entries = {id(line): _list_entries(table, line) for line in table.on(kind)}
     headers = _choose_headers(list(entries.values()))
-    standings: list[tuple[Contest, Line]] = []
+    standings: list[tuple[Contest, Line, str]] = []  # for each row: its contest, its line and its outcome
     for contest in contests:
-        standings += [(contest, line) for line in contest.standing]
-    outcomes = [_rate_line(table, contest, line) for contest, line in standings]
-    notes_by_row = [list_row_notes(table, *pair, outcome) for pair, outcome in zip(standings, outcomes, strict=True)]
+        standings += [(contest, line, _rate_line(table, contest, line)) for line in contest.standing]
+    notes_by_row = [list_row_notes(table, contest, line, outcome) for contest, line, outcome in standings]
     letters = _assign_letters(notes_by_row)
 
     rows = []
-    for (contest, line), outcome, row_notes in zip(standings, outcomes, notes_by_row, strict=True):
+    for (contest, line, outcome), row_notes in zip(standings, notes_by_row, strict=True):
         results = _format_results(line, [entries[id(line)].get(header, Entry()) for header in headers])
-        row_letters = sorted(filter(None, map(letters.get, row_notes)))
+        row_letters = sorted(letters[note] for note in row_notes if letters[note])
         method = design.name_method(line.cell)
         condition = {name: contest.condition[name] for name in factors}
         values = [format_value(name, value) for name, value in condition.items()]
         rows.append(SheetRow(values, design.name_condition(condition), method, outcome, results, row_letters))
 
     caption = [_describe_setting(table, kind), describe_baseline(table, kind)]
+    outcomes = {row.outcome for row in rows}
     caption += [sentence for outcome, sentence in OUTCOMES.items() if outcome in outcomes]
     notes = [("", sentence) for sentence in (*_explain_numbers(table, kind, headers), *list_table_notes(table, kind))]
     notes += [(letter, sentence) for sentence, letter in letters.items()]
@@ -151,11 +151,8 @@ def _assign_letters(sentences_by_row: Sequence[Sequence[str]]) -> dict[str, str]
 def _choose_headers(entries_by_row: Sequence[dict[str, Entry]]) -> list[str]:
     """Return the header of the time, and those of the other results that are filled in for at least one row."""
     time_header, *other_headers = entries_by_row[0]
-    headers = [time_header]
-    for header in other_headers:
-        if any(entries[header].text for entries in entries_by_row):
-            headers.append(header)
-    return headers
+    filled_headers = [header for header in other_headers if any(entries[header].text for entries in entries_by_row)]
+    return [time_header, *filled_headers]
 
 
 def _list_entries(table: Table, line: Line) -> dict[str, Entry]:
@@ -193,16 +190,18 @@ def _count_seeds(line: Line, *keys: str) -> int:
 
 
 def _format_results(line: Line, entries: Sequence[Entry]) -> list[list[str]]:
-    """Return `SheetRow.results`. A result that has another number of seeds than the time states its own n."""
-    total = _count_seeds(line)
-    count = entries[0].num_seeds or total
-    results = [[f"{count} of {total}" if count < total else str(total)]]
+    """Return a row's column "n", and then its entries, the time first. An entry with another n states that n."""
+    num_seeds = _count_seeds(line)
+    num_timed = entries[0].num_seeds  # the seeds that have a time
+    n = num_timed or num_seeds
+    n_column = [f"{n} of {num_seeds}" if n < num_seeds else str(num_seeds)]
     blown_up_seeds = {run.repetition for run in line.cell.runs if run.has_blown_up}
-    if blown_up_seeds and entries[0].num_seeds == total:  # such a seed may still have a time per epoch
-        results[0].append(f"({len(blown_up_seeds)} blew up)")
+    if blown_up_seeds and num_timed == num_seeds:  # such a seed may still have a time per epoch, so n would hide it
+        n_column.append(f"({len(blown_up_seeds)} blew up)")
+    results = [n_column]
     for entry in entries:
-        other_count = "" if entry.num_seeds in (0, count) else f"(n = {entry.num_seeds})"
-        results.append(list(filter(None, [entry.text, entry.spread, other_count])))
+        other_n = "" if entry.num_seeds in (0, n) else f"(n = {entry.num_seeds})"
+        results.append(list(filter(None, [entry.text, entry.spread, other_n])))
     return results
 
 
@@ -221,21 +220,21 @@ def _format_time(line: Line, unit_s: float) -> Entry:
 def _format_speedups(line: Line) -> dict[str, Entry]:
     """Return the speedup and its factors by the names in `SPEEDUPS`: to the target, or else at the common value."""
     speedups = dict(line.speedups)
-    keys = [SPEEDUPS[name] for name in speedups]
+    summary_keys = [SPEEDUPS[name] for name in speedups]  # a seed counts for n if a run of it has all of these
     is_rough = line.has_rough_speedup
     if line.common_speedups:  # taken at the common value, the best one that both the run and its baseline reach
         speedups = dict(line.common_speedups)
         throughput = speedups["time_to_target"].value / speedups["statistical_efficiency"].value
-        speedups["throughput"] = Interval(throughput, throughput, throughput, 1)
-        keys = list(COMMON.values())
+        speedups["throughput"] = Interval(throughput, low=throughput, high=throughput, size=1)
+        summary_keys = list(COMMON.values())
         is_rough = line.has_rough_common_value
     entries = {}
     for name, speedup in speedups.items():
-        about = ABOUT if is_rough and name != "throughput" else ""
-        interval = ""
-        if name != "throughput":
+        about = interval = ""
+        if name != "throughput":  # the throughput speedup is shown as a bare number
+            about = ABOUT if is_rough else ""
             interval = _format_interval(speedup, format_estimate if line.cell.has_one_seed else format_factor)
-        entries[name] = Entry(about + format_factor(speedup.value), interval, _count_seeds(line, *keys))
+        entries[name] = Entry(about + format_factor(speedup.value), interval, _count_seeds(line, *summary_keys))
     return entries
 
 
@@ -294,22 +293,22 @@ def _explain_numbers(table: Table, kind: str, headers: Sequence[str]) -> list[st
 
 def _explain_intervals(lines: Sequence[Line]) -> list[str]:
     """Return a sentence for each kind of interval that some lines have."""
-    sentences = {}  # the keys give the sentences their order
+    sentences = {}  # by what the interval is taken from
     for line in lines:
         speedups = line.common_speedups or line.speedups
         intervals = [line.time, speedups.get("time_to_target"), speedups.get("statistical_efficiency")]
         if not any(interval and interval.is_known for interval in intervals):
             continue
         if not line.cell.has_one_seed and _count_seeds(line, line.key) != 1:
-            sentences[0] = "Brackets hold 95% intervals over the seeds."
+            sentences["seeds"] = "Brackets hold 95% intervals over the seeds."
         elif line.time and line.time.is_known:
-            sentences[1] = (
+            sentences["repetitions"] = (
                 "For a single seed that was repeated, brackets hold 95% intervals over the repetitions, "
                 "which for speedups are widened by the noise of the curves."
             )
         else:
-            sentences[2] = (
+            sentences["noise"] = (
                 "For a single run, brackets hold the range that the noise of its curve, of the baseline's curve and "
                 "of repeated timings allows, which is no interval over seeds."
             )
-    return [sentences[place] for place in sorted(sentences)]
+    return [sentences[source] for source in ("seeds", "repetitions", "noise") if source in sentences]

@@ -109,13 +109,11 @@ def first_steady(runs: Sequence[Steps]) -> int:
     """Return the first step after step 0 that has about the usual length in all runs."""
     num_steps = min(steps.complete for steps in runs)
     candidates = range(min(1, num_steps - 1), num_steps)  # step 0 counts only if it is the only one
-    unsteady = set()
+    unsteady: set[int] = set()
     for steps in runs:
         lengths_us = steps.lengths_us()
         longest_us = STEADY * median(lengths_us)
-        for step in candidates:
-            if lengths_us[step] > longest_us:
-                unsteady.add(step)
+        unsteady.update(step for step in candidates if lengths_us[step] > longest_us)
     for step in candidates:
         if step not in unsteady:
             return step

@@ -222,6 +222,4 @@ def _format_number(value: float) -> str:
 def _describe_activity(kind: Kind) -> str:
     """Return an activity in words, such as "all_reduce, 19.2 kB"."""
     name, size_bytes = kind
-    if not size_bytes:
-        return name
-    return f"{name}, {format_quantity(size_bytes, BYTE_UNITS)}"
+    return f"{name}, {format_quantity(size_bytes, BYTE_UNITS)}" if size_bytes else name

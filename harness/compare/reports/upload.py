@@ -20,7 +20,7 @@ from harness.records.tracking.wandb_content import shorten_name
 from harness.records.tracking.wandb_runs import publish_comparison
 from harness.settings.from_environment import with_tracking
 
-COLUMNS = re.compile(  # the columns of the report's table that also go into the summary of the W&B run
+COLUMNS = re.compile(  # matches the columns that also go into the W&B run's summary, such as "time_error_low"
     r"\w*(_time_s|_speedup|statistical_efficiency|_error|_spread|_verdict|_undecided|_is_rough|_per_s)(_low|_high)?"
 )
 TABLE = "table"  # the key of the report's table on W&B
@@ -52,19 +52,21 @@ def upload(runs: Sequence[Run]) -> str:
         UserError: if W&B refuses the upload.
     """
     settings = WandB.of_run(with_tracking(runs[0].manifest["config"])).direct_upload()
-    return publish_comparison(settings, describe_comparison(runs)[0])
+    comparison, _ = describe_comparison(runs)
+    return publish_comparison(settings, comparison)
 
 
 def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]:
     """Return the W&B run that shows what the report of these runs shows, and the report's parts."""
     figures: dict[str, Any] = {}
     parts: list[Part] = []
+    conclusions = []
     ranked = tables(runs)
     for table in ranked:
-        namesakes = sum(as_key(part.problem) == as_key(table.problem) for part in parts)
+        num_same_key = sum(as_key(part.problem) == as_key(table.problem) for part in parts)
         section = f"figures/{_make_short_key(table.problem)}"
-        if namesakes:  # earlier problems have the same key, so number this one
-            section += f"_{namesakes + 1}"
+        if num_same_key:  # earlier problems have the same key, so number this one
+            section += f"_{num_same_key + 1}"
         drawn_by_key = {f"{section}/{_make_short_key(plot.name)}": figure for plot, figure in drawn(table)}
         figures |= drawn_by_key
         sweeps = [sweep for sweep in find_sweeps(table) if len(sweep.values) > 1]
@@ -73,20 +75,22 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
         sentences = list(headlines(table))
         if table.first_run.target_reason:  # W&B does not show the table's title
             sentences.insert(1, ("ranked by", title(table)))
+        if sentences:
+            _, conclusion = sentences[0]
+            conclusions.append(f"{table.problem}: {conclusion}")
         parts.append(Part(table.problem, sentences, list(drawn_by_key), swept, logarithmic))
     rows = records(runs)
-    groups = {run.manifest.get("group") for run in runs}
+    groups = {run.manifest.get("group") for run in runs}  # the jobs of one sweep share a group
     summary: dict[str, Any] = {}
     for record in rows:
         summary.update(_flatten_record(record))
-    notes = "\n".join(f"{part.problem}: {part.headlines[0][1]}" for part in parts if part.headlines)  # conclusions
     comparison = ComparisonRun(
         name=f"comparison of {len(runs)} runs",
         config={"runs": [run.id for run in runs], "pair_ids": sorted({run.pair_id for run in runs})},
         summary=summary,
         figures=figures,
         tables={TABLE: rows, RUNS: _list_runs(ranked)},
-        notes=notes or None,
+        notes="\n".join(conclusions) or None,
         group=groups.pop() if len(groups) == 1 else None,
     )
     return comparison, parts
@@ -94,8 +98,8 @@ def describe_comparison(runs: Sequence[Run]) -> tuple[ComparisonRun, list[Part]]
 
 def _is_logarithmic(sweep: Sweep) -> bool:
     """Return whether a swept setting is positive, and is a rate or a bandwidth or has values that are far apart."""
-    values = sweep.values
-    return values[0] > 0 and (sweep.setting.endswith(("learning_rate", "_per_s")) or values[-1] >= SPAN * values[0])
+    smallest, largest = sweep.values[0], sweep.values[-1]
+    return smallest > 0 and (sweep.setting.endswith(("learning_rate", "_per_s")) or largest >= SPAN * smallest)
 
 
 def _list_runs(ranked: Sequence[Table]) -> list[Record]:

@@ -70,25 +70,26 @@ def summarize(table: Table) -> Iterator[tuple[str, str]]:
 
 
 def list_details(table: Table) -> list[tuple[str, str]]:
-    """Return what `summarize` leaves out: the limits or the fastest row of each clock, its baseline, and the errors."""
-    # The line about the fastest row says whether the errors of predicted steps could undo its lead.
+    """Return the lines after the conclusion: each clock's limits and fastest row, the baselines, and the errors."""
     is_predicted = table.key == STEP or any(line.cell.values("predicted/error_basis") for line in table.lines)
     details = []
     for kind in KINDS:
         is_swept = table.key and (list_map_contests(table, kind) or find_main_sweep(table, kind))
-        sentences = conclude_clock(table, kind) if is_swept else []
-        if kind == "simulated" and table.on("real"):
-            details.append((kind, join_sentences(sentences)))
+        sweep_conclusion = conclude_clock(table, kind) if is_swept else []
+        if kind == "simulated" and table.on("real"):  # the table's conclusion is then mainly about the real runs
+            details.append((kind, join_sentences(sweep_conclusion)))
         details += [("limit", sentence) for sentence in describe_limits(table, kind)]
-        if is_predicted or not sentences:
+        # A sweep's conclusion replaces the line on the fastest row. Predicted times keep that line, since it says
+        # whether the errors of the predictions could undo the lead.
+        if is_predicted or not sweep_conclusion:
             details += _name_fastest(table, kind)
     details += describe_versions(table)
     details += describe_placements(table)
     for baseline in table.baselines:
         details.append((f"{baseline.cell.kind} baseline", _describe_baseline(table, baseline)))
     details.append(("simulator", judge_simulator(table)))
-    summary = " ".join(sentence for _, sentence in summarize(table))
-    return [(label, sentence) for label, sentence in details if sentence not in summary]  # this drops "" too
+    already_shown = " ".join(sentence for _, sentence in summarize(table))
+    return [(label, sentence) for label, sentence in details if sentence and sentence not in already_shown]
 
 
 def describe_versions(table: Table) -> Iterator[tuple[str, str]]:
@@ -104,7 +105,7 @@ def describe_versions(table: Table) -> Iterator[tuple[str, str]]:
         change = f"{join_words(names)} changed between the runs"
         if setting == PROBLEM_DATA:
             change = f"the content or the time stamps of {change}"
-        if table.first_run.roles.get(setting) == REPETITION:
+        if table.first_run.roles.get(setting) == REPETITION:  # the user has passed the --role that is suggested below
             yield "versions", f"{change}, which are averaged as you asked"
         else:
             counting = f"{setting.partition('.')[2]} counts from the oldest"
@@ -119,9 +120,10 @@ def _name_fastest(table: Table, kind: str) -> Iterator[tuple[str, str]]:
         return
     races = contest.races  # the rows that stopped too early to have lost
     label = f"fastest {kind}"
-    won = find_faster_baseline(table, kind)
-    if won and all(race.stopped_s >= won.first.reach.time_s for race in races):
-        yield label, _describe_winning_baseline(won)
+    baseline_win = find_faster_baseline(table, kind)
+    # A row that stopped before the baseline reached the target might still beat the baseline.
+    if baseline_win and all(race.stopped_s >= baseline_win.first.reach.time_s for race in races):
+        yield label, _describe_winning_baseline(baseline_win)
         if len(contest.lines) < 2:
             return
         label = "next"
@@ -137,7 +139,7 @@ def _describe_fastest(table: Table, kind: str) -> str:
     """Return the result of a clock's fastest row, with its lead and its speedup if all its runs held the target."""
     lines = table.on(kind)
     contest = hold_main_contest(table, kind)
-    first = contest.standing[0] if contest and lines[0].reach.reached else lines[0]
+    first = contest.standing[0] if contest and lines[0].reach.reached else lines[0]  # the leader, or the closest miss
     if first.is_invalid:
         return "no run has a valid time"
     if first.failed_share == 1:  # all of its runs missed the target, or fell back from it
@@ -150,13 +152,8 @@ def _describe_fastest(table: Table, kind: str) -> str:
         return f"{sentence}, but {len(first.lost)} of its {len(first.cell.runs)} runs did not hold the target"
     if first.reached:  # words such as "2 of 3 seeds"; empty if all runs reached the target
         return f"{sentence}, but only {first.reached} reached the target"
-    lead = _describe_lead(table, kind)
-    speedup = _describe_speedup(first)
-    if lead and speedup:
-        return f"{sentence}: {lead}; {speedup}"
-    if lead or speedup:
-        return f"{sentence}: {lead or speedup}"
-    return sentence
+    comparisons = "; ".join(filter(None, [_describe_lead(table, kind), _describe_speedup(first)]))
+    return f"{sentence}: {comparisons}" if comparisons else sentence
 
 
 def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
@@ -164,7 +161,7 @@ def _describe_missed_target(table: Table, lines: Sequence[Line]) -> str:
     sentence = "no run reached the target"
     if any(line.lost for line in lines):
         sentence = "no run held the target"
-    if lines[-1].is_invalid:
+    if lines[-1].is_invalid:  # invalid rows are ranked last, so this finds any
         sentence += " with a valid time"
     closest = lines[0]
     if closest.missed_loss is None or closest.cell.has_blown_up:
@@ -237,7 +234,7 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
     if table.key == TARGET:
         if line.time:
             sentence += f", in {describe_time(line)}"
-        elif cell.first_run.config:
+        elif cell.first_run.config:  # the baseline's files could still be read
             sentence += ", which missed the target"
         else:
             sentence += ", whose folder is gone"
@@ -247,7 +244,7 @@ def _describe_baseline(table: Table, baseline: Baseline) -> str:
             sentence += " (not held)"
     sentence += f": {_describe_tuning(baseline)}"
     timings = {(run.id, round(run.time_scale, 6)) for run in cell.runs}
-    if len(timings) > len({run.id for run in cell.runs}):  # one run is in the cell with several timings
+    if len(timings) > len({run.id for run in cell.runs}):  # some run was timed again, and appears once for each timing
         sentence += "; its time is the mean of several timings, of which each speedup uses one"
     num_other_rows = _count_rows_with_another_baseline(table, baseline)
     if num_other_rows:

@@ -25,8 +25,9 @@ def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Conso
     original_width = console.width
     console.width = original_width if console.is_terminal else WIDTH
     ranked = tables(runs)
-    family = ranked[0].family  # the rows of all tables that differ only in a setting of the problem or the target
-    across_tables = conclude_family(ranked[0]) if family and len(family.rows) == len(family.all_rows) else ""
+    family = ranked[0].family  # one table with the rows of all that differ only in a problem's setting or the target
+    is_one_family = family is not None and len(family.rows) == len(family.all_rows)  # it has every row of every table
+    across_tables = conclude_family(ranked[0]) if is_one_family else ""
     for table in ranked:
         heading, grid = next(parts(table, joins_twins=_has_many_twins(table)))  # the first part is the ranking
         print_heading(console, heading)
@@ -35,7 +36,7 @@ def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Conso
         if not across_tables:
             print_heading(console, title(table))
             show_labelled(summarize(table), console)
-    if across_tables:  # one family has all rows, so its conclusion replaces those of the single tables
+    if across_tables:  # the family's conclusion replaces those of the single tables
         print_heading(console, "\n".join(map(title, ranked)))
         show_labelled([("conclusion", across_tables)], console)
     show_labelled(dict.fromkeys(_list_caveats(ranked)), console)
@@ -44,13 +45,15 @@ def show_briefly(runs: Sequence[Run], skipped: Sequence[Skipped], console: Conso
 
 
 def _has_many_twins(table: Table) -> bool:
-    """Return whether a long table has nothing but the runs of one real machine, each with its twin."""
-    num_machines = len({line.cell.hardware for line in table.lines})
-    are_paired = len(list_true_twins(table)) == len(table.rows) == len(table.lines) / 2
-    return len(table.rows) > FEW_TWINS and num_machines == 2 and are_paired
+    """Return whether a long table has nothing but the runs of one real machine, each with its simulated twin."""
+    num_machines = len({line.cell.hardware for line in table.lines})  # the real machine and its model make 2
+    all_have_twins = len(list_true_twins(table)) == len(table.rows)
+    no_cell_is_shared = len(table.lines) == 2 * len(table.rows)  # `lines` has each cell only once
+    return len(table.rows) > FEW_TWINS and num_machines == 2 and all_have_twins and no_cell_is_shared
 
 
 def _list_caveats(ranked: Sequence[Table]) -> Iterator[tuple[str, str]]:
+    """Yield the labelled caveats of all tables, with repeats, and then the first step that would decide a contest."""
     yield from describe_run_caveats([line for table in ranked for line in table.lines])
     for table in ranked:
         yield from describe_versions(table)

@@ -97,10 +97,7 @@ def _describe_other_seeds(table: Table) -> str:
     for baseline in table.baselines:
         baseline_seeds = {run.seed for run in baseline.cell.runs if table.key in run.summary}
         for line in table.on(baseline.cell.kind):
-            seeds = set()
-            for run in line.cell.runs:
-                if baseline.is_that_of(run) and TARGET in run.summary:
-                    seeds.add(run.seed)
+            seeds = {run.seed for run in line.cell.runs if baseline.is_that_of(run) and TARGET in run.summary}
             if "time_to_target" in line.speedups and seeds and seeds != baseline_seeds:
                 count += 1
     if not count:

@@ -1,4 +1,8 @@
-"""The columns of the ranking: which ones a table has, and the text of each line in them."""
+"""The columns of the ranking: which ones a table has, and the text of each line in them.
+
+A printed line is a dict from each column's header to its text. Columns without a heading need distinct keys too, so
+their headers are one to four spaces. `lay_out_grid` drops the columns that are empty in all lines.
+"""
 
 import re
 from collections.abc import Sequence
@@ -28,11 +32,11 @@ from harness.terminal.summary import written
 
 HEADERS = {"compute": "comp\n%", "comm": "comm\n%", "idle": "idle\n%", "data": "data\n%", "other": "other\n%"}
 LOSS = "loss at\nthe end"  # the header of the column for runs that missed their target
-FINAL_LOSS = "final\nloss"  # the same for runs without a target, whose table keeps it on any terminal
-EPOCH_TIME = "time per\nepoch"  # only a table that has chosen its target has this second time
+FINAL_LOSS = "final\nloss"  # the same for runs without a target; unlike `LOSS`, a narrow terminal does not drop it
+EPOCH_TIME = "time per\nepoch"  # a second time, for runs that had no target and are ranked by one that the table chose
 BATCH = "global\nbatch"
 PRODUCT = "speedup =\nthroughput x stat."
-REMARKS = "  "  # the key of the column for remarks such as "blew up"; a key of spaces prints no heading
+REMARKS = "  "  # the column for remarks such as "blew up"
 SPEEDUP_ERRORS = {"time_to_target_speedup": "error of\nspeedup", "throughput_speedup": "error of\nthroughput"}
 
 
@@ -48,17 +52,15 @@ def lay_out_ranking(table: Table, joins_twins: bool = False) -> Grid:
     for row in rows:
         for line in row.lines:
             cell_id = id(line.cell)
-            shown = line
-            if cell_id in ranks:
-                shown = replace(line, rank=ranks[cell_id])
+            shown = replace(line, rank=ranks[cell_id]) if cell_id in ranks else line
             texts = _format_line(row, shown, table, unit, cell_id in undecided, setting_columns[cell_id])
             texts["algorithm"] = drop_settings(texts["algorithm"], shared_settings).replace(",", ", ")
-            if not has_errors:  # the column then has only words such as "disturbed", so it gets no heading
-                texts = _rename_column(texts, "error", "   ")
-            # A real cell with several twins is listed once.
+            if not has_errors:  # the column "error" then has only words such as "disturbed", so it loses its heading
+                texts = {"   " if header == "error" else header: text for header, text in texts.items()}
+            # A real cell with several twins is in several rows. Its key is the same in each, so it is listed once.
             lines[id(row.twins.real), cell_id, line.key] = texts | _format_metrics(line, table.metrics)
     batches = {texts[BATCH] for texts in lines.values()} - {""}
-    if len(batches) < 2:  # a batch size that all lines share is not shown, since empty columns are dropped
+    if len(batches) < 2:  # a batch size that all lines share is not worth a column
         for texts in lines.values():
             texts[BATCH] = ""
     ordered = list(lines.values())
@@ -73,10 +75,11 @@ def _join_twins(real: dict[str, str], simulated: dict[str, str], table: Table, u
     machine = simulated["hardware"]
     errors = ("error", *SPEEDUP_ERRORS.values())
     texts = {header: text for header, text in real.items() if header not in ("hardware", *errors)}
-    texts[REMARKS] = ", ".join(filter(None, [real[REMARKS], real.get("error")]))  # a real "error" is "disturbed" or ""
+    disturbance = real.get("error")  # a real line has no error, but may say "disturbed" in that column
+    texts[REMARKS] = ", ".join(filter(None, [real[REMARKS], disturbance]))
     texts[f"{machine}\nvirtual {unit}"] = f"{simulated[REMARKS]} {simulated[_name_time(table)]}".strip()
     texts["error"] = simulated.get("error", "")
-    texts[f"{machine}\nspeedup"] = simulated[PRODUCT].partition(" = ")[0]
+    texts[f"{machine}\nspeedup"] = simulated[PRODUCT].partition(" = ")[0]  # "1.80" of "1.80 = 2.00 x 0.90"
     return texts | {header: simulated.get(header, "") for header in errors}
 
 
@@ -88,9 +91,7 @@ def choose_time_unit(table: Table) -> str:
     """Return the time unit in which the shortest time of a table is at least 1."""
     times_s = []
     for row in table.rows:
-        for line in row.lines:
-            if line.reach.time_s:
-                times_s.append(line.reach.time_s)
+        times_s += [line.reach.time_s for line in row.lines if line.reach.time_s]
     return choose_unit(min(times_s, default=1.0), TIME_UNITS)[0]
 
 
@@ -116,7 +117,7 @@ def _order_by_condition(table: Table) -> tuple[list[Row], dict[int, int]]:
                 places.setdefault(id(line.cell), len(places))
     rows = list(table.rows)
     if ranks:
-        rows.sort(key=lambda row: (row.real is None, places.get(id(row.first_cell), 0)))
+        rows.sort(key=lambda row: (row.real is None, places.get(id(row.first_cell), 0)))  # rows with real runs first
     return rows, ranks
 
 
@@ -130,7 +131,7 @@ def _format_settings(table: Table) -> dict[int, dict[str, str]]:
         values = unnamed[cell_id]
         columns[cell_id] = {}
         for name in names:
-            header = re.sub("[._]", "\n", drop_unit(name).removeprefix("algorithm."), count=1)
+            header = re.sub("[._]", "\n", drop_unit(name).removeprefix("algorithm."), count=1)  # in two lines
             value = values.get(name, "")
             if isinstance(value, float):
                 value = round_to_digits(value, 4)
@@ -140,24 +141,13 @@ def _format_settings(table: Table) -> dict[int, dict[str, str]]:
     return columns
 
 
-def _rename_column(texts: dict[str, str], old: str, new: str) -> dict[str, str]:
-    """Return the texts of a line with another header for one column, which keeps its place."""
-    renamed = {}
-    for header, text in texts.items():
-        if header == old:
-            renamed[new] = text
-        else:
-            renamed[header] = text
-    return renamed
-
-
 def _format_line(
     row: Row, line: Line, table: Table, unit: str, is_undecided: bool, settings: dict[str, str]
 ) -> dict[str, str]:
     """Return the texts of a line by the headers of their columns, from left to right."""
     rank = ""
     simulated_rank = ""
-    if line.cell.kind == table.rows[0].first_cell.kind:
+    if line.cell.kind == table.rows[0].first_cell.kind:  # "#" ranks the real runs, if the table has any
         rank = str(line.rank or "")
     elif len(table.rows) > 1:
         simulated_rank = str(line.rank or "")
@@ -166,8 +156,7 @@ def _format_line(
     sent_header = "sent\na step" if table.key == SCRIPT_STEP else "sent"
     time = _format_time(line, unit)
     clock_unit = f"virtual {unit}" if line.cell.clock == "virtual" else unit
-    algorithm = row.name if line.cell is row.first_cell else row.alias
-    # Columns without a heading have different numbers of spaces as their keys.
+    algorithm = row.name if line.cell is row.first_cell else row.alias  # a twin is named only if its name differs
     return {
         "#": rank,
         "algorithm": spell_label(algorithm, line.cell.first_run),
@@ -188,7 +177,7 @@ def _format_line(
         "sim.\nrank": simulated_rank,
         PRODUCT: _format_speedup(line),
         **_format_speedup_error(row, line, table.checked_speedup),
-        "* at\nvalue": _format_number(line.common_value),
+        "* at\nvalue": _format_number(line.common_value),  # where a speedup with the mark * is taken
         "    ": _format_baseline_limit(line),
         **_format_shares(line),
         sent_header: _format_sent(line),
@@ -270,7 +259,7 @@ def _format_remarks(line: Line, is_undecided: bool) -> str:
 
 
 def _format_error_or_mark(row: Row, line: Line) -> str:
-    """Return the error against the real twin or at the nearest measured case. A real line may say "disturbed"."""
+    """Return a simulated line's error, against its twin or at the nearest measured case, or a real line's mark."""
     if line.cell is row.twins.real:
         return "disturbed" if line.cell.is_disturbed else ""
     if row.is_another_machine:
@@ -279,7 +268,7 @@ def _format_error_or_mark(row: Row, line: Line) -> str:
         return signed(row.error.signed)
     if row.nearest is None:
         return ""
-    if not row.nearest.is_inside:
+    if not row.nearest.is_inside:  # even the nearest case is too far away to tell
         return "outside"
     return f"{signed(row.nearest.error.signed)} at {row.nearest.num_workers}"
 
@@ -297,9 +286,7 @@ def _format_difference(row: Row, line: Line) -> str:
     """Return how far a model of another machine is from the real line, or "yes" if unknown; "" for other lines."""
     if line.cell is not row.twins.simulated or not row.is_another_machine:
         return ""
-    if row.error:
-        return signed(row.error.signed)
-    return "yes"
+    return signed(row.error.signed) if row.error else "yes"
 
 
 def _format_speedup(line: Line) -> str:
@@ -357,25 +344,17 @@ def _format_metrics(line: Line, keys: Sequence[str]) -> dict[str, str]:
 
 
 def _format_number(value: float | None) -> str:
-    if value is None:
-        return ""
-    return f"{value:.3g}"
+    return "" if value is None else f"{value:.3g}"
 
 
 def _format_percent(shares: Sequence[float]) -> str:
-    if not shares:
-        return ""
-    return f"{100 * fmean(shares):.3g}"
+    return f"{100 * fmean(shares):.3g}" if shares else ""
 
 
 def _format_bytes(interval: Interval | None) -> str:
-    if interval is None:
-        return ""
-    return format_quantity(interval.value, BYTE_UNITS)
+    return "" if interval is None else format_quantity(interval.value, BYTE_UNITS)
 
 
 def format_factor(value: float) -> str:
     """Return a speedup or one of its factors, such as "0.40" or "12.5"."""
-    if value < 1:
-        return format_ratio(value, digits=2)
-    return format_ratio(value)
+    return format_ratio(value, digits=2) if value < 1 else format_ratio(value)

@@ -34,10 +34,12 @@ def conclude(table: Table) -> str:
     if not sentences or not other_kinds:
         return join_sentences(sentences)
     room = SENTENCES - len(sentences)
-    on_simulator = list(filter(None, [describe_order(table), describe_typical_error(table)]))
-    if len(list_true_twins(table)) < len(table.on("simulated")):  # the simulation goes beyond the real runs
+    order = describe_order(table)
+    error = describe_typical_error(table)
+    on_simulator = [order, error] if order else [error]
+    if len(list_true_twins(table)) < len(table.on("simulated")):  # some simulated rows have no real twin
         most = room - 1 if list_true_twins(table) else room  # with twins, leave room for the sentence on their error
-        on_simulator = conclude_clock(table, "simulated", most) + on_simulator[-1:]
+        on_simulator = [*conclude_clock(table, "simulated", most), error]  # their own conclusion replaces `order`
     return f"{join_sentences(sentences)}\n{join_sentences(on_simulator[:room])}".strip()
 
 
@@ -51,7 +53,8 @@ def conclude_family(table: Table) -> str:
 
 def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
     """Return at most `most` sentences about the runs on one clock, "real" or "simulated"."""
-    contests = list_reported_contests(table, kind) if table.key in (TARGET, EPOCH, STEP) else []
+    has_training_times = table.key in (TARGET, EPOCH, STEP)  # not those of users' scripts or of primitives
+    contests = list_reported_contests(table, kind) if has_training_times else []
     if not any(contest.leader for contest in contests):
         return []
     machines = {line.cell.machine for line in table.on(kind)}
@@ -62,12 +65,12 @@ def conclude_clock(table: Table, kind: str, most: int = SENTENCES) -> list[str]:
     room = most - len(proviso)
     sweep = find_main_sweep(table, kind)
     sentences = []
-    if len(contests) > 1:
-        sentences = compare_methods(contests, max(1, min(RIVALS, room - 1)))
+    if len(contests) > 1:  # the three branches are the rows of the module's table
+        sentences = compare_methods(contests, max(1, min(RIVALS, room - 1)))  # leave one sentence for the baseline
         sentences += [compare_with_baseline(contests), _name_fastest_run(table, kind)]
     elif sweep:
         sentences = describe_optimum(table, contests[0], sweep)
-    elif len(contests[0].lines) == len(table.on(kind)):
+    elif len(contests[0].lines) == len(table.on(kind)):  # standings would mislead if the contest left out some cells
         sentences = describe_standings(contests[0])
     sentences = list(filter(None, sentences))
     if not sentences:
@@ -88,18 +91,18 @@ def join_sentences(sentences: Sequence[str]) -> str:
 
 def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:
     """Return a list with the reservation without which the other sentences would mislead; empty if there is none."""
-    if contests[0].key == THROUGHPUT:
+    if contests[0].key == THROUGHPUT:  # throughput decides because no cell has held the target in all its runs
         lines = table.on(contests[0].lines[0].cell.kind)
         subject = f"Only {SEQUENTIAL}" if any(map(find_baseline_time, lines)) else "No setting"
-        have_some_seeds_reached = any(line.reached for line in lines)
+        have_some_seeds_reached = any(line.reached for line in lines)  # `reached` is a text such as "2 of 3 seeds"
         qualifier = " with all seeds" if have_some_seeds_reached else ""
         if lines[-1].is_invalid:  # invalid cells are ranked last
             qualifier += " in a valid time"
         return [f"{subject} held the target{qualifier}, so only throughput is compared"]
     for contest in contests:
-        for line in contest.finishers[1:]:
-            verdict = contest.judge_against(line)
-            if verdict.wins and doubt_predictions(contest.finishers[0], line, verdict.lead.value):
+        for rival in contest.finishers[1:]:  # the first finisher is the leader
+            verdict = contest.judge_against(rival)
+            if verdict.wins and doubt_predictions(contest.finishers[0], rival, verdict.lead.value):
                 return ["Some of these leads may lie within the error of the predictions"]
     return []
 
@@ -107,10 +110,10 @@ def _describe_proviso(table: Table, contests: Sequence[Contest]) -> list[str]:
 def _name_fastest_run(table: Table, kind: str) -> str:
     """Return the sentence on a cell that beats its baseline and the cells of all conditions; "" if none does."""
     design = table.design
-    overall = Contest({}, table.on(kind), table.key, design)  # all cells compete, whatever their conditions
+    overall = Contest(condition={}, lines=table.on(kind), key=table.key, design=design)  # all cells compete
     best = overall.leader
     has_several_problems = len({line.cell.problem for line in overall.lines}) > 1
-    if best is None or overall.tied or overall.races or has_several_problems:
+    if best is None or overall.tied or overall.races or has_several_problems:  # `races` are cells that stopped early
         return ""
     verdict = judge_speedup(best)
     if verdict is None or not verdict.wins:

@@ -12,7 +12,7 @@ from harness.compare.verdict.judge import LOST, TIED, UNDECIDED, WON
 from harness.compare.verdict.rivalries import STALLED, STOPPED, Meeting, list_rivalries, meet_baseline
 
 LISTED = 3  # the most values that a sentence lists
-# The words for outcomes without a winner. A sentence's first clause uses `_OPEN_AT_FIRST`, which names both sides.
+# The words for outcomes without a winner. `_OPEN` is for later clauses, and `_OPEN_AT_FIRST` names both sides in {}.
 _OPEN = {TIED: "they tie", UNDECIDED: "their order is undecided", STOPPED: "a run stopped too early to tell"}
 _OPEN[STALLED] = "the baseline has stalled short of the target"
 _OPEN_AT_FIRST = {
@@ -50,22 +50,26 @@ def _name_rivals(rivals: Sequence[str]) -> str:
 
 
 def _describe_meetings(first: str, second: str, meetings: Sequence[Meeting], contests: Sequence[Contest]) -> list[str]:
-    """Return a clause for each outcome of two competitors, with its conditions. Only the first clause names both."""
+    """Return a clause for each outcome that `first` has against `second`, with the conditions under which it has it.
+
+    Only the first clause names both: "a is 2x as fast as b up to 4 workers", and then "b is 3x as fast at 8 workers".
+    """
     clauses: list[str] = []
     for outcome in (WON, LOST, *_OPEN):
         matching = [meeting for meeting in meetings if meeting.outcome == outcome]
         if not matching:
             continue
+        names_both = not clauses
         winner, loser = (first, second) if outcome == WON else (second, first)
-        leads = [meeting.lead for meeting in matching if meeting.lead]
+        leads = [meeting.lead for meeting in matching if meeting.lead]  # there is no lead where the loser has no time
         if outcome in _OPEN:
-            claim = _OPEN[outcome] if clauses else _OPEN_AT_FIRST[outcome].format(f"{first} and {second}")
-        elif len(leads) < len(matching) and contests[0].key == EPOCH:  # the loser may be as fast, but has blown up
-            claim = f"{winner} ranks higher" if clauses else f"{winner} ranks above {loser}"
-        elif len(leads) < len(matching):  # the loser has missed the target somewhere
-            claim = f"{winner} is faster" if clauses else f"{winner} is faster than {loser}"
-        else:
-            claim = f"{winner} is {describe_ratios(leads)} as fast" + ("" if clauses else f" as {loser}")
+            claim = _OPEN_AT_FIRST[outcome].format(f"{first} and {second}") if names_both else _OPEN[outcome]
+        elif len(leads) == len(matching):
+            claim = f"{winner} is {describe_ratios(leads)} as fast" + (f" as {loser}" if names_both else "")
+        elif contests[0].key == EPOCH:  # the loser has blown up somewhere, but its epochs may be just as fast
+            claim = f"{winner} ranks above {loser}" if names_both else f"{winner} ranks higher"
+        else:  # the loser has missed the target somewhere
+            claim = f"{winner} is faster than {loser}" if names_both else f"{winner} is faster"
         clauses.append(f"{claim} {_describe_region([meeting.contest for meeting in matching], contests)}")
     return clauses
 
@@ -80,12 +84,12 @@ def _name_baseline(contests: Sequence[Contest]) -> str:
             machines.add(line.cell.machine)
             worker_counts.add(line.cell.num_workers)
             baseline_machines.update(run.baseline.machine for run in line.cell.runs if run.baseline)
-    name = "the sequential baseline" if 1 in worker_counts else ONE_WORKER
+    name = "the sequential baseline" if 1 in worker_counts else ONE_WORKER  # "one worker" could then mean a method too
     return f"{name} of {baseline_machines.pop()}" if len(machines) > 1 and len(baseline_machines) == 1 else name
 
 
 def _describe_region(region: Sequence[Contest], contests: Sequence[Contest]) -> str:
-    """Name the conditions in `region` by the values of a factor that selects exactly them, or else count them."""
+    """Name `region`, a subset of `contests`: by one factor, as in "up to 4 workers", or else by counting them."""
     design = contests[0].design
     if len(region) == len(contests):
         return "under both conditions" if len(region) == 2 else f"under all {len(region)} conditions"
@@ -95,7 +99,8 @@ def _describe_region(region: Sequence[Contest], contests: Sequence[Contest]) -> 
         region_values = {contest.condition[setting] for contest in region}
         if len(values) > 1:
             varied.append(setting)
-        if sum(contest.condition[setting] in region_values for contest in contests) == len(region):  # and no others
+        num_with_these_values = sum(contest.condition[setting] in region_values for contest in contests)
+        if num_with_these_values == len(region):  # no contest outside the region has one of them
             words = _describe_values(design, setting, sorted(region_values, key=order_value), values)
             if words:
                 return words
@@ -124,4 +129,5 @@ def describe_condition(design: Design, values: dict[str, Any]) -> str:
     name = design.name_condition(values)
     if all(value is None for value in values.values()):
         return f"with {name}"
-    return f"on {name}" if next(iter(values)) in COLUMNS else f"at {name}"
+    first_factor = next(iter(values))
+    return f"on {name}" if first_factor in COLUMNS else f"at {name}"  # `COLUMNS` are problem, algorithm and hardware

@@ -21,8 +21,9 @@ def list_deciding_steps(ranked: Sequence[Table]) -> Iterator[str]:
     contests = []
     for table in ranked:
         for kind in KINDS:
-            yield from map(deciding_sentence, list_races(table, kind)[:COMMANDS])
-            # Leave out contests that throughput decides in place of the table's time: no run has held the target there.
+            stopped_early = list_races(table, kind)  # the cells that need a longer run
+            yield from map(deciding_sentence, stopped_early[:COMMANDS])
+            # If no cell has held the target, a contest's `key` is the throughput. No runs are suggested for that.
             contests += [contest for contest in list_reported_contests(table, kind) if contest.key == table.key]
     yield from filter(None, [_ask_for_better_baseline(contests), _ask_for_seeds(contests)])
 
@@ -32,18 +33,18 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
     num_seeds = count_needed_seeds(contests)
     if not num_seeds:
         return ""
-    verdicts = []
+    verdicts = []  # of the duels that keep a leader from winning
     for contest in contests:
         verdicts += [duel.verdict for duel in contest.result.open_duels if duel.verdict]
     if all(verdict.has_one_seed for verdict in verdicts if verdict.seeds_needed):
         sentence = f"one seed does not decide this, so run {num_seeds}"
-    elif num_seeds == MOST_SEEDS:
+    elif num_seeds == MOST_SEEDS:  # the estimate is capped at this number
         sentence = f"at least {num_seeds} seeds in all are needed"
     else:
         sentence = f"about {num_seeds} seeds in all are needed"
     command, wait_s, settings = plan_more_seeds(contests)
     if command:
-        command = choose_wording(command, "sweep", settings)
+        command = choose_wording(command, "sweep", settings)  # a caller in Python gets a call of `sweep` instead
     sentence += describe_wait(wait_s)
     if contests[0].lines[0].cell.first_run.is_retargeted:  # the comparison uses another target than the runs had
         sentence += ", and then name this target again"
@@ -51,8 +52,9 @@ def _ask_for_seeds(contests: Sequence[Contest]) -> str:
 
 
 def _ask_for_better_baseline(contests: Sequence[Contest]) -> str:
-    """Return advice if a contest is open because the baseline (a duel's rival None) stopped too early; else ""."""
+    """Return advice if a contest is open because its sequential baseline stopped too early; else ""."""
     for contest in contests:
+        # In a duel, no `rival` means the baseline, and no `verdict` means that it stopped too early to have lost.
         if any(duel.rival is None and duel.verdict is None for duel in contest.result.duels):
             return _advise_on_baseline(contest.finishers[0])
     return ""
@@ -66,7 +68,7 @@ def _advise_on_baseline(leader: Line) -> str:
         return f"the baseline stopped before the leader reached the target, so it has not lost: {fix}"
     target = leader.cell.first_run.target
     fix = "repeat the runs with baseline=tuned, for a better learning rate"
-    if any(leader.cell.values(TUNED)):
+    if any(leader.cell.values(TUNED)):  # the baseline is tuned already
         fix = "choose an easier target with twinclock compare --target"
     if trend == Trend.SLOW:
         slow = f"the baseline's {target.metric} fell too slowly to say when it meets the target"

@@ -19,10 +19,7 @@ def lay_out_grid(rows: Sequence[dict[str, str]]) -> Grid:
         rows: cells by the headers of their columns; a header that ends in a space belongs to a left-aligned column.
     """
     grid = Grid(box=None, padding=(0, 1, 0, 0), pad_edge=False, header_style="dim")
-    headers = []
-    for header in rows[0]:
-        if any(row[header] for row in rows):
-            headers.append(header)
+    headers = [header for header in rows[0] if any(row[header] for row in rows)]
     for header in headers:
         is_name = header in _NAMES
         is_left = is_name or header.endswith(" ")

@@ -1,4 +1,7 @@
-"""Says what holds each series of a sweep back. A series is the cells that differ only in the swept setting."""
+"""Says what holds each series of a sweep back, as in "At 8 workers, gossip needs 2.0x as many samples as the baseline".
+
+A series is the cells that differ only in the swept setting. Its `lines` map each swept value to its cell.
+"""
 
 from collections.abc import Iterator
 
@@ -18,19 +21,19 @@ LISTED = 4  # the most numbers of workers that a sentence lists
 
 
 def describe_limits(table: Table, kind: str) -> list[str]:
-    """Return what limits the best series of a clock. Over workers, also say where each of its rivals stops scaling."""
-    if table.key not in (TARGET, EPOCH, STEP):
+    """Return what limits a clock's best series. In a sweep over workers, also say where each rival stops scaling."""
+    if table.key not in (TARGET, EPOCH, STEP):  # the table times users' scripts or communication primitives
         return []
     sweep = find_main_sweep(table, kind)
     contest = hold_main_contest(table, kind)
     if sweep is None or contest is None or contest.leader is None:
         return []
-    limits = _Limits(sweep, contest, {id(race.line.cell) for race in list_races(table, kind)})
+    limits = _Limits(sweep, contest, stopped={id(race.line.cell) for race in list_races(table, kind)})
     best = sweep.find_series(contest.leader)
     if sweep.setting != WORKERS or len(best.lines) == 1:
         return list(limits.describe_ends(best, contest.leader))[:MOST]
     sentences = [*limits.describe_most_workers(best), *limits.describe_slowdowns(best)][:MOST]
-    rival_ids = {id(line.cell) for line in contest.lines}
+    rival_ids = {id(line.cell) for line in contest.lines}  # the cells that compete with the leader
     rival_series = []
     for series in sweep.series:
         if series is not best and any(id(line.cell) in rival_ids for line in series.lines.values()):
@@ -64,7 +67,7 @@ class _Limits:
             elif judge_lines(best, end, self._key).wins:
                 place = self._sweep.describe_value(self._sweep.get_value(best))
                 yield from self._state_reason(series, end, explain_loss(end, best, place))
-        yield from self._state_reason(series, best, explain_scaling([best]))
+        yield from self._state_reason(series, best, explain_scaling([best]))  # why it is below the ideal speedup
 
     def describe_most_workers(self, series: Series) -> Iterator[str]:
         """Yield why the largest cell with a result is below the ideal speedup, and how the next larger one fails."""
@@ -91,23 +94,24 @@ class _Limits:
                 speedups[count] = line.speedups["time_to_target"].value
         if len(series.lines) < 2 or not speedups:
             return ""
-        # Find the fewest workers that nearly reach the best speedup. The next larger number shows what limits them.
+        # Scaling ends at the fewest workers that come within the factor `NOTABLE` of the best speedup. The cell with
+        # the next larger number of workers shows why. If there is none, the series still gains at its last cell.
         enough = min(count for count, speedup in speedups.items() if speedup * NOTABLE >= max(speedups.values()))
-        limited = min((count for count in series.lines if count > enough), default=enough)
-        line = series.lines[limited]
-        reason = explain_scaling([line]) if limited in speedups else self._describe_failure(line)
+        next_count = min((count for count in series.lines if count > enough), default=enough)
+        line = series.lines[next_count]
+        reason = explain_scaling([line]) if next_count in speedups else self._describe_failure(line)
         place = f"{self._sweep.describe_value(enough)} ({factor(speedups[enough])})"
         if not reason:
             return ""
-        if limited == enough:
+        if next_count == enough:
             return f"{series.subject} still gains at {place}, where it {reason}."
-        return f"{series.subject} stops scaling at {place}: at {limited} it {reason}."
+        return f"{series.subject} stops scaling at {place}: at {next_count} it {reason}."
 
     def _has_result(self, line: Line) -> bool:
         return bool(collect_times(line, self._key).by_seed)
 
     def _state_reason(self, series: Series, line: Line, reason: str) -> Iterator[str]:
-        """Yield the sentence that gives a reason for one cell; nothing without a reason."""
+        """Yield a sentence on one cell, whose predicate is `reason`, such as "blows up"; nothing if that is ""."""
         if reason and series.is_constant:  # the series has no value of the swept setting
             yield f"{series.subject} {reason}."
         elif reason:

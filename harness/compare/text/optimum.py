@@ -31,8 +31,9 @@ def find_main_sweep(table: Table, kind: str) -> Sweep | None:
     """Return the sweep over the numeric setting with the most values on one clock; None if it varies no number."""
     for sweep in find_sweeps(table):
         lengths = [len(series.lines) for series in sweep.series if series.kind == kind]  # their numbers of values
+        # A sweeper such as Optuna changes several settings at once, so each series may have only a single value.
         is_varied = max(lengths, default=0) > 1 or (len(lengths) > 1 and sweep.is_scattered)
-        if sweep.design is table.design and is_varied:
+        if sweep.design is table.design and is_varied:  # a sweep with another design spans several tables
             return sweep
     return None
 
@@ -41,7 +42,7 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
     """Return four sentences, some perhaps empty: on the best cell and its ties, its lead, the baseline and failures."""
     best = contest.finishers[0]
     result = describe_result(table, best, contest.key)
-    # `contest.tied` has all cells that the best one does not beat.
+    # Despite its name, `contest.tied` has all cells that the best one does not beat, the undecided ones too.
     tied = [line for line in contest.tied if contest.judge_against(line).outcome == TIED]
     undecided = [line for line in contest.tied if contest.judge_against(line).outcome != TIED]
     num_rivals = len(contest.finishers) - 1
@@ -49,7 +50,7 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
         optimum = f"{_list_cells(contest.finishers, sweep)} tie, and the best has {result}"
     else:
         verb = "is fastest" if contest.key == EPOCH else "does best"  # a short epoch may teach the model little
-        if undecided or contest.races:
+        if undecided or contest.races:  # `races` are the cells that stopped too early to have lost
             verb = "leads"
         optimum = f"{sweep.find_series(best).subject} {verb}{_describe_place(best, sweep)}, with {result}"
         clauses = []
@@ -60,12 +61,12 @@ def describe_optimum(table: Table, contest: Contest, sweep: Sweep) -> list[str]:
             clauses.append(f"its lead over {_list_cells(undecided, sweep, already_named=best)} is undecided")
         if clauses:
             optimum += f", but {', and '.join(clauses)}"
-    name = partial(_list_cells, sweep=sweep)
+    name_cells = partial(_list_cells, sweep=sweep)
     leader_name = "the fastest" if contest.key == EPOCH else "the best"
-    lead = _describe_lead(contest) or describe_beaten(contest, name, leader_name)
+    lead = _describe_lead(contest) or describe_beaten(contest, name_cells, leader_name)
     baseline = _describe_baseline(table, best, contest.key)
-    failures = join_clauses(describe_failures(contest, name))
-    if contest.races:  # some cells stopped too early, which matters most, since the leader may still lose
+    failures = join_clauses(describe_failures(contest, name_cells))
+    if contest.races:  # the caller may drop the last sentences, and must keep that the leader may still lose
         return [optimum, failures, baseline, lead]
     return [optimum, lead, baseline, failures]
 
@@ -83,7 +84,7 @@ def _describe_baseline(table: Table, best: Line, key: str) -> str:
     if verdict.outcome != LOST:
         return f"Whether the best setting beats {rival} is undecided"
     verdicts = [judge_speedup(line, key) for line in table.on(best.cell.kind) if not line.failed_share]
-    # Other settings may have a slower baseline, or have stopped too early to lose.
+    # A slower setting may still beat its own baseline, if that is slower too. One that stopped early may yet win.
     does_another_win = any(other and other.wins for other in verdicts)
     if does_another_win or list_races(table, best.cell.kind):
         return f"The best setting loses to {rival}"
@@ -92,10 +93,10 @@ def _describe_baseline(table: Table, best: Line, key: str) -> str:
 
 def _describe_lead(contest: Contest) -> str:
     """Return by how much the leader beats the best other algorithm under its condition; "" if it does not."""
-    if "algorithm" not in contest.design.method_factors:
+    if "algorithm" not in contest.design.method_factors:  # all cells have the same algorithm
         return ""
     for line in contest.finishers:
-        if line.cell.option != contest.finishers[0].cell.option:
+        if line.cell.option != contest.finishers[0].cell.option:  # `option` is the algorithm without its settings
             verdict = contest.judge_against(line)
             name = contest.design.name_method(line.cell)
             return f"That is {describe_ratio(verdict.lead)} as fast as {name}" if verdict.wins else ""
@@ -118,7 +119,7 @@ def _describe_place(line: Line, sweep: Sweep) -> str:
 
 
 def describe_result(table: Table, line: Line, key: str) -> str:
-    """Return the result of the fastest cell, and how certain it is."""
+    """Return the result of the fastest cell, such as "a speedup of 1.8x (one run)". `key` decides its contest."""
     remarks = ["one run" if len(line.cell.runs) == 1 else counted(len(line.cell.runs), "run")]
     speedup = line.speedups.get("time_to_target")
     rate = quantity(line.cell, partial(value, key=THROUGHPUT))
@@ -129,7 +130,7 @@ def describe_result(table: Table, line: Line, key: str) -> str:
             remarks = [describe_interval(speedup, line.cell.has_one_seed or speedup.size == 1)]
     elif key == TARGET:
         result = f"{describe_time(line)} to the target"
-    elif table.unit:
+    elif table.unit:  # the table is ranked by the samples or batches per second of predicted steps
         result = f"a predicted {describe_rate(line, table.unit)}"
     elif key == STEP or rate is None:
         result = f"{describe_time(line)} {'a step' if key == STEP else 'an epoch'}"
@@ -153,7 +154,7 @@ def _list_cells(lines: Sequence[Line], sweep: Sweep, already_named: Line | None 
     """Return the names of some cells, or their number if many. Names omit the series of the cell `already_named`."""
     if len(lines) > NAMED:
         return f"{len(lines)} settings"
-    is_one_series = len({series.pair for series in sweep.series}) == 1
+    is_one_series = len({series.pair for series in sweep.series}) == 1  # `pair` is a series' name without its clock
     names = []
     for line in lines:
         series = sweep.find_series(line)
@@ -161,7 +162,7 @@ def _list_cells(lines: Sequence[Line], sweep: Sweep, already_named: Line | None 
             names.append(series.subject)
         elif is_one_series or (already_named and series is sweep.find_series(already_named)):
             name = sweep.describe_value(sweep.get_value(line))
-            names.append(name if "=" in name else f"the run with {name}")
+            names.append(name if "=" in name else f"the run with {name}")  # "period=16", but "the run with 4 workers"
         else:
             names.append(f"{series.subject} at {sweep.describe_value(sweep.get_value(line))}")
     return " and ".join(names)

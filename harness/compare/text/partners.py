@@ -45,10 +45,7 @@ def versions(runs: Sequence[Run]) -> str:
             distinct = versions_by_name.setdefault(name, [])
             if version and version not in distinct:
                 distinct.append(version)
-    phrases = []
-    for name, distinct in versions_by_name.items():
-        if len(distinct) > 1:
-            phrases.append(f"{name} {' and '.join(distinct)}")
+    phrases = [f"{name} {' and '.join(distinct)}" for name, distinct in versions_by_name.items() if len(distinct) > 1]
     return ", ".join(phrases)
 
 
@@ -69,9 +66,7 @@ def name_hardware(cell: Cell) -> str:
 
 def workers(cell: Cell) -> str:
     """Return how many workers a cell has, such as "2 workers"."""
-    if cell.num_workers == 1:
-        return "1 worker"
-    return f"{cell.num_workers} workers"
+    return "1 worker" if cell.num_workers == 1 else f"{cell.num_workers} workers"
 
 
 def _describe_lacking_seeds(cell: Cell, twin: Cell) -> Iterator[str]:
@@ -85,13 +80,12 @@ def _describe_lacking_seeds(cell: Cell, twin: Cell) -> Iterator[str]:
 def _explain_lacking_twin(cell: Cell, simulated: Sequence[Cell]) -> str:
     """Return why a real cell is no twin of the most similar simulated one; "" if its algorithm was never simulated."""
     mismatches = []  # for each simulated cell of this algorithm, the settings in which it differs
-    simulated_ids = set()
+    simulated_ids: set[str] = set()
     for candidate in simulated:
         if candidate.option != cell.option:
             continue
         mismatches.append([*differences(_read_settings(cell), _read_settings(candidate)), *unlike(cell, candidate)])
-        for run in candidate.runs:
-            simulated_ids.add(run.settings_id)
+        simulated_ids.update(run.settings_id for run in candidate.runs)
     if not mismatches:
         return ""
     fewest = min(mismatches, key=len)
@@ -107,7 +101,5 @@ def _read_settings(cell: Cell) -> Mapping[str, Any]:
     """Return the settings of a cell that its twin must share."""
     config = cell.first_run.config
     values: dict[str, Any] = {"num_workers": cell.num_workers}
-    for key in COMPARED:
-        if key in config:
-            values[key] = config[key]
+    values |= {key: config[key] for key in COMPARED if key in config}
     return values | schedule(config) | list_shared_versions(cell.first_run.manifest)

@@ -8,23 +8,24 @@ from harness.compare.text.sentences import blank_details, counted, join_words
 from harness.compare.text.tuning import list_jobs, widen_tune_command
 from harness.terminal.caveats import Caveat
 
-# These replace the usual labels of two caveats, since a comparison has other lines that are labelled as its baseline.
+# Labels by the kind of caveat. These two replace the usual ones, since a comparison has other lines labelled baseline.
 LABELS = {"short_baseline": "short baselines", "no_baseline": "no baseline"}
 LISTED = 3  # the most values of a setting by which rows are named
 
 
 def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
-    """Yield a label and a sentence for each caveat. Of those with the same `identify_caveat`, the first is quoted."""
+    """Yield a label and a sentence for each caveat. If several rows have the same one, the first row's is quoted."""
     groups: dict[tuple[str, str], list[tuple[Line, Caveat]]] = {}
     for line in lines:
         for caveat in line.caveats:
             groups.setdefault(identify_caveat(caveat), []).append((line, caveat))
     design = Design([line.cell for line in lines])
     runs = [run for line in lines for run in line.cell.runs]
-    runs.sort(key=lambda run: run.directory)  # a command for all jobs must not depend on their ranks
+    runs.sort(key=lambda run: run.directory)  # so that the command to tune them all does not change with their ranks
     for group in groups.values():
         first, caveat = group[0]
-        rows = _name_rows(list({id(line): line for line, _ in group}.values()), lines, design)
+        affected = {id(line): line for line, _ in group}  # each line once, even if it has the caveat several times
+        rows = _name_rows(list(affected.values()), lines, design)
         if caveat.traits.mark:  # the sign that the ranking puts beside the affected numbers
             rows += f" ({caveat.traits.mark})"
         if any(other.sentence != caveat.sentence for _, other in group):
@@ -35,22 +36,23 @@ def describe_run_caveats(lines: Sequence[Line]) -> Iterator[tuple[str, str]]:
 
 
 def identify_caveat(caveat: Caveat) -> tuple[str, str]:
-    """Return a key that the same caveat of other runs has too. Caveats with a mark are grouped by their kind alone."""
-    is_told_once = caveat.traits.mark or caveat.kind == "old_baseline"  # its sentence varies with the unit of the age
-    return caveat.kind, "" if is_told_once else blank_details(caveat.sentence)
+    """Return a key that the same caveat of other runs has too: its kind, and its sentence without the numbers."""
+    # One mark in the ranking gets one note. "old_baseline" states an age, whose unit would tell equal caveats apart.
+    if caveat.traits.mark or caveat.kind == "old_baseline":
+        return caveat.kind, ""
+    return caveat.kind, blank_details(caveat.sentence)
 
 
 def _name_rows(affected: Sequence[Line], lines: Sequence[Line], design: Design) -> str:
     """Return words such as "2 real rows of gossip with 4 workers", which say what sets some rows apart."""
-    if len(affected) == len(lines) > 1:
+    if len(lines) > 1 and len(affected) == len(lines):
         return "all rows"
-    noun = "row"
-    if len({line.cell.kind for line in affected}) < len({line.cell.kind for line in lines}):
-        noun = f"{affected[0].cell.kind} row"
+    is_on_one_of_two_clocks = len({line.cell.kind for line in affected}) < len({line.cell.kind for line in lines})
+    noun = f"{affected[0].cell.kind} row" if is_on_one_of_two_clocks else "row"
     words = counted(len(affected), noun) if len(affected) > 1 else f"the {noun}"
-    options = list(dict.fromkeys(line.cell.option for line in affected))
-    if len(options) == 1 or len(options) < len({line.cell.option for line in lines}):
-        words += f" of {join_words(options)}"
+    algorithms = list(dict.fromkeys(line.cell.option for line in affected))  # their names without settings
+    if len(algorithms) == 1 or len(algorithms) < len({line.cell.option for line in lines}):
+        words += f" of {join_words(algorithms)}"
     settings = []
     for factor in design.factors:
         values = {design.get_value(line.cell, factor) for line in affected}

@@ -23,7 +23,7 @@ SEQUENTIAL = "sequential training"  # the name of the baseline as a competitor
 ONE_WORKER = "one worker"  # the same where it is compared with methods that have several
 PRECISE = 1.05  # a ratio gets three digits if the ends of its interval are within this factor of it
 _TIMED_STEP = "timed_as/predicted_step_s"  # the predicted step of the large model by which a run is timed
-_WORST = "predicted/step_error_frac_max"  # the errors' 10th or 90th percentile, whichever is larger in absolute value
+_WORST = "predicted/step_error_frac_max"  # a bound on the size of the error, of either sign, of most predicted steps
 
 
 def factor(value: float) -> str:
@@ -71,9 +71,7 @@ def describe_interval(interval: Interval, has_one_seed: bool) -> str:
 
 def counted(number: int, noun: str) -> str:
     """Return a number with its noun, such as "2 runs"."""
-    if number == 1:
-        return f"{number} {noun}"
-    return f"{number} {noun}s"
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def join_words(words: Sequence[str]) -> str:
@@ -90,7 +88,9 @@ def join_words(words: Sequence[str]) -> str:
 def join_clauses(clauses: Sequence[str]) -> str:
     """Return the clauses that are not empty as one sentence, such as "a, b, and c"."""
     stated = list(filter(None, clauses))
-    return ", and ".join(filter(None, [", ".join(stated[:-1]), *stated[-1:]]))
+    if len(stated) < 2:
+        return "".join(stated)
+    return f"{', '.join(stated[:-1])}, and {stated[-1]}"
 
 
 def blank_details(warning: str) -> str:
@@ -106,9 +106,7 @@ def describe_time(line: Line) -> str:
     """Return the time by which a cell is ranked, with its clock."""
     assert line.time is not None
     duration = seconds(line.time.value, dict(line.cell.first_run.summary))
-    if line.is_rough:
-        return f"about {duration}"
-    return duration
+    return f"about {duration}" if line.is_rough else duration
 
 
 def describe_rate(line: Line, unit: str) -> str:
@@ -156,14 +154,15 @@ def doubt_predictions(leader: Line, runner_up: Line, lead: float) -> str:
     second = runner_up.cell.first_run.summary
     if "predicted/error_basis" not in first and "predicted/error_basis" not in second:
         return ""
-    is_same_step = _TIMED_STEP in first and first[_TIMED_STEP] == second.get(_TIMED_STEP)  # it includes all exchanges
-    if is_same_step and leader.cell.hardware == runner_up.cell.hardware:  # one error scales both times
+    # If both runs are timed by the same predicted step on one machine, its error scales both times and cancels.
+    is_same_step = _TIMED_STEP in first and first[_TIMED_STEP] == second.get(_TIMED_STEP)
+    if is_same_step and leader.cell.hardware == runner_up.cell.hardware:
         return ""
     if _WORST not in first or _WORST not in second:
         return ", but the error of these predictions is unknown"
-    too_fast = first.get("predicted/step_error_frac_low", -first[_WORST])
-    too_slow = second.get("predicted/step_error_frac_high", second[_WORST])
-    if lead * (1 + too_fast) > 1 + too_slow:  # the lead survives even if both errors have favoured the leader
+    leader_error = first.get("predicted/step_error_frac_low", -first[_WORST])  # at worst, its time is underestimated
+    runner_up_error = second.get("predicted/step_error_frac_high", second[_WORST])  # and this one overestimated
+    if lead * (1 + leader_error) > 1 + runner_up_error:  # the lead survives even then
         return ""
     return ", but that is within the error of these predictions, so the order is unreliable"
 
@@ -174,13 +173,14 @@ def deciding_sentence(race: Undecided) -> str:
     if command and is_python_caller():
         command = f"for {described(race.line.cell)}, {describe_call('run', race.settings)}"
     run = race.line.cell.first_run
-    level = f" with --target {run.target.level}" if run.has_chosen_target else ""
+    # If the runs had no target, the next comparison must be given the one that this table has chosen.
+    with_target = f" with --target {run.target.level}" if run.has_chosen_target else ""
     if is_python_caller():
-        level = level.replace("--target ", "target=")
+        with_target = with_target.replace("--target ", "target=")
     if command:
-        return f"run this{describe_wait(race.wait_s)}, and compare its folder too{level}: {command}"
+        return f"run this{describe_wait(race.wait_s)}, and compare its folder too{with_target}: {command}"
     repetition = f"repeat {described(race.line.cell)} with {' '.join(race.settings)}"
-    return f"{repetition}, and compare{level}" if level else repetition
+    return f"{repetition}, and compare{with_target}" if with_target else repetition
 
 
 def rough_sentence(table: Table) -> str:
@@ -195,6 +195,7 @@ def rough_sentence(table: Table) -> str:
             runs.append(run)
             if run.baseline:
                 runs.append(run.baseline)
+    # A run's uncertainty is the noise of its curve plus the distance between its evaluations, which is wanted here.
     width = max(run.summary.get("target/uncertainty_frac", 0.0) - run.summary.get(NOISE, 0.0) for run in runs)
     whose = counted(len(rough), "row") if rough else "the baseline"
     return (

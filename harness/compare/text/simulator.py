@@ -153,14 +153,9 @@ def _describe_speedups(table: Table) -> str:
 
 def _summarize_errors(errors: Sequence[Error], quantity: str) -> str:
     """Return the median and the worst of the errors in a quantity, with the real runs' noise and the verdicts."""
-    verdicts = []
-    values = []
-    spreads = []
-    for error in errors:
-        verdicts.append("undecided" if error.missing_runs else error.verdict)
-        values.append(error.signed)
-        if error.spread:
-            spreads.append(error.spread)
+    verdicts = ["undecided" if error.missing_runs else error.verdict for error in errors]
+    values = [error.signed for error in errors]
+    spreads = [error.spread for error in errors if error.spread]
     noise = ""
     if spreads:
         noise = f", where real runs vary by {signed(median(spreads)).removeprefix('+')}"

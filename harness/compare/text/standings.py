@@ -15,17 +15,18 @@ from harness.terminal.caveats import SPEEDUP, TIME
 LONGEST_LIST = 80  # a list of names with more characters is cut short
 _ENDS = {Trend.PROMISING: "stopped too early", Trend.SLOW: "learned too slowly", Trend.STALLED: "stalled"}
 
-Name = Callable[[Sequence[Line]], str]  # returns the words for some cells
+Name = Callable[[Sequence[Line]], str]  # a function that names some cells, as in "ddp and gossip"
 
 
 def describe_standings(contest: Contest) -> list[str]:
     """Return up to three sentences on a contest that has a leader."""
     name = partial(name_cells, contest)
-    front = [contest.finishers[0], *contest.tied]  # the leader, and the cells that it does not beat
+    leader = contest.finishers[0]
+    front = [leader, *contest.tied]  # the leader, and the cells that it does not beat
     if len(contest.lines) == 1:
         return list(filter(None, [_describe_speedups(contest, front, name)]))
     speedups = _describe_speedups(contest, front, name, pronoun="It" if len(front) == 1 else "They")
-    losers = join_clauses([describe_beaten(contest, name, name(front[:1])), *describe_failures(contest, name)])
+    losers = join_clauses([describe_beaten(contest, name, name([leader])), *describe_failures(contest, name)])
     return list(filter(None, [_describe_front(contest, front, name), speedups, losers]))
 
 
@@ -70,7 +71,7 @@ def _name_failure(line: Line) -> str:
 
 def _describe_front(contest: Contest, front: Sequence[Line], name: Name) -> str:
     """Return the sentence on the leader and the cells that it does not beat."""
-    fastest = "the fastest so far" if contest.races else "the fastest"
+    fastest = "the fastest so far" if contest.races else "the fastest"  # a cell that stopped early may yet be faster
     if len(front) == 1:
         return f"{name(front)} is {fastest}"
     verdicts = list(map(contest.judge_against, contest.tied))
@@ -79,18 +80,22 @@ def _describe_front(contest: Contest, front: Sequence[Line], name: Name) -> str:
         return f"{name(front)} tie" if is_everyone else f"{name(front)} tie as {fastest}"
     has_one_seed = all(line.cell.has_one_seed for line in front)
     runs = "one seed" if has_one_seed else "these runs"
-    has_gap = front[-1] is not contest.finishers[len(front) - 1]  # a beaten cell is faster than a noisy one
-    if has_gap or any(judge_lines(*pair, contest.key).wins for pair in pairwise(front)):
-        return f"{name(front[:1])} leads, but {runs} cannot separate it from {name(contest.tied)}"
+    # Do not call the front one group if a beaten cell ranks among its cells, or if one of them beats the next.
+    is_interrupted = front[-1] is not contest.finishers[len(front) - 1]
+    if is_interrupted or any(judge_lines(faster, slower, contest.key).wins for faster, slower in pairwise(front)):
+        return f"{name([front[0]])} leads, but {runs} cannot separate it from {name(contest.tied)}"
     if is_everyone:
         return f"{runs} cannot separate {name(front)}"
     return f"{name(front)} are {fastest}, and {runs} cannot separate them"
 
 
 def _describe_speedups(contest: Contest, front: Sequence[Line], name: Name, pronoun: str = "") -> str:
-    """Return how the cells in `front` compare with one worker; "" without a baseline. `pronoun` stands for them all."""
+    """Return how the cells in `front` compare with one worker, in a clause for each outcome; "" without a baseline.
+
+    If all of them have the same outcome, `pronoun` replaces their names, which the sentence before has given.
+    """
     if contest.key == TARGET and has_baseline_stopped(front[0]):
-        return f"{name(front[:1])} is undecided against {ONE_WORKER}, which {describe_stopped_baseline(front[0])}"
+        return f"{name([front[0]])} is undecided against {ONE_WORKER}, which {describe_stopped_baseline(front[0])}"
     verdicts = [(line, judge_speedup(line, contest.key)) for line in front]
     clauses = []
     for outcome in (WON, TIED, UNDECIDED, LOST):
@@ -128,7 +133,7 @@ def name_cells(contest: Contest, lines: Sequence[Line]) -> str:
     for line in lines:
         condition = design.name_condition(design.get_values(line.cell, varied))
         name = " with ".join(filter(None, [design.name_method(line.cell), condition]))
-        num_left = len(lines) - len(names)
+        num_left = len(lines) - len(names)  # with this one; a single last name is never replaced by "1 others"
         if names and num_left > 1 and len(", ".join([*names, name])) > LONGEST_LIST:
             return join_words([*names, f"{num_left} others"])
         names.append(name)

@@ -118,9 +118,7 @@ def lay_out_winners(table: Table) -> Grid | None:
         texts = [Text(row)]
         for column in winners.columns:
             contest = winners.contests.get((row, column))
-            outcome = ""
-            if contest:
-                outcome = " ".join(describe_outcome(contest)).strip()
+            outcome = " ".join(describe_outcome(contest)).strip() if contest else ""
             texts.append(Text(outcome))
         grid.add_row(*texts)
     return grid

@@ -1,14 +1,17 @@
-"""Widens the advice to tune one job to its whole sweep: one command that tunes all jobs, or that makes a recipe."""
+"""Replaces the advice to tune one job's baseline by one command for its whole sweep.
+
+That command tunes all jobs, or measures a recipe: the problem's best sequential settings, which all algorithms inherit.
+"""
 
 import shlex
 from collections.abc import Sequence
 
 from harness.compare.reading.run import Run
 
-COMMAND = "speedup/tune_command"
+COMMAND = "speedup/tune_command"  # the key in `summary.json` of the command that tunes one run
 CHOSEN_BY_TUNING = ("seed", "algorithm.learning_rate")  # a tuning refuses several values of these
-RECIPE_COMMAND = "speedup/recipe_command"
-MANY_ROWS = 6  # a recipe tunes three rows on one worker, so it is much cheaper than a tuning of this many
+RECIPE_COMMAND = "speedup/recipe_command"  # the key of the command that measures a recipe, if the problem has none
+MANY_ROWS = 6  # from so many settings to tune on, a recipe is much cheaper, since it tunes only three, on one worker
 
 
 def widen_tune_command(warning: str, runs: Sequence[Run]) -> str:
@@ -26,7 +29,7 @@ def _find_cheaper_recipe(runs: Sequence[Run]) -> str:
     summaries = [run.summary for run in runs if COMMAND in run.summary]
     if not all(RECIPE_COMMAND in summary for summary in summaries):
         return ""
-    rows = {_drop_machine(summary[COMMAND]) for summary in summaries}
+    rows = {_drop_machine(summary[COMMAND]) for summary in summaries}  # the distinct settings that would be tuned
     recipes = {_drop_machine(summary[RECIPE_COMMAND]) for summary in summaries}
     return str(summaries[0][RECIPE_COMMAND]) if len(rows) >= MANY_ROWS and len(recipes) == 1 else ""
 
@@ -35,7 +38,8 @@ def _drop_machine(command: str) -> frozenset[str]:
     """Return the words of a command without its seed and its machine, which hardly change what has to be tuned."""
     words = shlex.split(command)
     workers = [word for word in words if word.startswith("hardware.num_workers=")]  # of the hardware, only this stays
-    return frozenset([*workers, *(word for word in words if not word.lstrip("+").startswith(("seed=", "hardware")))])
+    others = [word for word in words if not word.lstrip("+").startswith(("seed=", "hardware"))]
+    return frozenset(workers + others)
 
 
 def list_jobs(job: Run, runs: Sequence[Run]) -> list[Run]:
@@ -58,7 +62,8 @@ def join_commands(commands: Sequence[str]) -> str:
             values_by_key.setdefault(key, {})[value] = None
     words = []
     for key, values in values_by_key.items():
-        if len(values) == 1 or key.strip("+=") not in CHOSEN_BY_TUNING:
+        is_refused = len(values) > 1 and key.strip("+=") in CHOSEN_BY_TUNING
+        if not is_refused:
             words.append(key + ",".join(values))
     return shlex.join(words)
 

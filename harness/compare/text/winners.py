@@ -36,7 +36,7 @@ class WinnerMap:
 
 def map_winners(table: Table) -> WinnerMap | None:
     """Return the map of `table.family`, or else of the table; None unless methods compete under several conditions."""
-    for source in filter(None, (table.family, table)):
+    for source in filter(None, (table.family, table)):  # a family joins the tables of a sweep over a problem's setting
         contests = [contest for kind in KINDS for contest in list_map_contests(source, kind)]
         if contests:
             return _arrange_contests(contests)
@@ -59,14 +59,17 @@ def describe_outcome(contest: Contest) -> tuple[str, str]:
 
 
 def _describe_lead(contest: Contest) -> str:
-    """Return the winner's lead over the next. That one is named if either of the two is the sequential baseline."""
+    """Return the winner's lead over the next, or "alone" if no other competitor has a result.
+
+    The next is named, as in "1.31x over sequential", only if either of the two is the sequential baseline.
+    """
     duel = contest.result.closest_duel
     if contest.result.is_led_by_baseline and duel is None:
-        return "alone"  # only the baseline has held the target
+        return "alone"  # the baseline has held the target, so "in throughput" would be wrong
     words = "alone"
     if duel and duel.verdict:
         words = describe_ratio(duel.verdict.lead)
-        if duel.rival is None or contest.result.is_led_by_baseline:
+        if duel.rival is None or contest.result.is_led_by_baseline:  # the rival None is the baseline
             words += f" over {_name_competitor(contest, duel.rival)}"
     return f"{words} in throughput" if contest.key == THROUGHPUT else words
 
@@ -84,11 +87,11 @@ def _arrange_contests(contests: Sequence[Contest]) -> WinnerMap:
         if len(values) > 1:
             values_by_factor[setting] = values
     fitting = [setting for setting, values in values_by_factor.items() if len(values) <= COLUMNS]
-    across = max(fitting, key=lambda setting: len(values_by_factor[setting]), default="")
+    across = max(fitting, key=lambda setting: len(values_by_factor[setting]), default="")  # the factor of the columns
+    down = [setting for setting in values_by_factor if setting != across]  # the factors of the rows
     has_both_clocks = len({contest.lines[0].cell.kind for contest in contests}) > 1
-    down = [setting for setting in values_by_factor if setting != across]
 
-    def order_contest(contest: Contest) -> list:
+    def order_contest(contest: Contest) -> list:  # by clock, "real" first, and then by the factors of the rows
         return [contest.lines[0].cell.kind, *(order_value(contest.condition[setting]) for setting in down)]
 
     placed = {}
@@ -97,7 +100,8 @@ def _arrange_contests(contests: Sequence[Contest]) -> WinnerMap:
         if has_both_clocks:
             names.insert(0, contest.lines[0].cell.kind)
         column = design.name_condition({across: contest.condition[across]}) if across else ""
-        placed[", ".join(filter(None, names)), column] = contest
+        row = ", ".join(filter(None, names))
+        placed[row, column] = contest
     if not across:
         return WinnerMap([""], placed)
     return WinnerMap([design.name_condition({across: value}) for value in values_by_factor[across]], placed)

@@ -46,7 +46,7 @@ class Swap(NamedTuple):
     def is_decided(self) -> bool:
         """Whether the real runs show that the faster method beats the slower one."""
         slower = self.slower.first_line
-        if not slower.reach.reached:
+        if not slower.reach.reached:  # it has lost only if it blew up, or ran for as long as the faster one needed
             return slower.cell.has_blown_up or slower.reach.time_s >= self.faster.first_line.reach.time_s
         verdict = _judge_times(self.faster.first_line, slower)
         return verdict is not None and verdict.wins
@@ -79,7 +79,7 @@ class Choice:
     @property
     def is_undecided(self) -> bool:
         """Whether the simulator chooses another method, and the real runs do not show which of the two is faster."""
-        return self._judge_chosen() in (UNDECIDED, LOST)
+        return self._judge_chosen() in (UNDECIDED, LOST)  # LOST: `best` has the better mean, but loses seed by seed
 
     @property
     def has_real_winner(self) -> bool:
@@ -98,7 +98,8 @@ class Choice:
         """Return the pairs of methods whose order differs between the clocks, those of the fastest ones first."""
         swaps = []
         for faster, slower in combinations(self.rows, 2):  # the rows are in the order of their real ranks
-            if faster.lines[-1].rank > slower.lines[-1].rank and faster.first_line.reach.reached:  # [-1] is simulated
+            is_reversed_in_simulation = faster.lines[-1].rank > slower.lines[-1].rank  # a row's last line is simulated
+            if is_reversed_in_simulation and faster.first_line.reach.reached:
                 swaps.append(Swap(faster, slower))
         return swaps
 
@@ -130,7 +131,7 @@ def winner(table: Table, clock: str) -> Winner | None:
 
 
 def find_faster_baseline(table: Table, clock: str) -> Winner | None:
-    """Return a clock's sequential baseline as the winner, if it is faster than the first row or that row fell back."""
+    """Return a clock's sequential baseline as the winner, if the first row is slower or has lost the target."""
     first = table.on(clock)[0]
     baselines = [Line(baseline.cell, TARGET) for baseline in table.baselines if baseline.serves(first.cell.first_run)]
     if table.key != TARGET or not baselines:
@@ -138,14 +139,15 @@ def find_faster_baseline(table: Table, clock: str) -> Winner | None:
     baseline = baselines[0]
     if not baseline.reach.reached or not first.time or first.is_invalid:
         return None
-    ids = {run.id for run in baseline.cell.runs}
-    is_compared = any(run.baseline and run.baseline.id in ids for run in first.cell.runs)
-    if not is_compared or any(run.id in ids for run in first.cell.runs):  # it has another baseline, or is the baseline
+    baseline_ids = {run.id for run in baseline.cell.runs}
+    is_compared_with_it = any(run.baseline and run.baseline.id in baseline_ids for run in first.cell.runs)
+    is_baseline_itself = any(run.id in baseline_ids for run in first.cell.runs)
+    if not is_compared_with_it or is_baseline_itself:
         return None
     speedup = judge_speedup(first)
-    verdict = speedup.reverse() if speedup else _judge_times(baseline, first)
+    verdict = speedup.reverse() if speedup else _judge_times(baseline, first)  # from the baseline's side
     lead = verdict.lead if verdict else None
-    times_faster = lead.value if lead else first.time.value / (baseline.reach.time_s or math.inf)
+    times_faster = lead.value if lead else first.time.value / (baseline.reach.time_s or math.inf)  # no time, no lead
     is_faster = times_faster > 1 and not math.isclose(times_faster, 1)
     return Winner(baseline, first, lead, verdict=verdict) if is_faster or first.lost else None
 
@@ -154,9 +156,10 @@ def choices(table: Table) -> list[Choice]:
     """Compare the simulator's order of the methods with the real one, under each condition."""
     if not table.key:  # the table times communication primitives
         return []
-    groups: dict[tuple, list[Row]] = {}  # by condition, the true twins whose real time is not disturbed or doubtful
+    groups: dict[tuple, list[Row]] = {}  # by condition, the rows whose simulated cell models their real machine
     for row in table.rows:
-        if row.real and row.simulated and not row.real.mark(TIME) and not row.is_another_machine:
+        is_real_time_sound = row.real is not None and not row.real.mark(TIME)  # a mark means disturbed or doubtful
+        if is_real_time_sound and row.simulated and not row.is_another_machine:
             condition: list = []
             for line in row.lines:
                 condition += table.design.get_values(line.cell, table.design.condition_factors).values()
@@ -168,6 +171,7 @@ def _compare_orders(rows: Sequence[Row]) -> Choice | None:
     """Return the simulator's choice among twins; None unless each clock has a leader, and no run stopped early."""
     real_lines = [row.lines[0] for row in rows]
     simulated_lines = [row.lines[1] for row in rows]
+    # The finishers and the best of each clock are indices into `rows`.
     real_finishers = [place for place, line in enumerate(real_lines) if line.reach.reached and line.reach.time_s]
     simulated_finishers = [place for place, line in enumerate(simulated_lines) if line.reach.reached]
     if len(rows) < 2 or not simulated_finishers or not real_finishers:
@@ -179,13 +183,12 @@ def _compare_orders(rows: Sequence[Row]) -> Choice | None:
     regret = None
     if real_lines[simulated_best].reach.reached:
         regret = real_lines[simulated_best].reach.time_s / real_lines[real_best].reach.time_s - 1
-    correlation = None
-    if len(rows) > 2:
-        correlation = kendall([(row.lines[0].reach, row.lines[1].reach) for row in rows])
+    correlation = kendall([(row.lines[0].reach, row.lines[1].reach) for row in rows]) if len(rows) > 2 else None
     return Choice(rows, correlation, rows[simulated_best], rows[real_best], regret)
 
 
 def _judge_times(first: Line, second: Line) -> Verdict | None:
+    """Return the verdict on `first` against `second`; None if either has no time above 0, and so gives no ratio."""
     if not any(first.cell.values(first.key)) or not any(second.cell.values(second.key)):
         return None
     return judge_lines(first, second)

@@ -13,23 +13,25 @@ from harness.environment.json_lines import read_lines
 def read_durations_s(runs: Sequence[Run]) -> dict[Path, float]:
     """Return the wall time of each run by its folder, or 0 if unknown. A sweep's job includes its baselines' time.
 
-    A job may reuse the training of another job. If that one is not in `runs`, the first run to reuse it gets its time.
+    A job that reuses another job's training is quick, but repeating it needs that training again. So if the job that
+    trained is not in `runs`, the first run that has reused its training gets that job's time in place of its own.
     """
     jobs_s = {}  # the wall time of each job, by its folder
-    folders = {}  # the folder of each job, by its sweep and its number
+    job_folders = {}  # by the sweep's folder and the job's number
     for sweep in find_sweep_folders(runs):
-        with suppress(OSError, LookupError, TypeError):  # a comparison needs no journal
+        with suppress(OSError, LookupError, TypeError):  # without the sweep's journal of jobs, summaries give the times
             for job in read_lines(sweep / JOURNAL).entries:
                 jobs_s[sweep / job["folder"]] = job["took_s"]
-                folders[sweep, job.get("number")] = sweep / job["folder"]
+                job_folders[sweep, job.get("number")] = sweep / job["folder"]
     counted_ids = {run.id for run in runs}  # the runs whose time is already included
     durations_s = {}
     for run in runs:
         folder = run.directory.absolute()
-        trainer = run.manifest.get("facts", {}).get("trained_by")
+        trainer = run.manifest.get("facts", {}).get("trained_by")  # the "id" and "job" number of the run that trained
         if trainer and trainer["id"] not in counted_ids:
             counted_ids.add(trainer["id"])
-            for sweep in find_sweep_folders([run])[:1]:  # the run's nearest sweep, if it has one
-                folder = folders.get((sweep, trainer["job"]), folder)
+            sweeps = find_sweep_folders([run])  # the nearest first
+            if sweeps:
+                folder = job_folders.get((sweeps[0], trainer["job"]), folder)
         durations_s[run.directory] = jobs_s.get(folder, run.summary.get("time/wall_s", 0.0))
     return durations_s

@@ -27,17 +27,13 @@ def command(cell: Cell, settings: Sequence[str], seeds: Sequence[int] = ()) -> s
     if recorded is None:
         return ""
     recorded_arguments, folder = recorded
-    replaced = set(DROPPED)
-    for setting in settings:
-        replaced.add(_parse_key(setting))
+    replaced = {*DROPPED, *map(_parse_key, settings)}  # the keys of the recorded arguments to leave out
     seeds = seeds or sorted({run.seed for run in cell.runs})
     arguments = []
     is_on_slurm = bool(select_slurm_overrides(recorded_arguments))
     if len(seeds) > 1 or is_on_slurm:
         arguments.append("-m")  # Hydra's multirun
-    for argument in recorded_arguments:
-        if _parse_key(argument) not in replaced:
-            arguments.append(argument)
+    arguments += [argument for argument in recorded_arguments if _parse_key(argument) not in replaced]
     arguments.append("seed=" + ",".join(str(seed) for seed in seeds))
     arguments += settings
     if cell.machine == "torchrun" and not is_on_slurm:
@@ -55,7 +51,7 @@ def list_sweep_commands(runs: Sequence[Run]) -> list[str]:
         with suppress(UserError, OSError):  # a report is still useful without its command
             saved = SavedCommand.read(folder, SWEEP_FILE)
             if saved:
-                # A new sweep cannot name jobs by their numbers, so it runs all seeds of all settings.
+                # `only_like` names jobs of the earlier sweep, which a new one lacks. So all settings get all seeds.
                 arguments = [word for word in saved.arguments if _parse_key(word) != "hydra.sweeper.only_like"]
                 commands.append(f"twinclock run {shlex.join(arguments)}")
     return commands
@@ -78,14 +74,15 @@ def repeat_with_twin(real_runs: Sequence[Run], twin: str) -> str:
     hardware = f"hardware={','.join([*machines, twin])}"
     arguments = []
     for argument in saved.arguments:
-        group, *names = re.split("[./@]", _parse_key(argument))
-        # Drop `hardware=...` itself, and those of its settings that the real machine does not have.
-        is_simulated = group == "hardware" and not (names and names[0] in first.config["hardware"])
-        if not is_simulated and _parse_key(argument) not in OF_ONE_SWEEP:
+        # Keep `hardware.x=...` only if the real machine has the setting x. The new `hardware=...` is added below.
+        group, *names = re.split("[./@]", _parse_key(argument))  # "hardware.memory.sockets" gives three parts
+        is_real_setting = group == "hardware" and names and names[0] in first.config["hardware"]
+        if (group != "hardware" or is_real_setting) and _parse_key(argument) not in OF_ONE_SWEEP:
             arguments.append(saved.move_paths(argument))
     changes = [hardware, *_list_twin_placement(real_runs)]
-    folder = saved.places.found(saved.places.working)  # where the sweep's working directory is now
-    return choose_wording(_format_command([*arguments, *changes], folder), "sweep", changes)
+    folder = saved.places.found(saved.places.working)  # the sweep's working directory, even if the project has moved
+    shell_command = _format_command([*arguments, *changes], folder)
+    return choose_wording(shell_command, "sweep", changes)  # a caller in Python gets a call of `sweep` instead
 
 
 def _list_twin_placement(real_runs: Sequence[Run]) -> list[str]:
@@ -100,7 +97,7 @@ def _format_command(arguments: Sequence[str], folder: Path) -> str:
     """Return a command that runs in a folder, from which relative paths and the user's modules are resolved."""
     if folder.is_dir() and not folder.samefile("."):
         return f"(cd {shlex.quote(str(folder))} && twinclock run {shlex.join(arguments)})"
-    return f"{typed('run')} {shlex.join(arguments)}"
+    return f"{typed('run')} {shlex.join(arguments)}"  # `typed` gives "twinclock run", or what works in the user's shell
 
 
 def find_sweep_folders(runs: Sequence[Run]) -> list[Path]:
@@ -144,13 +141,11 @@ def _read_hydra_command(run: Run) -> tuple[list[str], Path]:
         text = file.read_text(encoding="utf-8")
         check_yaml(text, str(file))
         hydra = yaml.safe_load(text)["hydra"]
-        arguments = []
+        arguments = []  # first the folders in which Hydra looked for the user's configs
         for source in hydra["runtime"]["config_sources"]:
             if source["provider"] == "command-line":
                 arguments.append(f"--config-dir={source['path']}")
-        for override in hydra["overrides"]["hydra"]:
-            if _parse_key(override) == "hydra.searchpath":
-                arguments.append(override)
+        arguments += [word for word in hydra["overrides"]["hydra"] if _parse_key(word) == "hydra.searchpath"]
         arguments += hydra["overrides"]["task"] + select_slurm_overrides(hydra["overrides"]["hydra"])
         return arguments, Path(hydra["runtime"]["cwd"])
     except (OSError, LookupError, TypeError, ValueError, yaml.YAMLError):

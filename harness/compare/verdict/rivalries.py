@@ -46,21 +46,23 @@ class Rivalry(NamedTuple):
 
 
 def list_rivalries(contests: Sequence[Contest], most: int) -> list[Rivalry]:
-    """Return at most `most` rivalries, the strongest rival first. In the last one, all remaining rivals are a team."""
+    """Return at most `most` rivalries, the strongest rival first. The last one is against the best of all the rest."""
     competitors = _enter_competitors(contests)
     first_places: Counter[str] = Counter()  # by competitor, the contests that it leads against at least one rival
     ranks: Counter[str] = Counter()  # the sum of its ranks, which breaks ties
     for contest, lines_by_name in zip(contests, competitors, strict=True):
         for rank, name in enumerate(lines_by_name):
-            first_places[name] += rank == 0 and len(lines_by_name) > 1 and contest.leader is not None
+            if rank == 0 and len(lines_by_name) > 1 and contest.leader is not None:
+                first_places[name] += 1
             ranks[name] += rank
     if not ranks:
         return []
     favourite, *rivals = sorted(ranks, key=lambda name: (-first_places[name], ranks[name]))
-    groups = [[name] for name in rivals[: most - 1]] + [rivals[most - 1 :]]
+    single_rivals, other_rivals = rivals[: most - 1], rivals[most - 1 :]
+    groups = [[name] for name in single_rivals] + [other_rivals]
     rivalries = [_follow_duel(favourite, names, contests, competitors) for names in groups]
-    if 1 < len(rivals) < most:  # there is room to add the two strongest rivals, if each beats the other somewhere
-        between_rivals = _follow_duel(rivals[0], rivals[1:2], contests, competitors)
+    if 1 < len(rivals) < most:  # there is room to compare the two strongest rivals, if each beats the other somewhere
+        between_rivals = _follow_duel(rivals[0], [rivals[1]], contests, competitors)
         if {WON, LOST} <= {meeting.outcome for meeting in between_rivals.meetings}:
             rivalries.append(between_rivals)
     return [rivalry for rivalry in rivalries if rivalry.meetings]
@@ -78,7 +80,8 @@ def _follow_duel(
             rival_lines = [line for name in present for line in lines_by_name[name]]
             meetings.append(_judge_meeting(contest, lines_by_name[favourite], rival_lines))
             line_ups.add(present)
-    return Rivalry(favourite, list(line_ups.pop()) if len(line_ups) == 1 else [], meetings)
+    constant_rivals = list(line_ups.pop()) if len(line_ups) == 1 else []
+    return Rivalry(favourite, constant_rivals, meetings)
 
 
 def meet_baseline(contest: Contest) -> Meeting:
@@ -100,17 +103,18 @@ def meet_baseline(contest: Contest) -> Meeting:
 def _enter_competitors(contests: Sequence[Contest]) -> list[dict[str, list[Line]]]:
     """Return the valid cells of each contest by the names of their competitors, the best first."""
     design = contests[0].design
-    methods_by_option: dict[str, set[str]] = {}
+    methods_by_option: dict[str, set[str]] = {}  # for each algorithm, such as "diloco", the names of its variants
     for contest in contests:
         for line in contest.lines:
             methods_by_option.setdefault(line.cell.option, set()).add(design.name_method(line.cell))
-    has_algorithms = len(methods_by_option) > 1 and "algorithm" in design.method_factors
+    has_several_algorithms = len(methods_by_option) > 1 and "algorithm" in design.method_factors
     entries = []
     for contest in contests:
         lines_by_name: dict[str, list[Line]] = {}
-        for line in {id(line): line for line in (*contest.finishers, *contest.lines)}.values():  # finishers first
+        finisher_ids = set(map(id, contest.finishers))
+        for line in contest.finishers + [line for line in contest.lines if id(line) not in finisher_ids]:
             name = design.name_method(line.cell)
-            if has_algorithms and len(methods_by_option[line.cell.option]) > 1:
+            if has_several_algorithms and len(methods_by_option[line.cell.option]) > 1:  # its variants compete as one
                 name = f"the best {line.cell.option}"
             if not line.is_invalid:
                 lines_by_name.setdefault(name, []).append(line)

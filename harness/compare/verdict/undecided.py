@@ -41,8 +41,8 @@ class Undecided:
     @property
     def wait_s(self) -> float:
         """The wall time of the longer runs, if they use their whole budget; 0 if it is unknown."""
-        took_s = sum(read_durations_s(self.line.cell.runs).values())
-        training_s = sum(self.line.cell.values("time/wall_s"))
+        took_s = sum(read_durations_s(self.line.cell.runs).values())  # the whole jobs, with their baselines
+        training_s = sum(self.line.cell.values("time/wall_s"))  # only this part grows with the budget
         return took_s + training_s * (self.budget_s / self.stopped_s - 1) if self.stopped_s else 0.0
 
     @property
@@ -53,12 +53,12 @@ class Undecided:
         if _can_end_early(cell.first_run):
             budget = {"seconds": _round_up(self.budget_s), "until_target": "true"}
         else:
-            budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}
+            budget = {"epochs": _round_up(self.budget_s / min(cell.values(EPOCH)))}  # `EPOCH` is the time per epoch
         settings = []
         if cell.first_run.is_retargeted or cell.first_run.has_chosen_target:  # the runs' own command lacks this target
             target = cell.first_run.target
             settings += [f"target.metric={target.metric}", f"target.value={target.level}", f"target.mode={target.mode}"]
-        for name in LIMITS:
+        for name in LIMITS:  # lift the other limits, which could end the run too early again
             if name not in budget and config.get("budget", {}).get(name) is not None:
                 settings.append(f"budget.{name}=null")
         for name, value in budget.items():
@@ -109,18 +109,20 @@ def has_stopped_before(run: Run, leader_s: float) -> bool:
 
 
 def _identify_training(run: Run) -> tuple:
+    """Return a key that runs share if they train alike on one machine, and differ at most in budget and evaluation."""
     return run.settings_id, run.machine, training(run.manifest)
 
 
 def _can_end_early(run: Run) -> bool:
-    """Return False for runs known to refuse a budget of unknown length; see harness/runner/checks/budget.py."""
-    if EPOCH not in run.summary:
+    """Return whether a run can take a budget that ends at the target. runner/checks/budget.py refuses that for some."""
+    if EPOCH not in run.summary:  # without a time per epoch, the alternative of a budget in epochs is unknown
         return True
     config = run.config
-    if depends_on_length(config) or is_its_own_measure(run) or config["target"]["resolution"] is None:
+    plans_by_budget = depends_on_length(config) or is_its_own_measure(run)  # a cosine schedule, a search, an ensemble
+    if plans_by_budget or config["target"]["resolution"] is None:
         return False
     is_permuted = config.get("data", {}).get("order") == "permuted"
-    return not is_permuted and not config.get("hardware", {}).get("deaths")
+    return not is_permuted and not config.get("hardware", {}).get("deaths")  # such ranks cannot agree on a last step
 
 
 def _round_up(number: float) -> str:

@@ -22,7 +22,7 @@ from harness.core.measuring.tally import Tally, count_pairs
 SENT = "sent_bytes"
 THROUGH_HOST = "host_bytes"
 REPEATED = "goodput/repeated_"  # prefixes the keys under which ranks report the bytes that a restart sent again
-ONCE = ("mem/", "data/stream_samples")  # the prefixes of one-time measures, which each execution takes only once
+ONCE = ("mem/", "data/stream_samples")  # prefixes of the measures that a rank takes once, and would repeat on resuming
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ class Counts:
     Args:
         totals: sums and histograms by name; a name that ends in "_max" is a maximum.
         batches: the number of batches that each rank has claimed.
-        measures: for each key of `worker.measure`, pairs of a value and how often it was measured.
+        measures: for each key of `worker.measure`, pairs of a value and how often it was measured: [(0.5, 3), ...].
         curves: lists of [sample count, key, sum, number of values], from which the history's rows get their means.
     """
 
@@ -44,6 +44,7 @@ class Counts:
     @classmethod
     def of_rank(cls, rank: int, totals: Mapping[str, Any], batches: int, measures: Measures) -> Self:
         """Return what a rank has counted in this execution."""
+        # A list or a `Tally` holds measured values. Any other measure is a `Conclusion`, which is not stored.
         pairs = {key: count_pairs([measure]) for key, measure in measures.items() if isinstance(measure, list | Tally)}
         return cls(totals, [0] * rank + [batches], pairs)  # the zeros put `batches` at this rank's index
 
@@ -73,20 +74,21 @@ class Counts:
             totals[key] = combine(self.totals[key], other.totals[key])
         measures = {}
         for key in {**self.measures, **other.measures}:
-            measures[key] = count_pairs(Tally(counts.measures.get(key, [])) for counts in (self, other))
+            tallies = [Tally(pairs=counts.measures.get(key, [])) for counts in (self, other)]
+            measures[key] = count_pairs(tallies)  # merges them, and adds the counts of equal values
         return Counts(totals, _add_counts(self.batches, other.batches), measures, self.curves + other.curves)
 
     def in_another_layout(self) -> "Counts":
-        """Return the counts without the batches per rank and the one-time measures, which depend on the layout."""
+        """Return the counts that stay valid if the run resumes with another layout of its ranks."""
         measures = {key: pairs for key, pairs in self.measures.items() if not key.startswith(ONCE)}
-        return Counts(self.totals, [], measures, self.curves)
+        return Counts(self.totals, batches=[], measures=measures, curves=self.curves)
 
     def values(self) -> Measures:
         """Return the measures with each (value, count) pair expanded into repeated values."""
         expanded = {}
         for key, pairs in self.measures.items():
             if pairs:
-                expanded[key] = np.repeat([pair[0] for pair in pairs], [pair[1] for pair in pairs])
+                expanded[key] = np.repeat([value for value, _ in pairs], [count for _, count in pairs])
         return expanded
 
     def new_of(self, measures: Measures) -> Measures:
@@ -96,4 +98,5 @@ class Counts:
 
 
 def _add_counts(left: Any, right: Any) -> Any:
+    """Add two numbers, or two lists entry by entry. The shorter list is padded with zeros."""
     return list(map(sum, zip_longest(left, right, fillvalue=0))) if isinstance(left, list) else left + right
