@@ -2,8 +2,8 @@
 
     margin = sqrt(curve_1^2 + curve_2^2 + SEEDS^2 + timing_1^2 + timing_2^2)
 
-The interval reaches from ratio / (1 + margin) to ratio * (1 + margin). Two runs that train on the same curve, such as
-one algorithm on two networks, have equal luck, so only their timings count.
+`curve` and `timing` are the fields of `Noise`. The interval reaches from ratio / (1 + margin) to ratio * (1 + margin).
+Two runs with the same loss curve, such as one algorithm on two networks, have equal luck, so only their timings count.
 
 One run cannot show how much seeds differ, so this is an estimate. `experiments/benchmarks/intervals.py` measures how
 often it holds the mean of eight seeds.
@@ -46,7 +46,8 @@ class Noise:
     @classmethod
     def from_target(cls, summary: Mapping[str, Any]) -> Self:
         """Return the noise of a run's time to its target."""
-        noise_frac = summary.get(NOISE, 0.0)
+        noise_frac = summary.get(NOISE, 0.0)  # how far one standard deviation of the evaluations moves the crossing
+        # The recorded uncertainty is that noise plus the distance between the two evaluations around the target.
         spacing_frac = summary["target/uncertainty_frac"] - noise_frac if is_rough(summary) else 0.0
         curve = math.hypot(2 * noise_frac, spacing_frac)
         return cls(summary.get("stat/epochs_to_target", math.nan), curve, _read_timing_margin(summary))
@@ -69,7 +70,7 @@ def estimate_curve_margin(first: Noise, second: Noise) -> float:
         return 0.0
     has_same_epochs = math.isclose(first.epochs, second.epochs, rel_tol=SAME_EPOCHS)
     if has_same_epochs and math.isclose(first.curve, second.curve, abs_tol=SAME_NOISE):
-        return 0.0
+        return 0.0  # both runs have the same loss curve, so its noise cancels in the ratio
     return math.hypot(first.curve, second.curve, SEEDS)
 
 
@@ -78,7 +79,8 @@ def estimate_timing_margin(spread: float, count: int) -> float:
 
     It is never below that of one timing, since timings that follow each other share the machine's speed of the moment.
     """
-    return max(ONE_TIMING, 2.5 * math.log(spread) / count)  # about two standard errors, for 2 to 5 normal timings
+    # For 2 to 5 normally distributed timings, this formula gives about two standard errors of their median.
+    return max(ONE_TIMING, 2.5 * math.log(spread) / count)
 
 
 def _read_timing_margin(summary: Mapping[str, Any]) -> float:

@@ -56,11 +56,7 @@ class Outcome:
         return "diverged" if isinstance(self.failure, Diverged) else "failed"
 
     def keep(self, record: Record, status: Status | None = None) -> None:
-        """Write the rows, weights, summary, facts, tags, notices and timeline to a started record.
-
-        Args:
-            status: replaces the outcome's own status.
-        """
+        """Write all results of the run to a started record. A `status` replaces the outcome's own status."""
         if self.rows:
             try:
                 record.rewrite(self.rows)

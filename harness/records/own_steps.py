@@ -1,6 +1,6 @@
 """The timings of a run's own training step, and the file through which the jobs of one command share them.
 
-A twin of this machine (`hardware=sim_here`) scales its prices, the simulated times of operators, to match that step.
+The simulator of this machine (`hardware=sim_here`) scales its prices, the simulated times of operators, to that step.
 """
 
 import json
@@ -46,7 +46,7 @@ class OwnStep:
         factor: the factor by which the simulator must multiply its prices to reproduce that time.
         loading_s: the seconds that reading a batch takes beyond its price, before the factor. It may be negative.
         disturbed_frac: the fraction of the time for which other programs took a core.
-        doubt: a text on how its timings disagreed, if repeating them has not settled that; else "".
+        doubt: a warning if the step's timings still disagreed after they were repeated; else "".
     """
 
     work: Work
@@ -59,7 +59,7 @@ class OwnStep:
     def scale_hardware(self, hardware: Any) -> Any:
         """Return simulated hardware on which the step takes the measured time."""
         compute = hardware.compute
-        if self.work.is_native:
+        if self.work.is_native:  # a native kernel has no operators: its price is a time for each nonzero of a sample
             return replace(hardware, compute=replace(compute, nonzero_s=compute.nonzero_s * self.factor))
         compute = replace(compute, batch_overhead_s=max(0.0, compute.batch_overhead_s + self.loading_s))
         return replace(hardware, compute=compute, compute_factor=self.factor)
@@ -69,8 +69,9 @@ def find_nearest_step(steps: Sequence[OwnStep], work: Work) -> OwnStep | None:
     """Return the step that is most like some work, such as a trial's with another batch size; None if there is none."""
 
     def measure_distance(step: OwnStep) -> tuple[float, ...]:
-        cores = abs(math.log(step.work.cores / work.cores))
-        return cores, abs(math.log(step.work.batch_size / work.batch_size)), step.work.settings != work.settings
+        cores_distance = abs(math.log(step.work.cores / work.cores))
+        batch_distance = abs(math.log(step.work.batch_size / work.batch_size))
+        return cores_distance, batch_distance, step.work.settings != work.settings  # later entries only break ties
 
     return min((step for step in steps if step.work.is_native == work.is_native), key=measure_distance, default=None)
 

@@ -27,11 +27,11 @@ def places_entry(folder: Path, option_folders: Sequence[Path], *mentioned: Itera
         option_folders: the user's own folders of options.
         mentioned: groups of strings, some of which may name files that the run needs.
     """
-    groups = [map(str, option_folder.absolute().glob("*/*.yaml")) for option_folder in option_folders]
-    groups += [iter(sorted(existing(texts, [Path()]))) for texts in mentioned]  # type: ignore[misc]
-    files = sorted({scrubbed(path) for group in groups for path in islice(group, MOST_FILES)})
-    working = scrubbed(str(project_folder()))
-    return {KEY: {"folder": scrubbed(os.path.abspath(folder)), "working": working, "files": files}}
+    groups: list[Iterable[str]] = [map(str, options.absolute().glob("*/*.yaml")) for options in option_folders]
+    groups += [sorted(existing(texts, [Path()])) for texts in mentioned]  # the files that these texts name
+    files = {scrubbed(path) for group in groups for path in islice(group, MOST_FILES)}
+    working = scrubbed(str(project_folder()))  # `scrubbed` hides the values of environment variables
+    return {KEY: {"folder": scrubbed(os.path.abspath(folder)), "working": working, "files": sorted(files)}}
 
 
 @dataclass(frozen=True)
@@ -70,14 +70,14 @@ class Places:
         return self.found(recorded) if self._has_moved else Path(recorded)
 
     def follow_links_(self, folder: Path) -> None:
-        """Point the links in a folder at the places where their targets are now. A further move keeps them intact."""
+        """Point the links in a folder at their moved targets. The new links are relative, so they survive a move."""
         for link in filter(Path.is_symlink, [*folder.iterdir(), *folder.glob("algorithm/*")]):
             recorded = link.readlink()
             target = self.follow(str(recorded)) if recorded.is_absolute() else recorded
             if target != recorded:
-                aside = link.with_name(f".{os.getpid()}")
-                aside.symlink_to(os.path.relpath(target.parent.resolve() / target.name, link.parent.resolve()))
-                aside.replace(link)
+                new_link = link.with_name(f".{os.getpid()}")
+                new_link.symlink_to(os.path.relpath(target.parent.resolve() / target.name, link.parent.resolve()))
+                new_link.replace(link)
 
     @cached_property
     def _has_moved(self) -> bool:
@@ -86,23 +86,23 @@ class Places:
     def found(self, recorded: str | Path) -> Path:
         """Return where a recorded path is now: relative to the record, in the working directory, or unchanged.
 
-        If several candidates exist, the one that has the most of `files` wins, and the first one on a tie.
+        Of those that exist, the one that holds the most of the recorded `files` wins, and the first one on a tie.
         """
         path = Path(os.path.abspath(self.working / os.path.expanduser(recorded)))
-        needed = [file.relative_to(path) for file in self.files if file.is_relative_to(path) and file != path]
+        needed_files = [file.relative_to(path) for file in self.files if path in file.parents]
 
         def count_needed_files(folder: Path) -> int:
-            return sum(_exists(folder / file) for file in needed)
+            return sum(_exists(folder / file) for file in needed_files)
 
-        # This is the path if it has moved together with the record.
+        # This is the path if it has moved together with the record. If the record has not moved, it equals `path`.
         moved_path = Path(os.path.abspath(self.now / os.path.relpath(path, self.folder)))
-        candidates = []
-        if self.folder.is_relative_to(path):  # a parent of the record always exists, so require more evidence
-            holds_record = moved_path / self.folder.relative_to(path) == self.now
-            if holds_record or count_needed_files(moved_path) > 0:
-                candidates.append(moved_path)
-        elif self.now != self.folder or self.folder.is_relative_to(self.working):
-            candidates.append(moved_path)
+        if self.folder.is_relative_to(path):
+            # `moved_path` is a parent of the record, so it exists even if the record was moved on its own.
+            has_same_layout = moved_path / self.folder.relative_to(path) == self.now
+            is_candidate = has_same_layout or count_needed_files(moved_path) > 0
+        else:  # an unmoved record outside its project does not show where the project is
+            is_candidate = self.now != self.folder or self.folder.is_relative_to(self.working)
+        candidates = [moved_path] if is_candidate else []
         if path.is_relative_to(self.working):
             candidates.append(Path.cwd() / path.relative_to(self.working))
         return max(filter(_exists, [*candidates, path]), key=count_needed_files, default=path)

@@ -49,23 +49,15 @@ class Record:
         Raises:
             UserError: if the directory holds a run already, or cannot be written.
         """
-        require(
-            not self._path("manifest.json").exists(),
-            "hydra.run.dir",
-            "must not hold another run: choose a new directory, or add resume=auto to continue that one",
-            str(self.directory),
-        )
+        rule = "must not hold another run: choose a new directory, or add resume=auto to continue that one"
+        require(not self._path("manifest.json").exists(), "hydra.run.dir", rule, str(self.directory))
         self._make()
         self._write("manifest.json", manifest)
         self.finish({}, "running")
 
     def reopen(self, changes: dict[str, Any]) -> None:
-        """Reopen an interrupted run: set its status to "running" again, and delete its unfinished files.
-
-        Args:
-            changes: the entries of the manifest to replace.
-        """
-        self._write("manifest.json", self.manifest() | changes)
+        """Reopen an interrupted run: amend its manifest, mark it as "running", and delete its unfinished files."""
+        self.amend(changes)
         self.finish({}, "running")
         for path in [*self.directory.glob(f"{ASIDE}*"), *self.directory.glob(".snapshot-*")]:
             if path.is_dir():

@@ -1,10 +1,10 @@
 """Derives two curves from a run's history: its speedup and its statistical efficiency at the loss reached so far.
 
-The run and its baseline get the same monotone fit (`harness/crossing.py` draws one), whose blocks are the means of
-consecutive evaluations. Each block of the run gives a point, which compares the block's centre with the place where the
-baseline's fit has the same loss. Like a crossing, a block is decided (final) once the samples have grown by a quarter.
-So a point is the same whether it is sent live or derived afterwards, and a late spike moves no early point.
-The curves are not in `history.jsonl`.
+The run and its baseline each get a monotone fit (`harness/crossing.py` draws one), which averages consecutive
+evaluations into blocks until each block is better than the one before. Each block of the run gives a point: the time or
+the epochs that the baseline's fit needs for the block's loss, divided by the block's own. A block is decided (final)
+once the run has trained a quarter longer. So a point is the same whether it is sent live or derived afterwards, and a
+late spike moves no early point. The curves are not in `history.jsonl`.
 """
 
 import math
@@ -38,7 +38,7 @@ class _Block(NamedTuple):
     epochs: float
     first_epoch: float
     last_epoch: float
-    size: int = 1
+    size: int = 1  # the number of evaluations
 
 
 def derive_curves(
@@ -60,7 +60,8 @@ def derive_curves(
     points = []
     for reached in _fit_blocks(rows, target, has_ended)[1:]:  # the first block has the initial model
         place = bisect_left(baseline_fit, reached.progress, key=lambda block: block.progress)
-        if not 0 < place < len(baseline_fit) or reached.time_s <= 0 or reached.epochs <= 0:
+        is_within_baseline = 0 < place < len(baseline_fit)  # a block lies on each side, to interpolate between
+        if not is_within_baseline or reached.time_s <= 0 or reached.epochs <= 0:
             continue
         before = baseline_fit[place - 1]
         after = baseline_fit[place]
@@ -75,7 +76,7 @@ def derive_curves(
 
 
 def _fit_blocks(rows: Sequence[Mapping[str, Any]], target: Target, has_ended: bool) -> list[_Block]:
-    """Return a monotone fit. A block that is worse than the one before is pooled with it, unless that is decided."""
+    """Return a monotone fit. A block that is worse than the one before is pooled with it, unless that one is final."""
     sign = 1 if target.rises else -1
     decided: list[_Block] = []
     pending: deque[_Block] = deque()
@@ -84,7 +85,8 @@ def _fit_blocks(rows: Sequence[Mapping[str, Any]], target: Target, has_ended: bo
         if not (isinstance(value, int | float) and math.isfinite(value)) or "progress/epoch" not in row:
             continue
         epoch = row["progress/epoch"]
-        block = _Block(sign * value, row["time/run_s"] + row.get(EXCHANGE, 0.0), epoch, epoch, epoch)
+        time_s = row["time/run_s"] + row.get(EXCHANGE, 0.0)  # with the time that averaging the models would take
+        block = _Block(sign * value, time_s, epochs=epoch, first_epoch=epoch, last_epoch=epoch)
         while pending and block.progress < pending[-1].progress:
             block = _pool_blocks(pending.pop(), block)
         pending.append(block)
@@ -102,11 +104,7 @@ def _fit_blocks(rows: Sequence[Mapping[str, Any]], target: Target, has_ended: bo
 def _pool_blocks(first: _Block, second: _Block) -> _Block:
     size = first.size + second.size
     weight = second.size / size
-    return _Block(
-        first.progress + weight * (second.progress - first.progress),
-        first.time_s + weight * (second.time_s - first.time_s),
-        first.epochs + weight * (second.epochs - first.epochs),
-        first.first_epoch,
-        second.last_epoch,
-        size,
-    )
+    progress = first.progress + weight * (second.progress - first.progress)
+    time_s = first.time_s + weight * (second.time_s - first.time_s)
+    epochs = first.epochs + weight * (second.epochs - first.epochs)
+    return _Block(progress, time_s, epochs, first.first_epoch, second.last_epoch, size)

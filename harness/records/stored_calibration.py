@@ -5,7 +5,7 @@ one of them needs a new calibration. The environment variable TWINCLOCK_CALIBRAT
 as another machine's calibration. `harness/calibration/in_use.py` decides when the stored file changes.
 
 Jobs with other cores may share the stored file, so the numbers of sockets and cores come from the current topology.
-The numbers in a file count only if the user has named that file, or if it is a sweep's copy.
+They are read from the file only if the user has named that file, or if it is a sweep's copy.
 """
 
 import math
@@ -73,8 +73,9 @@ def is_usable() -> bool:
     except UserError:
         return False
     text = file.read_text()
-    if "measured" in content or SHARED in content or ASSUMED in text:
-        return OmegaConf.select(content, "measured.was_disturbed") in (True, False)  # this is the last line
+    is_current_format = "measured" in content or SHARED in content or ASSUMED in text
+    if is_current_format:  # such a file is complete if it has its last line, `measured.was_disturbed`
+        return OmegaConf.select(content, "measured.was_disturbed") in (True, False)
     return text.endswith("\n") and all(content.get(group) for group in _GROUPS)  # earlier versions wrote only these
 
 
@@ -110,8 +111,9 @@ def read_layout() -> dict[str, int]:
 def copy_with_layout(copy: Path) -> None:
     """Copy the stored calibration, with the current numbers of sockets and cores."""
     text = path().read_text(encoding="utf-8")
-    for key, count in read_layout().items():  # a line "  NAME: COUNT" is replaced if its count differs
-        text = re.sub(rf"(?m)^(  {key.partition('.')[2]}:) (?!{count}\b).*", rf"\1 {count}", text)
+    for key, count in read_layout().items():
+        name = key.partition(".")[2]  # the file's line "  NAME: NUMBER" is replaced unless NUMBER is `count` already
+        text = re.sub(rf"(?m)^(  {name}:) (?!{count}\b).*", rf"\1 {count}", text)
     copy.write_text(text, encoding="utf-8")
 
 
@@ -124,7 +126,7 @@ def _read_cores(allowed: frozenset[int]) -> Topology:
 def _name_file(allowed: frozenset[int]) -> str:
     cpus = min(len(allowed), cpu_quota() or math.inf)
     slow = find_slow_cpus(allowed)
-    details = f" {len(slow)} slow" if slow else ""  # a file without these words has measured the slow cores too
+    details = f" {len(slow)} slow" if slow else ""  # so that older files, which timed slow cores too, do not match
     nodes = {core.node: core.package for core in _read_cores(allowed).cores}  # the processor of each NUMA node
     if len(nodes) > 1:  # cores of one node cannot measure the times between sockets
         details += f" {len(nodes)} nodes {len(set(nodes.values()))} processors"
@@ -150,8 +152,9 @@ def value(name: str, default: Any = None) -> Any:
     group, _, rest = name.partition(".")
     if group == "transport":
         return _choose_transport(rest, content)
-    is_placeholder = group == SHARED and SHARED not in content  # a run that needs it has it measured first
-    key = rest if group == "gloo" or is_placeholder else name  # gloo's have no prefix, and serve as the placeholders
+    # Until a run has had shared memory measured, gloo's constants stand in. The file lists those without a prefix.
+    uses_gloo = group == "gloo" or (group == SHARED and SHARED not in content)
+    key = rest if uses_gloo else name
     constant = OmegaConf.select(content, key, default=default)
     if constant is None:
         raise UserError(f"{file} has no {name}: run `{typed('calibrate')}` to make it again")
@@ -159,8 +162,9 @@ def value(name: str, default: Any = None) -> Any:
 
 
 def _choose_transport(setting: str, content: DictConfig) -> str:
-    """Return the transport that a value of `hardware.transport` means. A file without `measured` gets no new times."""
-    can_be_measured = "measured" in content and not is_fixed() and find_default_transport() == SHARED
+    """Return the transport that a setting means. "auto" is shared memory if its times are known or can be measured."""
+    can_be_extended = "measured" in content and not is_fixed()  # a file of an earlier version lacks `measured`
+    can_be_measured = can_be_extended and find_default_transport() == SHARED
     automatic = SHARED if SHARED in content or can_be_measured else "gloo"
     rule = "must be auto, shared_memory or gloo"
     require(setting in get_args(TransportSetting), "hardware.transport", rule, setting)

@@ -1,7 +1,7 @@
 """Gives a recorded run the times of another timing of the same training.
 
-A run's files keep its first timing, and so do those of its baseline. If either is timed again, the median of its
-timings counts. A real run's summary has its timings, and the factor that scales its baseline's times to their median.
+A run's files keep its first timing, and so do those of its baseline. If either is timed again, the median counts. So a
+real run's summary has its own timings, and a factor for its baseline: that one's median time over its recorded time.
 """
 
 from collections.abc import Iterable, Mapping
@@ -9,14 +9,14 @@ from statistics import median
 from typing import Any
 
 ID = "speedup/baseline_id"  # the key for the id of the baseline that a run is compared with
-OWN_ID = "speedup/own_baseline_id"  # the key of a run's original baseline, if another one has replaced it
+OWN_ID = "speedup/own_baseline_id"  # the run's original baseline, if its sweep has put a better one under `ID`
 TIMING_FACTOR = "speedup/timing_factor"  # the factor for the recorded times of the run's original baseline
-BEST_FACTOR = "speedup/best_timing_factor"  # the same for the baseline that has replaced it
+BEST_FACTOR = "speedup/best_timing_factor"  # the factor for the recorded times of that better baseline
 TIMINGS = "time/timings_s"  # the timings of a short run, beginning with the one that its files have
 MEDIAN = "time/median_timing_s"
 COMMAND_ID = "run/command_id"  # an id that the jobs of one command share
 AWAITS_BASELINE = "speedup/awaits_baseline"  # true until a run on Slurm has got its baseline from another job
-RECORD_AGE = "time/age_s"  # only in memory: the age of a baseline that counts with its recorded time
+RECORD_AGE = "time/age_s"  # the age of a baseline whose recorded time is used; this key is never written to a file
 
 _TIMES = ("time/run_s", "time/exchange_s", "target/time_s", "target/exchange_s", "perf/time_per_epoch_s")
 _RATES = ("target/samples_per_s", "perf/samples_per_s", "perf/updates_per_s")
@@ -25,15 +25,16 @@ _RATES = ("target/samples_per_s", "perf/samples_per_s", "perf/updates_per_s")
 def get_factor(summary: Mapping[str, Any], baseline_id: str | None) -> float | None:
     """Return the factor by which a run scales a baseline's recorded times; None if it has none for that baseline."""
     summary = restore_baseline_times(summary)
-    if baseline_id == summary.get(OWN_ID, summary.get(ID)):
+    original_id = summary.get(OWN_ID, summary.get(ID))
+    if baseline_id == original_id:
         return summary.get(TIMING_FACTOR)
     return summary.get(BEST_FACTOR) if baseline_id == summary.get(ID) else None
 
 
 def restore_baseline_times(summary: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return a stored summary with the times that were measured for its baseline.
+    """Return a stored summary, repaired if release 0.14 wrote it. Only that release wrote `TIMINGS` without `MEDIAN`.
 
-    Release 0.14 divided them by the run's `find_median_factor`. Only its summaries have `TIMINGS` without `MEDIAN`.
+    It divided the baseline's time and factors by the run's `find_median_factor`, so they are multiplied by it here.
 
     >>> restore_baseline_times({TIMINGS: [4.0, 1.0, 1.0], "speedup/baseline_s": 8.0})["speedup/baseline_s"]
     2.0

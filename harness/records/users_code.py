@@ -15,32 +15,34 @@ def hashes(earlier: Mapping[str, str] | None = None) -> dict[str, str]:
     Args:
         earlier: the recorded hashes. Their modules are hashed again, even if they are not imported yet.
     """
-    not_imported = {name: stamp(file)[:16] for name in earlier or () if (file := _find_on_path(name))}
-    return not_imported | {name: content[:16] for name, (_, content) in _list_imported().items()}
+    on_disk = {name: stamp(file)[:16] for name in earlier or () if (file := _find_on_path(name))}
+    imported = {name: loaded_hash[:16] for name, (_, loaded_hash) in _list_imported().items()}
+    return on_disk | imported  # an imported module counts as it was loaded, even if its file has changed since
 
 
 def changed_files(recorded: Mapping[str, str]) -> list[Path]:
     """Return the files of the modules that have changed since `hashes` returned `recorded`."""
     imported = _list_imported()
     changed = []
-    for name, then in recorded.items():
+    for name, recorded_hash in recorded.items():
         if name in imported:
-            imported_file, content = imported[name]
-            if content[:16] != then:
+            imported_file, loaded_hash = imported[name]
+            if loaded_hash[:16] != recorded_hash:
                 changed.append(imported_file)
-        elif (file := _find_on_path(name)) and stamp(file)[:16] != then:
+        elif (file := _find_on_path(name)) and stamp(file)[:16] != recorded_hash:
             changed.append(file)
     return changed
 
 
 def _list_imported() -> dict[str, tuple[Path, str]]:
-    """Return the files and hashes of the user's modules, by their paths in the nearest folder of `sys.path`."""
-    folders = sorted({Path(os.path.abspath(folder)) for folder in sys.path}, key=lambda folder: -len(folder.parts))
+    """Return the file and the hash of each of the user's modules, by a relative path such as "models/net.py"."""
+    deepest_first = sorted({Path(os.path.abspath(folder)) for folder in sys.path}, key=lambda path: -len(path.parts))
     modules = {}
-    for name, content in sorted(users_sources().items()):
+    for name, loaded_hash in sorted(users_sources().items()):
         file = Path(name)
-        folder = next((parent for parent in folders if file.is_relative_to(parent)), None)
-        modules[str(file.relative_to(folder) if folder else Path(*file.parts[-2:]))] = file, content
+        folder = next((parent for parent in deepest_first if file.is_relative_to(parent)), None)
+        relative = file.relative_to(folder) if folder else Path(*file.parts[-2:])  # outside `sys.path`: FOLDER/FILE
+        modules[str(relative)] = file, loaded_hash
     return modules
 
 

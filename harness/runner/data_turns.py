@@ -26,11 +26,13 @@ from harness.rules import given_settings
 from harness.runner.setup import Setup
 from harness.settings.folders import shown
 
-BUILT_IN = "harness.problems.built_in."
+BUILT_IN = "harness.problems.built_in."  # the prefix of the `_target_` of a built-in problem
+# The settings of a problem that do not change its data.
 NOT_OF_DATA = ("model", "learning_rate", "minibatch_size", "minibatch_learning_rate", "target_loss", "recipe")
 TIME_STAMP_S = 0.02  # the clock of files' time stamps may lag by this much
 
-# The start of this process's first turn for each work. A file that an import has written counts in all later turns too.
+# When this process began its first turn for each work. Later turns look for changes since then too, because a module
+# that writes a file when it is imported does so only once in a process.
 _first_turns_s: dict[str, float] = {}
 
 
@@ -79,13 +81,14 @@ def take_turn(work: str, turn: str = "the user's files") -> Iterator[None]:
                 began_s = _first_turns_s.setdefault(key, time.time())
                 with forbid_preemption():
                     yield
-                if not reads.has_changed_since(began_s - TIME_STAMP_S):
+                if not reads.has_changed_since(began_s - TIME_STAMP_S):  # the block has only read its files
                     mark_done(key)
                 return
-    yield
+    yield  # the work is done, so the block runs without the lock
 
 
 def _list_users_modules(config: DictConfig) -> list[str]:
+    """Return the user's modules that a `_target_: MODULE.NAME` names, at any depth of the configuration."""
     modules = set()
     for module in re.findall(r"'_target_': '([\w.]+)\.\w+'", repr(OmegaConf.to_container(config))):
         if reads.is_users(module) and not module.startswith(("hydra.", "hydra_plugins.")):
@@ -95,7 +98,7 @@ def _list_users_modules(config: DictConfig) -> list[str]:
 
 @contextmanager
 def _take_turns(step: str, settings: Mapping[str, Any]) -> Iterator[None]:
-    """Take the turn of this problem, whose model may have files too, and then the turn that all data share."""
+    """Take a lock for this problem alone, since its model may write files too, and then the lock of all data."""
     problem = f"{step} with the problem {settings}"
     data_settings = {name: value for name, value in settings.items() if name not in NOT_OF_DATA}
     with take_turn(problem, turn=problem), take_turn(f"{step} with the data {data_settings}"):

@@ -50,9 +50,6 @@ class Recording:
     Args:
         notes: what the user was told before the run.
         resumes: whether the folder has the record of an earlier command, which is continued.
-
-    Attributes:
-        curves: passes on the rows of the run during training.
     """
 
     def __init__(
@@ -69,7 +66,7 @@ class Recording:
         self._tracker = tracker
         self._record = Record(directory) if setup.tracking.writes_files else None
         self._has_results = False  # whether `_keep` has written an outcome already
-        self.curves = Curves(self._record, tracker)
+        self.curves = Curves(self._record, tracker)  # passes on the rows of the run during training
         if self._record is not None:
             self._origin = Origin(setup)
             if resumes:

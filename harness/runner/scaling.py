@@ -16,7 +16,7 @@ from harness.records.record import Record
 from harness.rules import Component, Positive
 from harness.settings.invocation import Invocation
 
-_MOST_IN_A_HOST = 16  # a simulated host with more GPUs is an NVLink domain, whose trays have their own host names
+_MOST_IN_A_HOST = 16  # a simulated "host" with more GPUs is an NVLink rack, in which nccl-tests sees many hosts
 
 
 @dataclass(frozen=True)
@@ -83,6 +83,7 @@ class Scaling:
         per_host = getattr(hardware.network, "devices_per_host", 1)
         timings = [Timings(**stored) for stored in self.timings]
         if per_host > _MOST_IN_A_HOST:
+            # Count each whole rack as one host, as the simulator does.
             timings = [replace(timing, num_hosts=math.ceil(timing.num_ranks / per_host)) for timing in timings]
         most_per_host = max(timing.ranks_per_host for timing in timings)
         rule = f"must be at least {most_per_host}, the GPUs of a host in measured.collectives"
@@ -102,9 +103,11 @@ class Scaling:
 def read_stored_scaling(measured: Measurements, invocation: Invocation) -> Scaling | None:
     """Return the scaling of the run that is resumed; None for a new run, other measurements or other hardware."""
     with suppress(UserError, KeyError, OmegaConfBaseException):  # a plan has no folder, and a new run no manifest
-        manifest = Record(invocation.directory).manifest()  # its second tag is the option of `hardware`
-        if manifest["scaling"]["given"] == asdict(measured) and manifest["tags"][1] == invocation.choices["hardware"]:
-            return Scaling(**manifest["scaling"] | {"steps": parse_steps(manifest["scaling"].get("steps", ()))})
+        manifest = Record(invocation.directory).manifest()
+        stored = manifest["scaling"]
+        # A run's tags begin with the names of its algorithm, its hardware and its problem.
+        if stored["given"] == asdict(measured) and manifest["tags"][1] == invocation.choices["hardware"]:
+            return Scaling(**stored | {"steps": parse_steps(stored.get("steps", ()))})
     return None
 
 
@@ -121,8 +124,8 @@ def read_collectives(measured: Measurements, num_hosts: int) -> Scaling:
     extent = f"{kinds} on {counts} GPUs, up to {largest_bytes / 2**20:,.5g} MiB"
     note = f"the collectives in {measured.collectives} ({extent})"
     most_hosts = max(timing.num_hosts for timing in timings)
-    if most_hosts == 1 < num_hosts:
+    if most_hosts == 1 and num_hosts > 1:
         note += ", but not between hosts, where none was measured"
     elif most_hosts < num_hosts:
         note += f", with the rates of {most_hosts} hosts assumed for {num_hosts}"
-    return Scaling(asdict(measured), None, list(map(asdict, timings)), note)
+    return Scaling(given=asdict(measured), timings=list(map(asdict, timings)), note=note)

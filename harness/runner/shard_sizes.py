@@ -13,21 +13,22 @@ from harness.runner.setup import Setup
 from harness.sampling.local_policies import LocalData, Sharded
 
 BY_SIZE = "data.weights=size"
-UNEQUAL = 0.05  # sizes matter if equal weights give this fraction of the total weight to the wrong workers
+UNEQUAL = 0.05  # sizes matter from this total variation distance between equal weights and weights by size
 
 
 def describe_unequal_shards(setup: Setup) -> str:
     """Return a phrase that says why training does not minimise `train/loss`; "" if the shards' sizes do not matter."""
     if setup.data.weighs_by_size or isinstance(setup.data, Sharded):
         return ""
-    if setup.algorithm.takes == "samples" and not isinstance(setup.algorithm, GradientAlgorithm):
-        return ""  # coordinate descent has the same optimum however often it visits a sample
+    keeps_value_per_sample = setup.algorithm.takes == "samples"
+    if keeps_value_per_sample and not isinstance(setup.algorithm, GradientAlgorithm):
+        return ""  # this is coordinate descent, which has the same optimum however often it visits a sample
     sizes = list_shard_sizes(setup)
     if not sizes or max(sizes) - min(sizes) <= 1:
         return ""
     total = sum(sizes)
-    misplaced = sum(abs(size / total - 1 / len(sizes)) for size in sizes) / 2
-    if misplaced < UNEQUAL:
+    distance = sum(abs(size / total - 1 / len(sizes)) for size in sizes) / 2
+    if distance < UNEQUAL:
         return ""
     shards = f"the workers' shards are unequal, with {min(sizes):,} to {max(sizes):,} samples"
     return f"{shards}, and count the same, so training minimises another loss than train/loss, which pools the samples"
@@ -43,7 +44,7 @@ def blame_unequal_shards(setup: Setup) -> str:
 
 
 def find_obstacle(setup: Setup) -> tuple[str, str] | None:
-    """Return why weighted gradients would not minimise the pooled loss, and the fix; None if they would."""
+    """Return why `data.weights=size`, which scales each worker's gradient, would not help, and the fix; else None."""
     algorithm = setup.algorithm
     if algorithm.releases_gil(setup.problem):
         has_minibatches = isinstance(algorithm, GradientAlgorithm)
@@ -57,7 +58,7 @@ def find_obstacle(setup: Setup) -> tuple[str, str] | None:
         return "backup workers drop the gradients of slow workers", "use algorithm.consistency=synchronous"
     if setup.timetable is not None and not algorithm.synchronous:
         return "a worker that returns would make up for its absence with very long steps", "leave out the absences"
-    if averages_gradients(setup):
+    if averages_gradients(setup):  # clipping and the optimizer then see only the weighted mean, and cannot undo it
         return None
     if isinstance(algorithm, GradientAlgorithm) and algorithm.max_grad_norm is not None:
         return "clipping each worker's gradient would undo its weight", "use algorithm.max_grad_norm=null"
@@ -89,4 +90,4 @@ def _is_linear(optimizer: Optimizer) -> bool:
     """Return whether an optimizer's steps are known to be proportional to its gradients."""
     if isinstance(optimizer, TorchOptimizer):
         return optimizer_class(optimizer.name) is torch.optim.SGD
-    return type(optimizer).over in (PlainSGD.over, Momentum.over)  # `over` builds torch's optimizer
+    return type(optimizer).over in (PlainSGD.over, Momentum.over)  # a subclass that overrides `over` builds another one

@@ -37,22 +37,19 @@ class Destination:
     num_sent: int = 0
 
     def send(self, runs: Folders, *options: str) -> list[str]:
-        """Upload the runs that are missing or outdated, and return the ids of those that were deleted on the server.
-
-        Args:
-            options: further options of `wandb sync`.
-        """
+        """Upload missing or outdated runs with `wandb sync OPTIONS`. Return the ids of those deleted on the server."""
         present = self.find_present(list(runs))
         waiting = {}
         for run_id, folders in runs.items():
             for folder in folders:
-                if present.get(run_id, -1) < count_rows(folder) or not self._has_got(folder):
+                server_lacks_rows = present.get(run_id, -1) < count_rows(folder)  # -1: it lacks even a run without rows
+                if server_lacks_rows or not self._has_got(folder):
                     waiting[folder] = run_id
         deleted = self._sync(waiting, options)
         return [run_id for run_id, folders in runs.items() if deleted.intersection(folders)]
 
     def send_or_replace(self, runs: Folders) -> dict[str, str]:
-        """Upload runs, and map their ids to those on the server. A deleted run is sent as a copy with a new id."""
+        """Upload runs, and map their ids to the server's. W&B refuses a deleted run's id, so a copy gets ID-2, ID-3."""
         present = self.find_present([copy for run_id in runs for copy in _name_copies(run_id)])
         replaced = [run_id for run_id in runs if present.keys() & _name_copies(run_id)]  # these have a copy already
         deleted = self.send({run_id: runs[run_id] for run_id in runs if run_id not in replaced})
@@ -66,13 +63,15 @@ class Destination:
         return f"{self.server}/{self.entity}/{self.project}"
 
     def _send_copy(self, run_id: str, folders: Sequence[Path], present: Present) -> str:
-        """Return the id of the copy that the server has, or else of the first one that it takes."""
-        for copy in sorted(_name_copies(run_id), key=lambda copy: copy not in present):  # present ones come first
-            if not self.send({copy: folders}, f"--id={copy}"):
+        """Upload a run under a copy's id, and return that id. Copies that the server has already are tried first."""
+        for copy in sorted(_name_copies(run_id), key=lambda copy: copy not in present):  # False sorts first
+            deleted = self.send({copy: folders}, f"--id={copy}")
+            if not deleted:
                 return copy
         raise RuntimeError(f"the run {run_id} was deleted {MOST_COPIES} times")
 
     def _has_got(self, folder: Path) -> bool:
+        """Return whether a folder's marker says that this destination has the run as it is now."""
         marker = find_marker(folder)
         if not marker.exists():
             return False
@@ -85,7 +84,7 @@ class Destination:
             return set()
         markers = [find_marker(folder) for folder in ids]
         old_texts = {marker: marker.read_text("utf-8") for marker in markers if marker.exists()}
-        # These markers claim that the destination has the run, which it lacks. A failed upload does not restore them.
+        # These markers list this destination, although it lacks rows. If the upload fails, they are not restored.
         disproved = {find_marker(folder) for folder in ids if self._has_got(folder)}
         options = [*options, f"--entity={self.entity}", f"--project={self.project}"]
         progress = Progress(Terminal(stderr=True))
@@ -99,7 +98,8 @@ class Destination:
                 if marker.exists() and not marker.read_bytes():  # `wandb sync` has just uploaded the folder
                     marker.write_text(f"{old_texts.get(marker, '')}{self._address}\n", "utf-8")
                     self.num_sent += 1
-                elif marker in old_texts and (marker.exists() or marker not in disproved):  # it was not uploaded
+                elif marker in old_texts and (marker.exists() or marker not in disproved):
+                    # The folder was not uploaded. Its marker is missing, or `sync_folders` wrote "deleted" into it.
                     marker.write_text(old_texts[marker], "utf-8")
 
 

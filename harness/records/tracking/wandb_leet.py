@@ -17,7 +17,7 @@ from harness.records.tracking.wandb_content import shorten_name
 
 LABEL_WIDTH = 28  # a label is padded to this width, so that leet cuts off the rest of the name
 MAX_LABEL = 80
-SEPARATOR = re.compile(r"[(),/\s]|(?<!\de)(?<!=)-")  # the minus of a number separates nothing
+SEPARATOR = re.compile(r"[(),/\s]|(?<!\de)(?<!=)-")  # splits a name into words, but not at the minus of 1e-05 or x=-1
 
 
 def link_runs(view: Path, jobs: Mapping[Path, str], baselines: Mapping[Path, str]) -> None:
@@ -41,31 +41,31 @@ def link_runs(view: Path, jobs: Mapping[Path, str], baselines: Mapping[Path, str
 
 
 def label_runs(names: Sequence[str]) -> list[str]:
-    """Return for each name the words that tell it from the others. Of words that the same runs have, the first stays.
+    """Return for each name the words that tell it from the others. Of words in exactly the same runs, the first stays.
 
     >>> label_runs(["real-ddp(learning_rate=1e-05)-cpu-w2-s0", "sim-ddp(learning_rate=1e-05)-here-w2-s0",
     ...             "sim-ddp(learning_rate=0.1)-here-w2-s0"])
     ['real lr=1e-05', 'sim lr=1e-05', 'sim lr=0.1']
     """
-    sentences = [list(filter(None, SEPARATOR.split(name))) for name in names]
+    words_by_run = [list(filter(None, SEPARATOR.split(name))) for name in names]
     runs_by_word: dict[str, set[int]] = {}
-    for number, words in enumerate(sentences):
+    for number, words in enumerate(words_by_run):
         for word in words:
             runs_by_word.setdefault(word, set()).add(number)
     labels = []
-    for name, words in zip(names, sentences, strict=True):
-        described = [set(range(len(names)))]  # the groups of runs that earlier words single out, and that of all runs
-        telling = []
+    for name, words in zip(names, words_by_run, strict=True):
+        seen_groups = [set(range(len(names)))]  # begins with all runs, so that a word in every name is left out
+        label_words = []
         for word in words:
-            if runs_by_word[word] not in described:
-                described.append(runs_by_word[word])
-                telling.append(_abbreviate(word))
-        labels.append(" ".join(telling) or name.replace("/", " "))
+            if runs_by_word[word] not in seen_groups:
+                seen_groups.append(runs_by_word[word])
+                label_words.append(_abbreviate(word))
+        labels.append(" ".join(label_words) or name.replace("/", " "))
     return labels
 
 
 def _abbreviate(word: str) -> str:
-    """Return a word in which the name of a setting has only its initials, if it has several parts."""
+    """Shorten a setting with underscores to its initials: "algorithm.learning_rate=0.1" becomes "lr=0.1"."""
     setting, _, value = word.rpartition("=")
     parts = setting.rpartition(".")[2].split("_")
     if len(parts) == 1:

@@ -85,7 +85,7 @@ def revise(revisions: Sequence[Revision]) -> Iterator[str]:
         UserError: if the runs cannot be written offline either.
     """
     online = [revision for revision in revisions if revision.settings.mode == "online"]
-    online = [revision for revision in online if not unsent(revision.settings, revision.id)]
+    online = [revision for revision in online if not unsent(revision.settings, revision.id)]  # the server has these
     baseline_folders = write_baselines(revisions)
     done: set[str] = set()  # the ids of the runs that the server has taken
     if online:
@@ -139,14 +139,15 @@ def _write_online(revisions: Sequence[Revision], done: set[str], baselines: Sequ
             earlier = folders(revision.settings, revision.id)
             run = wandb_tracker.begin_run(revision.settings, revision.info, resumes=True)
             try:
-                # After a change of baseline (`OWN_ID`), new points must not continue the server's old curves.
-                if OWN_ID not in revision.summary or run.summary.get(COMPARED_UP_TO) is None:
+                # If the server has speedup curves against a former baseline, new points must not continue them.
+                has_new_baseline = OWN_ID in revision.summary
+                if not has_new_baseline or run.summary.get(COMPARED_UP_TO) is None:  # None: it has no such curves
                     wandb_tracker.send_missing_rows(run, revision.info, revision.rows, Axes(revision.info))
                 wandb_tracker.replace_summary(run, revision.info, revision.summary)
             finally:
                 wandb_runs.finish_run(run, exit_code_of(revision.summary))
             done.add(revision.id)
-            if earlier:  # the new folder has no curves, and `wandb leet` would open on it
+            if earlier:  # resuming has made a further folder, which lacks the curves, and `wandb leet` would open on it
                 shutil.rmtree(run.settings.sync_dir, ignore_errors=True)
                 mark_latest(earlier[-1])
         sync_folders(baselines)

@@ -84,12 +84,7 @@ if hasattr(wandb.util, "working_set"):  # cached, or every run would list the in
 def upload_comparison(
     settings: WandB, name: str, config: Mapping[str, Any], summary: Mapping[str, Any], figures: Mapping[str, Figure]
 ) -> str:
-    """Create a run of job type `comparison`, whose panels are the figures.
-
-    Args:
-        config: what was compared, such as the ids of the runs.
-        summary: errors, intervals and other values that become columns in W&B's table.
-        figures: the figures, keyed by title.
+    """Create a run of job type `comparison`, whose panels are the figures, keyed by title; see `ComparisonRun`.
 
     Returns:
         one line that tells the user how to view the comparison.

@@ -53,7 +53,7 @@ def begin_run(settings: "WandB", info: RunInfo, resumes: bool) -> Any:
     fields = run_fields(settings, info)
     resume = "allow" if resumes else None
     run = wandb_runs.begin(settings, on_gpus=is_on_gpus(info), git=info.working_git, resume=resume, **fields)
-    # A W&B sweep agent's parameters replace ours, so `algorithm: ddp` would hide the algorithm's settings.
+    # A W&B sweep's parameter `algorithm: ddp` replaces our entry `algorithm`, which then goes to `algorithm_settings`.
     groups = {key: value for key, value in fields["config"].items() if isinstance(value, Mapping)}
     hidden = {f"{key}_settings": value for key, value in groups.items() if run.config.get(key) != value}
     if hidden and run.sweep_id:
@@ -169,7 +169,8 @@ class RunTracker(Tracker):
             self._final_rows = rows
             if self._run is None or self._info is None or not rows:
                 return
-            if self._info.kind != "real" or rows[-1].get("time/run_s", 0) >= HELD_BACK_S:
+            is_baseline_speed_settled = self._info.kind != "real" or rows[-1].get("time/run_s", 0) >= HELD_BACK_S
+            if is_baseline_speed_settled:
                 with self._warn_on_error("log"):
                     send_rows(self._run, self._info, list_late_points(rows, self._compared_up_to), self._axes)
                 self._compared_up_to = max(self._compared_up_to, find_compared_up_to(rows))
@@ -203,10 +204,11 @@ class RunTracker(Tracker):
             logger.warning("W&B's offline run could not be written: %s", error)
 
     def _settle_offline(self, info: RunInfo, run: Any, summary: Summary, exit_code: int, tags: Sequence[str]) -> None:
-        """Write the run offline. If the server has it all, instead delete the offline copy, which would replace it."""
+        """Write the run offline. If the server has it all, delete the offline copy, whose upload would replace it."""
         offline = OfflineRun(self._settings, info, self._started)
         is_online = self._settings.mode == "online"
         was_sent = is_online and not self._has_failed
+        # An offline copy holds an earlier command's rows, which the server has only if `catch_up` has received them.
         if was_sent and (self._recorded_rows or not offline.parts()):
             for folder in offline.parts():
                 shutil.rmtree(folder)

@@ -57,7 +57,7 @@ STAND_INS = {  # each key is a result that is shown only if no run has the resul
     "perf/step_s": "perf/samples_per_s",  # a script may not count its samples
     "stat/epochs_to_target": "stat/efficiency_ratio",
 }
-AT_COMMON_VALUE = {  # if only some runs have missed the target, these results go below the first row
+AT_COMMON_VALUE = {  # each key is a result that is listed last if any run has the result that it maps to
     "speedup/time_to_common_value": "speedup/time_to_target",
     "stat/efficiency_at_common_value": "stat/efficiency_ratio",
 }
@@ -66,6 +66,7 @@ BARS = {
     "share of time": ["perf/compute_frac", "perf/comm_frac", "perf/idle_frac", "perf/data_frac", "perf/other_frac"],
     "s to the target, virtual s of simulated runs": ["target/time_s"],
 }
+# The keys of the summaries that are pinned as columns in W&B's table of runs.
 COLUMNS = ["run/status", "speedup/time_to_target", "stat/efficiency_ratio", "speedup/time_to_common_value"]
 COLUMNS += ["stat/efficiency_at_common_value", "target/common_value", "target/time_s"]
 COLUMNS += ["stat/epochs_to_target", "perf/time_per_epoch_s", "speedup/throughput", "target/sent_bytes"]
@@ -191,11 +192,10 @@ class _Panels:
 
     def list_results(self) -> dict[str, str]:
         """Return the titles of the results that the workspace opens with, by their keys."""
-        titles = {}
-        for key in sorted(RESULTS, key=lambda key: AT_COMMON_VALUE.get(key) in self.summary_keys):  # False sorts first
-            if key in self.summary_keys and STAND_INS.get(key) not in self.summary_keys:
-                titles[key] = RESULTS[key]
-        return titles
+        shown = [key for key in RESULTS if key in self.summary_keys and STAND_INS.get(key) not in self.summary_keys]
+        last = [key for key in shown if AT_COMMON_VALUE.get(key) in self.summary_keys]
+        first = [key for key in shown if key not in last]
+        return {key: RESULTS[key] for key in first + last}
 
     def make_bars(self, title: str, keys: Sequence[str], averages_seeds: bool = False) -> BarPlot:
         """Return bars of some keys of the summaries. W&B groups by only one key, so seeds are grouped by `LABEL`."""
@@ -307,7 +307,7 @@ def _colour_runs(runs: Sequence[ShownRun], baselines: Sequence[ShownBaseline]) -
 
 
 def _replace_symbols(name: str) -> str:
-    """Return a name without symbols, all of which wandb-workspaces refuses as emojis.
+    """Replace symbols (Unicode's category S) and surrogates (Cs), which wandb-workspaces refuses as emojis.
 
     >>> _replace_symbols("lr=0.1: a~b")
     'lr-0.1: a-b'
@@ -323,7 +323,8 @@ def _list_report_sections(report: ShownReport) -> list[ws.Section]:
         paragraphs = [f"**{_escape_markdown(label)}:** {_escape_markdown(sentence)}" for label, sentence in headlines]
         text = "\n\n".join(paragraphs)
         figures = [MediaBrowser(title=key.rpartition("/")[2], media_keys=[key], num_columns=1) for key in keys]
-        sections.append(_make_section(f"Conclusion: {problem}", [MarkdownPanel(markdown=text)] if text else [], True))
+        conclusion = [MarkdownPanel(markdown=text)] if text else []
+        sections.append(_make_section(f"Conclusion: {problem}", conclusion, is_open=True))
         sections.append(_make_section(f"Results: {problem}", figures[:FIRST_FIGURES], is_open=True))
         further.append(_make_section(f"More figures: {problem}", figures[FIRST_FIGURES:], is_open=False))
     table = _make_section("Table", [WeavePanelSummaryTable(table_name=report.table_key)], is_open=True)
@@ -341,5 +342,6 @@ def _make_section(name: str, panels: list[Any], is_open: bool, columns: int = 2)
 
 
 def _shade_colour(colour: str, is_simulated: bool) -> str:
+    """Return a colour "#rrggbb", mixed with white for a simulated run."""
     white = SIMULATED_WHITE if is_simulated else 0
     return "#" + bytes(round(value + (255 - value) * white) for value in bytes.fromhex(colour[1:])).hex()
