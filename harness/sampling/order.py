@@ -9,7 +9,7 @@ import numpy as np
 import torch
 from typing_extensions import override
 
-BLOCK = 2**22  # samples per block, summed over a run's orders: 16 MiB, some 50 ms to draw
+BLOCK = 2**22  # the positions that all orders of a run together draw at a time: 16 MiB, in some 50 ms
 MAX_BLOCKS = 2  # blocks kept in memory, since a data server's workers may be in different blocks
 LONG_EPOCH = 2**24  # the order of an epoch with more samples is freed halfway through the next one
 
@@ -17,6 +17,7 @@ LONG_EPOCH = 2**24  # the order of an epoch with more samples is freed halfway t
 class Order:
     """Maps each position in a sample order to its row index, int32, on the worker's device.
 
+    A *position* counts the visited samples across epochs. A *block* holds the rows of one or more whole epochs.
     The first block is drawn at once, and covers most runs. Later blocks are drawn on demand, off the clock.
 
     Args:
@@ -64,23 +65,24 @@ class Order:
 
     def rows(self, start: int, stop: int) -> torch.Tensor:
         """Return the rows at positions start .. stop - 1."""
-        number, begin = divmod(start, self._epochs * self._epoch_rows)
+        block_length = self._epochs * self._epoch_rows
+        number, begin = divmod(start, block_length)  # `begin` and `end` count from the start of block `number`
         block = self._blocks.get(number)
         end = begin + stop - start
-        if self._epoch_rows > LONG_EPOCH and 2 * begin > self._epoch_rows:  # free the previous long epoch
-            self._blocks.pop(number - 1, None)
-        if block is None or end > self._epochs * self._epoch_rows:
+        if self._epoch_rows > LONG_EPOCH and 2 * begin > self._epoch_rows:  # past the middle of a long epoch
+            self._blocks.pop(number - 1, None)  # a long epoch is a block by itself, so this frees the previous epoch
+        if block is None or end > block_length:
             with self._paused():
                 block = self._join_blocks(number, end)
         return block[begin:end]
 
     def _join_blocks(self, number: int, end: int) -> torch.Tensor:
-        """Return a block, joined with as many of the following ones as `end` needs.
+        """Return block `number`, joined with as many of the following ones as it takes to have `end` positions.
 
         numpy concatenates the blocks, since the simulator would charge for torch's operators.
         """
-        span = self._epochs * self._epoch_rows
-        num_blocks = max(1, (end + span - 1) // span)
+        block_length = self._epochs * self._epoch_rows
+        num_blocks = max(1, (end + block_length - 1) // block_length)
         blocks = [self._get_or_draw_block(index) for index in range(number, number + num_blocks)]
         if len(blocks) == 1:
             return blocks[0]
@@ -89,12 +91,12 @@ class Order:
     def _get_or_draw_block(self, number: int) -> torch.Tensor:
         """Return a block. Before a new one is drawn, the earliest are dropped, so that at most `MAX_BLOCKS` stay."""
         if number not in self._blocks:
-            epoch = number * self._epochs
-            span = self._epochs * self._epoch_rows
+            first_epoch = number * self._epochs
+            block_length = self._epochs * self._epoch_rows
             while len(self._blocks) >= MAX_BLOCKS:
                 self._blocks.pop(min(self._blocks))
-            length = max(0, min(span, self._length - number * span))
-            self._blocks[number] = self._draw(epoch, length).to(self._device)
+            length = max(0, min(block_length, self._length - number * block_length))  # the last block may be shorter
+            self._blocks[number] = self._draw(first_epoch, length).to(self._device)
         return self._blocks[number]
 
 
@@ -102,7 +104,7 @@ class StreamOrder(Order):
     """The order of a stream: a sample's index is its position, int64, and keeps growing across epochs.
 
     Args:
-        first: the index of position 0. A stream that is divided among workers tells their shares apart by it.
+        first: the index of position 0. Workers that divide a stream differ in it, so their indices do not collide.
     """
 
     def __init__(self, device: torch.device, *, first: int = 0) -> None:

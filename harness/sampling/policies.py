@@ -123,10 +123,12 @@ class DataPolicy(Component, ABC):
             int32 tensor of shape (length,), row numbers counted from the share's first row, in [0, share.extent). Do
             not write to it: it may be shared.
         """
-        find_sequence = _long_sequence if share.rows > LONG_EPOCH else _sequence
-        drawn_length = length + -length % share.rows  # whole epochs, so that a run and its baselines share one copy
-        with _cache_lock:  # so that two threads share one sequence
-            sequence = find_sequence(share.rows, drawn_length, (seed, *share.stream), self.order != "storage", epoch)
+        find_cached = _long_sequence if share.rows > LONG_EPOCH else _sequence
+        # Round up to whole epochs, so that a run and its baselines find the same cached sequence.
+        drawn_length = (length + share.rows - 1) // share.rows * share.rows
+        is_shuffled = self.order != "storage"
+        with _cache_lock:  # without the lock, two threads could both miss the cache, and each make a sequence
+            sequence = find_cached(share.rows, drawn_length, (seed, *share.stream), is_shuffled, epoch)
         visits = sequence.visits()
         if drawn_length > length:
             visits = torch.from_numpy(visits.numpy()[:length])
@@ -182,10 +184,11 @@ class ShardedPerNode(DataPolicy):
             return amount * workers_before // workers, amount * (workers_before + node_workers) // workers
 
         first, stop = find_node_range(num_samples)
-        rest_start, rest_stop = find_node_range(budget % num_samples)  # its part of the last, incomplete epoch
+        whole_epochs, leftover_samples = divmod(budget, num_samples)
+        leftover_start, leftover_stop = find_node_range(leftover_samples)
+        node_budget = whole_epochs * (stop - first) + leftover_stop - leftover_start
         index = nodes[:rank].count(node)
-        node_budget = budget // num_samples * (stop - first) + rest_stop - rest_start
-        stream = (node,) if node_workers < workers else ()
+        stream = (node,) if node_workers < workers else ()  # a single node has the same order as `Partitioned`
         return Share(first, stop, node_workers, index, pool=node, budget=node_budget, stream=stream, node=node)
 
 
@@ -206,7 +209,7 @@ def shared_by_all(num_samples: int, budget: int, rank: int, num_workers: int) ->
 
 
 class _Sequence:
-    """Some epochs of a sample order. The first thread that needs them draws them, and the others wait."""
+    """Some epochs of an order, seeded by `key`. The first thread that needs them draws them, and the others wait."""
 
     def __init__(self, rows: int, length: int, key: tuple[int, ...], shuffled: bool, epoch: int) -> None:
         self._rows = rows
@@ -227,15 +230,16 @@ class _Sequence:
     def _draw_visits(self) -> torch.Tensor:
         rows = self._rows
         epochs = (self._length + rows - 1) // rows
-        visits = np.arange(rows, dtype=np.int32)[None]
+        visits = np.arange(rows, dtype=np.int32)[None]  # (1, rows)
         if epochs != 1:
-            visits = visits.repeat(epochs, axis=0)
+            visits = visits.repeat(epochs, axis=0)  # (epochs, rows)
         if self._shuffled:
             for epoch in range(epochs):  # in place, since `permutation` takes 8 more bytes a row for the same order
                 np.random.default_rng([*self._key, self._epoch + epoch]).shuffle(visits[epoch])
         return torch.from_numpy(visits.reshape(-1)[: self._length])
 
 
-_sequence = lru_cache(maxsize=8)(_Sequence)  # threads and simulated ranks of one run share one copy
+# These cached constructors return one `_Sequence` for equal arguments, which a run's threads and simulated ranks share.
+_sequence = lru_cache(maxsize=8)(_Sequence)
 _long_sequence = lru_cache(maxsize=1)(_Sequence)  # for epochs beyond `LONG_EPOCH`, only one order is cached
 _cache_lock = threading.Lock()

@@ -34,17 +34,14 @@ class Split(Component, ABC):
     """A partition: a rule that assigns samples to federated clients or to workers. A subclass needs only `split`."""
 
     option: ClassVar[str] = "<yours>"  # the option's name, as the user types it
-    _serves_all_ranks: ClassVar[bool] = True  # ranks get no copies of their own of this part (`state/parts.py`)
+    _serves_all_ranks: ClassVar[bool] = True  # all ranks share this object, instead of copying it (`state/parts.py`)
 
     def check_labels(self, problem: Problem, group: str, instead: str) -> None:
-        """Refuse a problem without labels if the rule needs them.
+        """Raise a `UserError` that names the option, if the rule needs labels and the problem has none.
 
         Args:
             group: the option group in which the rule was chosen, such as "data".
             instead: the option to suggest instead, which needs no labels.
-
-        Raises:
-            UserError: naming the option.
         """
 
     def list_notes(self, problem: Problem) -> list[str]:
@@ -142,8 +139,8 @@ class Dirichlet(Labelled):
         parts: list[list[np.ndarray]] = [[] for _ in range(num_parts)]
         for label in np.unique(labels):
             labelled = random.permutation(np.flatnonzero(labels == label).astype(np.int32))
-            ends = np.cumsum(random.dirichlet([self.alpha] * num_parts))[:-1] * len(labelled)
-            for part, samples in zip(parts, np.split(labelled, np.round(ends).astype(int)), strict=True):
+            cuts = np.cumsum(random.dirichlet([self.alpha] * num_parts))[:-1] * len(labelled)  # between the parts
+            for part, samples in zip(parts, np.split(labelled, np.round(cuts).astype(int)), strict=True):
                 part.append(samples)
         return [np.concatenate(part) for part in parts]
 
@@ -164,23 +161,25 @@ class ByUser(Split):
     @override
     def list_notes(self, problem: Problem) -> list[str]:
         users = problem.user_of_sample
-        if users is None or np.asarray(users).dtype.kind in "biuf":
+        if users is None or np.asarray(users).dtype.kind in "biuf":  # only ids that are texts can be doubtful
             return []
         return note_doubtful_users(map(str, np.asarray(users).tolist()))
 
     @override
     def split(self, problem: Problem, num_parts: int, seed: int) -> list[np.ndarray]:
         assert problem.user_of_sample is not None
-        _, users, sizes = np.unique(problem.user_of_sample, return_inverse=True, return_counts=True)
+        _, user_of_sample, user_sizes = np.unique(problem.user_of_sample, return_inverse=True, return_counts=True)
         loads = [(0, part) for part in range(num_parts)]  # a heap of (samples so far, part), smallest first
-        part_of_user = np.empty(len(sizes), np.int64)
-        numbers = _make_generator(seed).permutation(num_parts)  # so that a client's number says nothing about its size
-        for user in np.argsort(-sizes, kind="stable"):
+        part_of_user = np.empty(len(user_sizes), np.int64)
+        renumbered = _make_generator(seed).permutation(num_parts)  # otherwise part 0 would always get the largest user
+        for user in np.argsort(-user_sizes, kind="stable"):
             load, part = loads[0]
-            part_of_user[user] = numbers[part]
-            heapq.heapreplace(loads, (load + sizes[user], part))
-        parts = part_of_user[users]  # the part of each sample
-        return np.split(np.argsort(parts, kind="stable"), np.bincount(parts, minlength=num_parts).cumsum()[:-1])
+            part_of_user[user] = renumbered[part]
+            heapq.heapreplace(loads, (load + user_sizes[user], part))
+        part_of_sample = part_of_user[user_of_sample]
+        samples_sorted_by_part = np.argsort(part_of_sample, kind="stable")
+        part_sizes = np.bincount(part_of_sample, minlength=num_parts)
+        return np.split(samples_sorted_by_part, part_sizes.cumsum()[:-1])
 
 
 def check_users(users: np.ndarray, option: str) -> None:
@@ -190,9 +189,9 @@ def check_users(users: np.ndarray, option: str) -> None:
         option: the override that needs the users.
     """
     users = np.asarray(users)
-    if users.dtype.kind in "biu":
+    if users.dtype.kind in "biu":  # bools and integers cannot be missing
         return
-    # Only NaN differs from itself.
+    # A missing user is None, "" or NaN, which is the only value that differs from itself.
     missing = [sample for sample, user in enumerate(users.tolist()) if user in (None, "") or user != user]
     if missing:
         count = f"{len(missing):,} of {len(users):,} are without a user, first sample {missing[0]}"

@@ -249,11 +249,7 @@ def _explain_missing_field(cls: type, key: str, field: str) -> str:
 
 
 def _require_own_name(module: str, field: str) -> None:
-    """Refuse a user's module that is shadowed by another module of the same name.
-
-    Raises:
-        UserError: if the module is shadowed; the message names both files.
-    """
+    """Refuse a user's module that is shadowed by another module of the same name. The message names both files."""
     name = module.partition(".")[0]
     users_files = found(f"{name}.py") + found(f"{name}/__init__.py")
     imported_file = getattr(sys.modules.get(name), "__file__", None)

@@ -13,18 +13,10 @@ from hydra import compose, initialize_config_dir
 from omegaconf import DictConfig
 
 from harness.errors import require
-from harness.settings import (
-    arguments,
-    hydra_cache,
-    hydra_parser,
-    nesting,
-    omegaconf_speed,
-    precedence,
-    registrations,
-    resolvers,
-)
+from harness.settings import arguments, hydra_cache, hydra_parser, nesting, omegaconf_speed, precedence, resolvers
 from harness.settings.folders import CONF
 from harness.settings.invocation import make_current
+from harness.settings.registrations import import_registrations_on_demand
 
 
 def composed(overrides: Sequence[str], config_dir: Path | None = None, as_hydra: bool = False) -> DictConfig:
@@ -66,19 +58,19 @@ def quoted(override: str) -> str:
     >>> quoted("problem.path=données (2).txt")
     "problem.path='données (2).txt'"
     """
-    nesting.check_brackets(override, override.partition("=")[0][:60])
-    # A setting of `measured` may hold overrides itself, so its whole value is quoted.
-    if command := re.fullmatch(r"(\+*measured\.\w+=)(?!['\"])(.*=.*)", override, re.DOTALL):
-        return command[1] + _quote_text(command[2])
-    if re.match(r"[a-z_]+\.[\w.]+=\{", override):  # a mapping
+    nesting.check_brackets(override, where=override.partition("=")[0][:60])
+    # A setting of `measured` may hold overrides itself, as in measured.KEY=a=1, so its whole value is quoted.
+    if measured := re.fullmatch(r"(\+*measured\.\w+=)(?!['\"])(.*=.*)", override, re.DOTALL):
+        return measured[1] + _quote_text(measured[2])
+    if re.match(r"[a-z_]+\.[\w.]+=\{", override):  # a.b={...}: with ++, Hydra lets the mapping add new keys
         return f"++{override}"
-    if re.search(rf"[=,]\s*({HYDRA_FUNCTIONS})\(", override):
+    if re.search(rf"[=,]\s*({HYDRA_FUNCTIONS})\(", override):  # such as seed=range(3)
         return override
-    calls_quoted = re.sub(r"(?<=[=,])([a-z_]+\([^()'\"]*\))", r"'\1'", override)
-    # Lists, mappings and overrides that have quotes already are left as they are.
-    if not re.match(r"\+*[\w./@]+=(?![\[{])", calls_quoted) or re.search(r"[=,]\s*['\"]", calls_quoted):
+    calls_quoted = re.sub(r"(?<=[=,])([a-z_]+\([^()'\"]*\))", r"'\1'", override)  # f(0.2) becomes 'f(0.2)'
+    sets_scalars = re.match(r"\+*[\w./@]+=(?![\[{])", calls_quoted)  # the value is neither a list nor a mapping
+    if not sets_scalars or re.search(r"[=,]\s*['\"]", calls_quoted):  # leave it if a value is in quotes already
         return calls_quoted
-    return _UNUSUAL.sub(lambda value: _quote_text(os.path.expanduser(value[0])), calls_quoted)
+    return _NEEDS_QUOTES.sub(lambda value: _quote_text(os.path.expanduser(value[0])), calls_quoted)
 
 
 def _quote_text(text: str) -> str:
@@ -86,9 +78,9 @@ def _quote_text(text: str) -> str:
     return f"{mark}{text}{mark}"
 
 
-_OTHERS = r"[^,\[\]{}]*"  # characters that do not end a value
-# This matches a whole value that has an unescaped character which Hydra accepts only in quotes.
-_UNUSUAL = re.compile(rf"(?<=[=,]){_OTHERS}(?<!\\)[^\w\s/\\+.$%*@?|:=,\[\]{{}}-]{_OTHERS}", re.ASCII)
+_VALUE_TEXT = r"[^,\[\]{}]*"  # any characters that do not end a value
+_UNUSUAL_CHARACTER = r"(?<!\\)[^\w\s/\\+.$%*@?|:=,\[\]{}-]"  # an unescaped one that Hydra accepts only in quotes
+_NEEDS_QUOTES = re.compile(rf"(?<=[=,]){_VALUE_TEXT}{_UNUSUAL_CHARACTER}{_VALUE_TEXT}", re.ASCII)  # a whole value
 HYDRA_FUNCTIONS = "choice|range|interval|glob|shuffle|sort|tag|int|float|str|bool|json_str|extend_list"
 
 
@@ -99,4 +91,4 @@ arguments.leave_presets_to_jobs()
 hydra_cache.cache_compositions()
 omegaconf_speed.speed_up()
 nesting.limit_nesting()
-registrations.import_registrations_on_demand()
+import_registrations_on_demand()

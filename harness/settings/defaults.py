@@ -14,7 +14,7 @@ from harness.settings.invocation import Invocation
 from harness.settings.options import plain, with_parts
 from harness.settings.users_files import MergedFile, find_written_settings, list_merged_files
 
-ABSENT = object()
+ABSENT = object()  # stands for a setting that does not exist, since None is a valid value
 # A mark is a key in a sweep's `SWEEP_FILE`, and stands for some rules that replace defaults. A sweep that began before
 # those rules existed lacks the mark, and so its resumed jobs go on without the rules.
 SWEEP_MARK = "defaults_give_way"
@@ -33,8 +33,9 @@ def is_routine(note: str) -> bool:
 class Defaults:
     """The defaults in one composed configuration. "Our files" are those in conf/.
 
-    A setting is *typed* if the command line names it, and *chosen* if that, a preset or a user's file does. It is
-    *unwritten* if it is not named there and has our file's value. `has` says whether a rule may replace it.
+    A setting is *typed* if the command line names it, and *chosen* if the command line, a user's file or a preset (a
+    file of experiment/ or sweep/) names it. It is *unwritten* if none of these names it and it has our file's value.
+    *Usual* means as in our file of the run's algorithm. `has` says whether a setting is a default that may be replaced.
 
     Args:
         also_chosen: further settings that count as chosen.
@@ -58,12 +59,15 @@ class Defaults:
     def is_unwritten(self, key: str) -> bool:
         """Return whether a setting is as one of our files has it, though it may refer to one that the user has set."""
         value = written(self.config, key)
-        return self.may_change and value is not ABSENT and key not in self._chosen and value == self.find_our_value(key)
+        if not self.may_change or value is ABSENT or key in self._chosen:
+            return False
+        return value == self.find_our_value(key)
 
     def is_chosen(self, key: str) -> bool:
         """Return whether the command line or a user's file names a setting, or one that the setting refers to."""
-        referred = re.findall(r"\$\{([\w.]+)\}", str(written(self.config, key)))
-        return not self._chosen.isdisjoint([key, key.removesuffix("._target_"), *referred])
+        referred = re.findall(r"\$\{([\w.]+)\}", str(written(self.config, key)))  # the a.b of each ${a.b}
+        part = key.removesuffix("._target_")  # choosing a part, such as algorithm.optimizer, also chooses its class
+        return not self._chosen.isdisjoint([key, part, *referred])
 
     def is_typed(self, key: str) -> bool:
         """Return whether the command line names a setting, or one of the settings inside it."""
@@ -87,7 +91,7 @@ class Defaults:
         option = self.choices.get(group)
         if (CONF / group / f"{option}.yaml").is_file():
             return option
-        for file in reversed(self._merged_files):
+        for file in reversed(self._merged_files):  # the choice is a user's file, so look for our file that it extends
             folder, _, name = file.name.rpartition("/")
             if file.is_ours and folder == group and file.package == group.replace("/", "."):
                 return name
@@ -130,7 +134,7 @@ class Defaults:
         """Whether defaults may be replaced: the user's choices are known, and a resumed sweep has `SWEEP_MARK`."""
         if self._is_job_of_resumed_sweep:
             return not self.sweep_predates(SWEEP_MARK)
-        return self._invocation.hydra.job.config_name is not None
+        return self._invocation.hydra.job.config_name is not None  # None if the run was composed from unknown files
 
     def sweep_predates(self, mark: str) -> bool:
         """Return whether the run is a job of a resumed sweep whose file lacks one of `SWEEP_MARKS`."""
@@ -147,7 +151,7 @@ class Defaults:
     def find_our_value(self, key: str) -> Any:
         """Return a setting as it is written in our file of the innermost option that holds it."""
         names = key.split(".")
-        for depth in reversed(range(1, len(names))):
+        for depth in reversed(range(1, len(names))):  # for the key a.b.c, try the group a/b, and then the group a
             group = "/".join(names[:depth])
             if self.choices.get(group) is None:
                 continue

@@ -17,10 +17,7 @@ def describe_ignored_settings(invocation: Invocation, refuses: bool) -> list[str
     """Return a note for each file of the user's that is not read, or whose settings reach nothing.
 
     Args:
-        refuses: whether it is an error if a preset (a file of experiment/ or sweep/) is ignored as a whole.
-
-    Raises:
-        UserError: for such a preset.
+        refuses: whether to raise a `UserError` if a preset (a file of experiment/ or sweep/) is ignored as a whole.
     """
     if invocation.hydra.job.config_name is None:  # the caller has composed the configuration from unknown files
         return []

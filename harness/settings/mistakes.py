@@ -43,23 +43,29 @@ def sentence(error: BaseException, overrides: Sequence[str] = ()) -> str:
     if isinstance(error, TwinclockError):
         return str(error)
     if isinstance(error, UNREADABLE):
-        return explain()
+        return explain()  # the error may not name the YAML file, so this searches for it
     if "\xa0" in str(error) and (explanation := odd_blank()):  # a no-break space
         return explanation
     if isinstance(error, MissingConfigException) and error.missing_cfg_file and error.options is not None:
-        group, _, option = str(error.missing_cfg_file).rpartition("/")
-        if explanation := misnamed(group, option):
-            return explanation
-        parent, _, name = group.rpartition("/")
-        owning_group = group_with(parent, name, option) if parent else name
-        options = ", ".join(sorted(error.options))
-        if owning_group != name:
-            return f"{group}={option} is unknown: did you mean {parent}/{owning_group}={option}? It has {options}"
-        close = nearest(option, error.options)
-        hint = f"did you mean {close}? ({options})" if close else f"use one of {options}"
-        folder_hint = "" if folders(sys.argv[1:])[1:] else "; options of your own need --config-dir DIR"
-        return f"{group}={option} is unknown: {hint}{folder_hint}"
+        return _explain_unknown_option(str(error.missing_cfg_file), error.options)
     return _explain_library_error(error, overrides)
+
+
+def _explain_unknown_option(missing_file: str, options: Sequence[str]) -> str:
+    """Return a sentence about an option such as "algorithm/dpp" that is not among the `options` of its group."""
+    group, _, option = missing_file.rpartition("/")
+    if explanation := misnamed(group, option):
+        return explanation
+    parent, _, name = group.rpartition("/")
+    owning_group = group_with(parent, name, option) if parent else name
+    listed = ", ".join(sorted(options))
+    if owning_group != name:  # a sibling group has the option
+        return f"{group}={option} is unknown: did you mean {parent}/{owning_group}={option}? It has {listed}"
+    close = nearest(option, options)
+    hint = f"did you mean {close}? ({listed})" if close else f"use one of {listed}"
+    users_folders = folders(sys.argv[1:])[1:]  # the first folder is conf/
+    folder_hint = "" if users_folders else "; options of your own need --config-dir DIR"
+    return f"{group}={option} is unknown: {hint}{folder_hint}"
 
 
 def _explain_library_error(error: BaseException, overrides: Sequence[str]) -> str:
@@ -85,7 +91,7 @@ def _explain_library_error(error: BaseException, overrides: Sequence[str]) -> st
 
 
 def _suggest_mapping(key: str, typed_value: str, overrides: Sequence[str]) -> str:
-    """Return how to type a mapping that the user gave as another type, with the typed values or else the defaults."""
+    """Return how to type a mapping that the user gave as another type: for [2, 4], write 'key={a: 2, b: 4}'."""
     group, *names = key.split(".")
     option = next((override.partition("=")[2] for override in overrides if override.startswith(f"{group}=")), "")
     files = found(f"{group}/{option}.yaml") if option and names else []
@@ -94,14 +100,11 @@ def _suggest_mapping(key: str, typed_value: str, overrides: Sequence[str]) -> st
         return "give a value of the kind that its file has"
     members = {str(name): value for name, value in default.items() if name != "_target_"}
     values = re.findall(r"[^\[\](),\s]+", typed_value)
-    if not min(2, len(members)) <= len(values) <= len(members):  # the typed values do not fit the members
-        values = list(map(_format_as_typed, members.values()))
+    fits_members = min(2, len(members)) <= len(values) <= len(members)
+    if not fits_members:  # show the file's defaults instead of the typed values
+        values = ["null" if value is None else str(value) for value in members.values()]
     pairs = ", ".join(f"{name}: {value}" for name, value in zip(members, values, strict=False))
     return f"write '{key}={{{pairs}}}'"
-
-
-def _format_as_typed(value: object) -> str:
-    return "null" if value is None else str(value)
 
 
 def _explain_missing_part(key: str, overrides: Sequence[str]) -> str:
@@ -112,7 +115,7 @@ def _explain_missing_part(key: str, overrides: Sequence[str]) -> str:
     choice = next((override for override in overrides if override.startswith(f"{parent}=")), f"this {parent}")
     if reason := _read_reason(parent, choice.partition("=")[2], name):
         return f"{choice} has no {key}: {reason}"
-    files = found(f"{parent}/*.yaml")
+    files = found(f"{parent}/*.yaml")  # search them for the options whose `defaults` list has the part
     owners = {file.stem for file in files if f"\n  - {part}: " in file.read_text("utf-8", "replace")}
     alternatives = f", or use {parent}={'|'.join(sorted(owners))}" if owners else ""
     return f"{choice} has no {key}: leave it out{alternatives}"
@@ -135,7 +138,7 @@ def _explain_unknown_override(key: str, cause: BaseException | None) -> str:
     if "." not in key:
         return _explain_unknown_name(key, parent)
     names = [str(sibling) for sibling in parent if sibling != "_target_"]
-    if key.count(".") > 1 and "_target_" not in parent:
+    if key.count(".") > 1 and "_target_" not in parent:  # a nested mapping without a class may take new keys
         return f"{key} is not among {', '.join(names)}: write +{key}=... to add it"
     inner = parent.get("inner")
     if isinstance(inner, DictConfig) and name in inner:
@@ -146,7 +149,7 @@ def _explain_unknown_override(key: str, cause: BaseException | None) -> str:
 def _explain_unknown_name(key: str, config: DictConfig) -> str:
     """Return a message for an unknown key without a dot, which may mean a nested setting such as budget.epochs."""
     top = [str(name) for name in config if name != "hydra"]
-    paths = {name: name for name in top}
+    paths = {name: name for name in top}  # the dotted key of each name; if a name occurs twice, the first one wins
     for group in top:
         if OmegaConf.is_dict(config[group]):
             paths = {str(name): f"{group}.{name}" for name in config[group]} | paths

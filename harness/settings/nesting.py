@@ -44,7 +44,8 @@ def check_yaml(text: str, name: str) -> None:
         name: the file, for messages.
     """
     anchors: dict[str | None, tuple[int, int]] = {}  # (number of values, depth) of each anchor
-    opened: list[list[Any]] = [[None, 0, 0]]  # [anchor, number of values, depth] of each open collection
+    # The stack of open lists and mappings, each as (anchor, number of values, depth). The first is the document.
+    opened: list[tuple[str | None, int, int]] = [(None, 0, 0)]
     repeated = 0
     with suppress(yaml.YAMLError):
         for event in yaml.parse(text, LOADER):
@@ -52,10 +53,10 @@ def check_yaml(text: str, name: str) -> None:
             values = 0  # the number of values that this event completes, and their depth
             levels = 0
             if isinstance(event, yaml.CollectionStartEvent):
-                opened.append([event.anchor, 1, 0])
+                opened.append((event.anchor, 1, 0))
             elif isinstance(event, yaml.CollectionEndEvent):
-                anchor, values, below = opened.pop()
-                levels = below + 1
+                anchor, values, levels_below = opened.pop()
+                levels = levels_below + 1
                 anchors[anchor] = values, levels
             elif isinstance(event, yaml.ScalarEvent):
                 values = 1 + len(event.value) // _CHARACTERS
@@ -63,13 +64,13 @@ def check_yaml(text: str, name: str) -> None:
                 if "${" in event.value:
                     check_brackets(event.value, where)
             elif isinstance(event, yaml.AliasEvent):
-                if any(event.anchor == collection[0] for collection in opened):
+                if any(event.anchor == open_anchor for open_anchor, _, _ in opened):
                     raise UserError(f"{where} has the alias *{event.anchor} inside its own anchor: remove it")
                 values, levels = anchors.get(event.anchor, (0, 0))
                 repeated += values
                 REPEATED_VALUES.check(repeated, where, "use fewer aliases within aliases")
             outer_anchor, outer_values, outer_levels = opened[-1]  # the innermost open collection gets the new values
-            opened[-1] = [outer_anchor, outer_values + values, max(outer_levels, levels)]
+            opened[-1] = (outer_anchor, outer_values + values, max(outer_levels, levels))
             LEVELS.check(len(opened) - 1 + levels, where, _FLATTEN)
 
 
@@ -82,26 +83,31 @@ def check_brackets(text: str, where: str) -> None:
 def check_interpolations(settings: dict[Any, Any]) -> None:
     """Refuse unresolved settings whose interpolations repeat too many values, or lead through too many others."""
     nodes = dict(_list_nodes(settings, ()))
-    sizes = dict[_Keys, tuple[int, int]]()
+    counts: dict[_Keys, tuple[int, int]] = {}  # caches the results of `count_values`
 
     def count_values(keys: _Keys, trail: tuple[_Keys, ...]) -> tuple[int, int]:
-        """Return a resolved setting's number of values, and how many are repeated. `trail` has led to this setting."""
+        """Return the number of values that a setting has once it is resolved, and how many of them are repetitions.
+
+        `trail` lists the settings that contain it or refer to it, on the way from the top to this setting.
+        """
         if keys in trail:
             raise UserError(f"{'.'.join(keys)} refers to itself through {'.'.join(trail[-1])}: give one a value")
-        if keys not in sizes:
-            LEVELS.check(len(trail), ".".join((*trail, keys)[0]), _FLATTEN)
+        if keys not in counts:
+            outermost = trail[0] if trail else keys
+            LEVELS.check(len(trail), ".".join(outermost), _FLATTEN)
             node = nodes[keys]
             trail = (*trail, keys)
             parts = [count_values((*keys, key), trail) for key, _ in _list_children(node)]
             referred = [count_values(other, trail) for other in _list_references(node, keys) if other in nodes]
             parts += [(values, values) for values, _ in referred]  # a reference repeats all values of its target
             own_values = 1 + (len(node) // _CHARACTERS if isinstance(node, str) else 0)
-            sizes[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
-        return sizes[keys]
+            counts[keys] = own_values + sum(values for values, _ in parts), sum(repeated for _, repeated in parts)
+        return counts[keys]
 
     repeated = 0
     for key in map(str, settings):
-        repeated += count_values((key,), ())[1]
+        _, repeated_here = count_values((key,), trail=())
+        repeated += repeated_here
         REPEATED_VALUES.check(repeated, key, "use fewer interpolations within interpolations")
 
 

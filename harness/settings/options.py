@@ -53,29 +53,30 @@ def with_parts(path: Path, group: str) -> DictConfig:
         part_group, _, place = name.partition("@")  # such as "optimizer@outer"
         key = place or part_group
         full_group = part_group[1:] if part_group.startswith("/") else f"{group}/{part_group}"
-        loaded = with_parts(file, full_group) if (file := _find_file(full_group, option)) else None
-        # The option's own values win.
-        node[key] = OmegaConf.merge(loaded, node[key]) if loaded and node.get(key) else loaded
+        file = _find_file(full_group, option)
+        part = with_parts(file, full_group) if file else None
+        node[key] = OmegaConf.merge(part, node[key]) if part and node.get(key) else part  # the option's own values win
     return node
 
 
 def _merge_with_bases(path: Path, group: str) -> tuple[DictConfig, dict[str, Any]]:
     """Return an option's settings merged over the options that it extends, and the option that each part is set to."""
-    node = _load_copy(path)
-    bases = []
-    parts = dict[str, Any]()  # a defaults entry such as `- compute: h100` is a part; a bare name is a base
+    node = copy.deepcopy(_parse_yaml(_read_checked_text(path)))  # the parsed file is cached, and must not be changed
+    bases = []  # a bare name in the defaults list is a base, which the option extends
+    parts: dict[str, Any] = {}  # an entry such as `- compute: h100` is a part
     for entry in node.pop("defaults", []):
         if isinstance(entry, DictConfig):
-            parts |= {str(name).split()[-1]: option for name, option in entry.items()}  # drop "override"
+            parts |= {str(name).split()[-1]: option for name, option in entry.items()}  # "override a" becomes "a"
         elif entry != "_self_" and (file := _find_file(group, entry)) and file != path:
             base, its_parts = _merge_with_bases(file, group)
             bases.append(base)
             parts |= its_parts
-    return cast(DictConfig, OmegaConf.merge(*bases, node)) if bases else node, parts
+    merged = cast(DictConfig, OmegaConf.merge(*bases, node)) if bases else node
+    return merged, parts
 
 
 def _find_file(group: str, option: object) -> Path | None:
-    name = str(option).removesuffix("@_here_").removesuffix(".yaml")  # @_here_ marks settings that options share
+    name = str(option).removesuffix("@_here_").removesuffix(".yaml")  # Hydra's @_here_ is no part of the file's name
     for folder in _list_folders(Invocation.current().sources):
         file = Path(folder, f"{group}/{name}.yaml")
         if file.is_file():
@@ -93,12 +94,9 @@ def _parse_to_dict(text: str) -> dict[str, Any]:
     return cast(dict, OmegaConf.to_container(_parse_yaml(text)))
 
 
-def _load_copy(path: Path) -> DictConfig:
-    return copy.deepcopy(_parse_yaml(_read_checked_text(path)))
-
-
 def _read_checked_text(path: Path) -> str:
-    check_yaml(text := path.read_text(encoding="utf-8"), str(path))
+    text = path.read_text(encoding="utf-8")
+    check_yaml(text, str(path))
     return text
 
 

@@ -1,4 +1,4 @@
-"""Imports the module of a user's study that registers a resolver or a structured config, once a run needs it.
+"""Imports the module that registers a resolver or a structured config in a *study*, a user's folder of options.
 
 A Hydra application imports its own modules before it composes. Twinclock cannot import all modules of a study, since
 some may be scripts. So it waits until a name is missing, and imports only a module whose source registers that name.
@@ -34,14 +34,15 @@ def import_registrations_on_demand() -> None:
     def load(
         loader: ConfigLoaderImpl, config_name: str | None, overrides: list[str], *arguments: Any, **options: Any
     ) -> DictConfig:
-        studies = _list_studies(loader, overrides)  # a study is a user's folder of options
+        studies = _list_studies(loader, overrides)
         try:
             config = load_configuration(loader, config_name, overrides, *arguments, **options)
         except HydraException as error:
             if not _import_missing_option(studies, error):
                 raise
             return load(loader, config_name, overrides, *arguments, **options)  # try again after the import
-        for name in _RESOLVER.findall(str(OmegaConf.to_container(config))) if studies else ():
+        used_resolvers = _RESOLVER.findall(str(OmegaConf.to_container(config))) if studies else []
+        for name in used_resolvers:
             if not OmegaConf.has_resolver(name) and name not in ("now", "hydra", "python_version"):  # Hydra's own
                 _import_registering_modules(studies, _REGISTERS_RESOLVER, name)
         return config
@@ -68,9 +69,12 @@ def _list_studies(loader: ConfigLoaderImpl, overrides: Sequence[str]) -> list[Pa
 
 
 def _import_missing_option(studies: Sequence[Path], error: HydraException) -> bool:
-    """Import the modules that may store the option or the group that an error misses. Return whether any was new."""
-    group = re.search(r"Could not override '([\w/]+)", str(error))
-    missing = error.missing_cfg_file if isinstance(error, MissingConfigException) else group and group[1]
+    """Import the modules that may register the option or group that Hydra has not found. Return whether any was new."""
+    if isinstance(error, MissingConfigException):
+        missing = error.missing_cfg_file
+    else:
+        unknown_group = re.search(r"Could not override '([\w/]+)", str(error))
+        missing = unknown_group[1] if unknown_group else None
     return bool(missing) and _import_registering_modules(studies, _REGISTERS_CONFIG, str(missing).rpartition("/")[2])
 
 

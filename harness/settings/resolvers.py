@@ -51,11 +51,7 @@ def unless_limited(epochs: float, *, _parent_: Any) -> float | None:
 
 
 def folder(name: str) -> str:
-    """Return a folder's name, and refuse an empty one, which would mean the root of the file system.
-
-    Raises:
-        UserError: if the name is empty.
-    """
+    """Return a folder's name, and refuse an empty one, which would mean the root of the file system."""
     require(bool(name), "runs_dir", "must name a folder", name)
     return name
 
@@ -109,17 +105,7 @@ def calibrated(name: str, default: Any = None) -> Any:
 
 def register() -> None:
     """Register these resolvers with OmegaConf."""
-    for resolver in (
-        per_worker,
-        unless_limited,
-        folder,
-        if_recorded,
-        of_device,
-        of_algorithm,
-        workers_together,
-        per_rack,
-        calibrated,
-        job_folder,
-        problem_for,
-    ):
+    resolvers: list[Any] = [per_worker, unless_limited, folder, if_recorded, of_device, of_algorithm]
+    resolvers += [workers_together, per_rack, calibrated, job_folder, problem_for]
+    for resolver in resolvers:
         OmegaConf.register_new_resolver(resolver.__name__, resolver, replace=True)

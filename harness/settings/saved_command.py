@@ -99,9 +99,8 @@ class SavedCommand:
             if path.is_relative_to(self.places.now.resolve()) and not any(map(path.is_relative_to, trusted)):
                 field = f"resume={shown(self.places.now)}"
                 flag = f"--config-dir {shlex.quote(shown(path if path.is_dir() else path.parent))}"
-                raise UserError(
-                    f"{field} would run code that came with it, in {shown(path)}: if you trust it, add {flag}"
-                )
+                cause = f"{field} would run code that came with it, in {shown(path)}"
+                raise UserError(f"{cause}: if you trust it, add {flag}")
 
     def restore_paths(self, override: str) -> str:
         """Return an override with its absolute paths as they were saved, which undoes what `entered` did to them."""

@@ -36,7 +36,7 @@ class ChangedBuffers:
     """
 
     def __init__(self, model: nn.Module, frozen_too: bool) -> None:
-        # Keep each module's `_buffers` by its prefix. That dict shows replaced buffers, and keeps no parameter alive.
+        # A *table* is a module's `_buffers` dict. It shows replaced buffers too, and keeps no parameter alive.
         self._tables = {f"{path}." if path else "": module._buffers for path, module in model.named_modules()}
         self._initial = {name: _copy_to_cpu(buffer) for name, buffer in model.named_buffers(remove_duplicate=False)}
         parameters = model.named_parameters() if frozen_too else ()
@@ -96,6 +96,7 @@ def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[Non
     """
     tables = [(module._buffers, dict(module._buffers)) for module in model.modules()]
     attributes = [(vars(module), dict(vars(module))) for module in model.modules()]
+    # Names are matched by their ends, so the prefix of a wrapper around the model does not matter.
     parameters = [(weight, weight.data) for name, weight in model.named_parameters() if any(map(name.endswith, frozen))]
     for table, originals in tables:
         _assign_(table, _clone_buffers(originals))
@@ -105,8 +106,8 @@ def kept_buffers(model: nn.Module, frozen: Collection[str] = ()) -> Iterator[Non
         yield
     finally:
         for table, originals in (*tables, *attributes):
-            if isinstance(table, dict):  # a TorchScript module cannot have got new buffers
-                table.clear()
+            if isinstance(table, dict):  # TorchScript's tables are no dicts, and cannot gain entries
+                table.clear()  # remove the entries that the block has added
             _assign_(table, originals)
         for parameter, values in parameters:
             parameter.data = values
@@ -121,7 +122,10 @@ def joined_buffers(of_workers: Sequence[Buffers], are_averaged: bool) -> dict[st
     """Return the mean of the workers' buffers, or else each buffer from the lowest rank that has changed it."""
     if are_averaged:
         return mean_buffers(of_workers)
-    return {name: buffers[name] for buffers in of_workers[::-1] for name in buffers}
+    joined: dict[str, torch.Tensor] = {}
+    for buffers in reversed(of_workers):  # lower ranks come later, and overwrite higher ones
+        joined.update(buffers)
+    return joined
 
 
 def mean_buffers(of_workers: Sequence[Buffers]) -> dict[str, torch.Tensor]:
@@ -158,5 +162,5 @@ def _are_equal(tensor: torch.Tensor, other: torch.Tensor | None) -> bool:
 
 def checksum(parameter: torch.Tensor) -> int:
     """Return the sum of a tensor's bit patterns, which detects changes without keeping a copy of the tensor."""
-    integer_dtype = {1: torch.uint8, 2: torch.int16}.get(parameter.element_size(), torch.int32)
+    integer_dtype = {1: torch.uint8, 2: torch.int16}.get(parameter.element_size(), torch.int32)  # by bytes per element
     return int(parameter.detach().reshape(-1).view(integer_dtype).sum())

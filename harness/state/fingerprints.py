@@ -40,7 +40,7 @@ class _Pickler(cloudpickle.Pickler):
         self._elsewhere = elsewhere
 
     def reducer_override(self, value: Any) -> Any:
-        """Write a short text in place of a tensor, and of an object whose changes do not count."""
+        """Pickle tensors, generators and objects whose changes do not count as a short text: `str, (text,)`."""
         if id(value) in self._elsewhere or isinstance(value, _WITHOUT_STATE):
             return str, (id(value),)
         if inspect.isgenerator(value):  # it cannot be pickled, but its variables show how far it has come
@@ -49,7 +49,7 @@ class _Pickler(cloudpickle.Pickler):
             return str, (f"{inspect.getgeneratorstate(value)} {numbers}",)
         if isinstance(value, torch.Generator):
             value = value.get_state()
-        if not is_ordinary(value):
+        if not is_ordinary(value):  # anything but a plain dense tensor is pickled as usual
             return super().reducer_override(value)
         # NumPy gets a copy, since a tensor that NumPy has seen can no longer be copied lazily (lazy_copies.py).
         values = torch.empty(value.numel(), dtype=value.dtype, device="cpu").copy_(value.detach().flatten())

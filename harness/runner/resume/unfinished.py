@@ -9,27 +9,29 @@ from harness.runner.setup import Setup
 from harness.settings.folders import shown
 from harness.terminal.console import Terminal
 
-LATE = "after the run had ended"
+LATE = "after the run had ended"  # describes an interrupt that came too late to be the cause of the run's end
 
 
 def raise_if_unfinished(outcome: Outcome, setup: Setup, console: Terminal) -> None:
     """Raise the failure or the interrupt that has ended a run, if there is one."""
     directory = setup.invocation.directory
-    place = directory if setup.tracking.writes_files else None
+    results_dir = directory if setup.tracking.writes_files else None
     advice = explain_resuming(setup, directory, outcome.failure) if outcome.status in ("failed", "interrupted") else ""
-    if isinstance(outcome.failure, KeyboardInterrupt) or (outcome.was_told_to_stop and outcome.failure is None):
-        message = describe_interrupt(outcome, place, has_checkpoint=bool(advice))
+    got_only_sigterm = outcome.was_told_to_stop and outcome.failure is None
+    if isinstance(outcome.failure, KeyboardInterrupt) or got_only_sigterm:
+        message = describe_interrupt(outcome, results_dir, has_checkpoint=bool(advice))  # advice needs a checkpoint
         raise KeyboardInterrupt(f"{message}\n{advice}".strip())
     if outcome.failure is not None:
-        if place is not None and not isinstance(outcome.failure, UserError) and len(outcome.rows) > 1:
-            console.say(_describe_kept_results(outcome, place))
+        has_progress = len(outcome.rows) > 1  # each row is an evaluation, and the first is that of the initial model
+        if results_dir is not None and not isinstance(outcome.failure, UserError) and has_progress:
+            console.say(_describe_kept_results(outcome, results_dir))
         if advice:
             console.say(advice)
         raise outcome.failure
 
 
 def _describe_moment(outcome: Outcome, has_checkpoint: bool) -> str:
-    """Return a phrase that says when an interrupt came."""
+    """Return a phrase that says when an interrupt came. A `KeyboardInterrupt` may have that phrase as its message."""
     if not isinstance(outcome.failure, KeyboardInterrupt):
         return LATE
     begun = has_checkpoint or len(outcome.rows) > 1 or outcome.summary.get("search/trials")
@@ -46,7 +48,7 @@ def describe_interrupt(outcome: Outcome, directory: Path | None, has_checkpoint:
 def _describe_kept_results(outcome: Outcome, directory: Path) -> str:
     """Return a phrase that says which results of an unfinished run are kept, and where."""
     num_points = len(outcome.rows) - 1  # the first row is the initial model
-    lacks = ""
+    caveat = ""
     trials = outcome.summary.get("search/trials", 0)
     trials_text = f"{trials:,} finished trial{'s' if trials > 1 else ''}"
     if num_points > 0:
@@ -54,13 +56,13 @@ def _describe_kept_results(outcome: Outcome, directory: Path) -> str:
         points_text = f"{num_points} evaluation point{'s' if num_points > 1 else ''}"
         results = f"the results up to epoch {epochs:.3g} ({points_text}) "
         results += f"and {trials_text} are" if trials else "are"
-        lacks = f"; the last {outcome.unevaluated} have no losses yet" if outcome.unevaluated else ""
+        caveat = f"; the last {outcome.unevaluated} have no losses yet" if outcome.unevaluated else ""
     elif trials:
         results = f"{trials_text} {'are' if trials > 1 else 'is'}"
     elif outcome.rows and "train/loss" in outcome.rows[0]:
         results = "the settings and the loss of the initial model are"
-    elif any(key.startswith("primitives/") for key in outcome.summary):
+    elif any(key.startswith("primitives/") for key in outcome.summary):  # the run was a benchmark of communication
         results = "the measurements up to then are"
     else:
         results = "only the settings are"
-    return f"{results} in {shown(directory)}{lacks}"
+    return f"{results} in {shown(directory)}{caveat}"

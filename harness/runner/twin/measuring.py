@@ -13,26 +13,21 @@ from pathlib import Path
 from harness.calibration.in_use import is_twin
 from harness.environment.hidden import scrubbed
 from harness.errors import TwinclockError, UserError
-from harness.records import stored_calibration
-from harness.records.own_steps import (
-    OwnStep,
-    add_shared_steps,
-    are_steps_shared,
-    read_recorded_steps,
-    read_shared_steps,
-)
+from harness.records import own_steps, stored_calibration
+from harness.records.own_steps import OwnStep, add_shared_steps, are_steps_shared, read_shared_steps
 from harness.runner.baselines.setups import FOUND, keep_one_worker, make_baseline
 from harness.runner.setup import Setup
 from harness.terminal.progress import Progress
 
 
 def add_own_steps(setup: Setup, progress: Progress) -> Setup:
-    """Return a checked setup with its measured steps, if it needs them. If they cannot be timed, it has a warning."""
+    """Return the setup with the real times of the steps that it needs. If timing fails, it has a warning instead."""
     if not _needs_steps(setup):
         return setup
     needed_setups = {needed.work: needed for needed in _list_setups(setup)}
-    steps = [step for step in _read_replayed_steps(setup) if step.work in needed_setups]
-    if not any(step.work == setup.work for step in steps):
+    recorded_steps = own_steps.read_recorded_steps(Path(setup.settings.replay)) if setup.settings.replay else ()
+    steps = [step for step in recorded_steps if step.work in needed_setups]
+    if not any(step.work == setup.work for step in steps):  # no record has the run's own step, so it must be timed
         if stored_calibration.is_named():
             return setup
         try:
@@ -53,23 +48,25 @@ def recall_own_steps(setup: Setup) -> Setup:
 
 
 def _needs_steps(setup: Setup) -> bool:
-    """Return whether a run trains with values on this machine's cores, and nothing else gives the time of its step."""
-    trains = setup.algorithm.compared_with != "nothing" and not setup.problem.is_fake
+    """Return whether a run really trains on a twin, and neither `timed_as` nor `measured` gives its step's time."""
+    is_benchmark = setup.algorithm.compared_with == "nothing"  # it only measures communication
+    trains = not is_benchmark and not setup.problem.is_fake
     return is_twin(setup.calibration) and trains and setup.timed_as is None and not setup.settings.measured.has_step
 
 
 def _list_setups(setup: Setup) -> list[Setup]:
-    """Return the setups whose steps a run needs. A job's first one is a reference that other jobs have too."""
+    """Return the setups whose steps a run needs: a reference if it is one of several jobs, its baselines, and itself.
+
+    The reference is the sequential step at the problem's own batch size, which jobs with other batch sizes have too.
+    """
     sequential = make_baseline(setup)
-    baselines = [sequential, keep_one_worker(setup)] if setup.settings.baseline in (*FOUND, "tuned") else []
+    harness_runs_baselines = setup.settings.baseline in (*FOUND, "tuned")
+    baselines = [sequential, keep_one_worker(setup)] if harness_runs_baselines else []
     if not are_steps_shared():
         return [*baselines, setup]
-    size = 1 if sequential.work.is_native else min(setup.problem.minibatch_size, setup.problem.num_samples)
-    return [replace(sequential, algorithm=replace(sequential.algorithm, batch_size=size)), *baselines, setup]
-
-
-def _read_replayed_steps(setup: Setup) -> tuple[OwnStep, ...]:
-    return read_recorded_steps(Path(setup.settings.replay)) if setup.settings.replay else ()
+    batch_size = 1 if sequential.work.is_native else min(setup.problem.minibatch_size, setup.problem.num_samples)
+    reference = replace(sequential, algorithm=replace(sequential.algorithm, batch_size=batch_size))
+    return [reference, *baselines, setup]
 
 
 def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep]:
@@ -86,19 +83,21 @@ def _time_new_steps(setups: Sequence[Setup], progress: Progress) -> list[OwnStep
 
     if any(setup.algorithm.splits_model and setup.problem.is_large for setup in setups):
         raise UserError("each core would hold the whole of a large model")
-    shared = read_shared_steps()
-    if {setup.work for setup in setups} <= {step.work for step in shared}:  # twins side by side wait for no lock
+    shared = read_shared_steps()  # checked before locking, so that a job with nothing to time never waits
+    if {setup.work for setup in setups} <= {step.work for step in shared}:
         return list(shared)
     with lock_calibration(progress):
         known_steps = {step.work: step for step in read_shared_steps()}
         new_setups = [setup for setup in setups if setup.work not in known_steps]
         if not new_setups:
             return list(known_steps.values())
-        reference = [setup for setup in setups if setup.work in known_steps][:1]
+        reference = [setup for setup in setups if setup.work in known_steps][:1]  # empty if no step is known yet
         with progress.phase("timing the run's own step on real cores", None, of="rounds", rate="") as update:
             timed = time_steps([*reference, *new_setups], update)
-        speed = known_steps[timed[0].work].step_s / timed[0].step_s if reference else 1.0
-        new_steps = timed[len(reference) :]
-        steps = [replace(step, step_s=speed * step.step_s, factor=speed * step.factor) for step in new_steps]
+        scale = 1.0
+        if reference:
+            reference_now, *timed = timed
+            scale = known_steps[reference_now.work].step_s / reference_now.step_s
+        steps = [replace(step, step_s=scale * step.step_s, factor=scale * step.factor) for step in timed]
         add_shared_steps(steps)
     return [*known_steps.values(), *steps]

@@ -72,10 +72,10 @@ def time_steps(setups: Sequence[Setup], update: Callable[[int], None]) -> list[O
 
 
 def _identify_step(setup: Setup, price: Timing) -> str:
-    """Return the key of a step's earlier times. Its price tells apart models with equal settings but other code."""
+    """Return the key under which a step's times are stored. The price in it separates models whose code differs."""
     assert isinstance(setup.hardware, Simulated)
-    memory = setup.hardware.memory
-    return digest([asdict(setup.work), memory and memory.pin_policy, f"{price.step_s:.2g}"])
+    pin_policy = None if setup.hardware.memory is None else setup.hardware.memory.pin_policy
+    return digest([asdict(setup.work), pin_policy, f"{price.step_s:.2g}"])
 
 
 def _measure_until_settled(
@@ -83,10 +83,10 @@ def _measure_until_settled(
 ) -> Verdict:
     """Measure the steps once, and again as long as there is a doubt, up to `MOST_MEASUREMENTS` times."""
     groups = _group_timers(timers)
-    finished_rounds = count(1)
+    finished_rounds = count(1)  # counts over all measurements, whereas `_measure_rounds` starts at 1 in each
     measurements = []
     while True:
-        measurements.append(_measure_rounds(timers, groups, lambda rounds: update(next(finished_rounds))))
+        measurements.append(_measure_rounds(timers, groups, lambda _: update(next(finished_rounds))))
         verdict = judge_measurements(measurements, earlier_s)
         if not verdict.doubt or len(measurements) == MOST_MEASUREMENTS:
             return verdict
@@ -107,6 +107,7 @@ def time_rounds(
 def _measure_rounds(
     timers: Sequence[Setup], groups: Sequence[Sequence[int]], update: Callable[[int], None]
 ) -> Measurement:
+    """Time every step in each of up to `ROUNDS` rounds. After `ENOUGH_S` no further round begins."""
     rounds: list[list[Timing]] = []
     begin_s = time.monotonic()
     while len(rounds) < ROUNDS and (not rounds or time.monotonic() < begin_s + ENOUGH_S):
@@ -132,7 +133,8 @@ def _group_timers(timers: Sequence[Setup]) -> list[list[int]]:
 def _can_share_workers(timer: Setup) -> bool:
     """Return whether one worker can hold several models, and take steps while the others sleep.
 
-    Loaders would read ahead during other slices, a stream has one position, and all workers move rows together.
+    That fails if the model is large, if loader processes would read ahead during other steps' slices, if the data is a
+    stream, which has only one position, or if the workers must act together to move rows or to compute the loss.
     """
     problem = timer.problem
     if problem.is_large or timer.settings.loader.num_workers or problem.training_stream or timer.data.moves_rows:
@@ -146,15 +148,17 @@ def _can_share_workers(timer: Setup) -> bool:
 
 def _fit_step(setup: Setup, timer: Setup, price: Timing, real: Timing) -> OwnStep:
     """Return the step with the factor and the extra loading time that make its price equal its real time."""
-    step = OwnStep(setup.work, real.step_s, 1.0, disturbed_frac=real.disturbed_frac)
-    if setup.work.is_native:  # the cache misses of a kernel are predicted, and have no factor
+    step = OwnStep(setup.work, real.step_s, factor=1.0, disturbed_frac=real.disturbed_frac)
+    if setup.work.is_native:  # the factor does not scale a kernel's cache misses, so it cannot be found by division
 
         def predict(factor: float) -> float:
             hardware = replace(step, factor=factor).scale_hardware(timer.hardware)
             return _price_step(replace(timer, hardware=hardware)).step_s
 
-        return replace(step, factor=solve_factor(predict, real.step_s)[0])
+        kernel_factor, _ = solve_factor(predict, real.step_s)
+        return replace(step, factor=kernel_factor)
     # Add loading time until loading and computing have their real ratio. One factor then scales both.
+    # The simulator adds that time to its overhead per batch, so a negative one can at most cancel that overhead.
     loading_s = real.loading_s * price.computing_s / real.computing_s - price.loading_s
     loading_s = max(loading_s, -timer.hardware.known_settings.compute.batch_overhead_s)
     return replace(step, factor=real.step_s / (price.step_s + loading_s), loading_s=loading_s)
@@ -165,17 +169,18 @@ def make_timer(setup: Setup) -> Setup:
     algorithm = setup.algorithm
     algorithm_settings = algorithm.known_settings
     work = setup.work
-    timer: SGD = KernelTimer(RATE, 1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
+    plain_sgd = PlainSGD(weight_decay=0.0)
+    timer: SGD = KernelTimer(RATE, batch_size=1, accumulate=1, optimizer=plain_sgd, schedule=CONSTANT)
     if not work.is_native:
         passes = algorithm_settings.accumulate * algorithm_settings.micro_batches
-        optimizer = algorithm_settings.optimizer or PlainSGD(0.0)
+        optimizer = algorithm_settings.optimizer or plain_sgd
         timer = StepTimer(RATE, work.batch_size, accumulate=passes, optimizer=optimizer, schedule=CONSTANT)
         if isinstance(algorithm, GradientAlgorithm):
             timer = replace(timer, max_grad_norm=algorithm.max_grad_norm, autocast=algorithm.autocast)
-    budget = Budget(MOST_SAMPLES / setup.problem.num_samples, 1)
-    settings = replace(keep_one_worker(setup).settings, budget=budget, target=Target(None), evaluate_on="main")
-    hardware = replace(setup.hardware.even(), num_workers=work.cores)
-    data = setup.data.at_hand()
+    budget = Budget(epochs=MOST_SAMPLES / setup.problem.num_samples, observations=1)  # practically unlimited
+    settings = replace(keep_one_worker(setup).settings, budget=budget, target=Target(loss=None), evaluate_on="main")
+    hardware = replace(setup.hardware.even(), num_workers=work.cores)  # without stragglers and jitter
+    data = setup.data.at_hand()  # without data servers
     return replace(setup, algorithm=timer, hardware=hardware, data=data, settings=settings, scaling=Scaling())
 
 
@@ -195,7 +200,7 @@ def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
     for timer in timers:
         assert isinstance(timer.algorithm, StepTimer | KernelTimer)
         turns.append(Turn(timer.algorithm, timer.num_workers))
-    widest = max(timers, key=lambda timer: timer.num_workers)
+    widest = max(timers, key=lambda timer: timer.num_workers)  # one run with the most workers serves all timers
     assert isinstance(widest.hardware, Simulated)
     memory = widest.hardware.memory
     machine = twins.real(widest.num_workers, "auto")
@@ -204,7 +209,7 @@ def _time_slices(timers: Sequence[Setup]) -> list[Timing]:
     slices = SliceTimer(
         RATE, batch_size, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT, turns=turns, turn_s=ROUND_S
     )
-    # With an ending, the order of samples is drawn only as far as it is needed.
+    # `Ending` declares that the run may stop early, so the order of samples is not drawn for the whole huge budget.
     program = replace(_make_timer_program(widest, MOST_SAMPLES), algorithm=slices, ending=Ending())
     metrics = _execute_program(program, machine).metrics
     disturbed_frac = metrics.get("perf/disturbed_frac", 0.0)
