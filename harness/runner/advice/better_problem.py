@@ -2,6 +2,7 @@
 
 The default problems train in seconds, and so their steps are too short for most parallel algorithms to gain.
 `python -m experiments.benchmarks.defaults first_runs` measures each algorithm on both problems.
+In this file, `throughput` is the run's throughput divided by that of its baseline.
 """
 
 from algorithms.hogwild import Hogwild
@@ -18,7 +19,7 @@ MORE_ROWS = ("problem=word2vec", "its updates compute longer, and seldom write t
 GAINING = ("all_reduce", "ddp", "fsdp", "gossip", "hogwild", "local_sgd", "parameter_server")
 SLOWEST = 0.15  # mnist1d raises a speedup about sixfold, so a run with less of the baseline's throughput still loses
 UNMERGED_SAMPLES = 2**18  # if all workers together take more samples between two merges, the run needs more epochs
-_OF_ONE_PROBLEM = ("target", "algorithm.learning_rate", "replay", "weights", "timed_as")  # these suit no other problem
+_PROBLEM_SPECIFIC_SETTINGS = ("target", "algorithm.learning_rate", "replay", "weights", "timed_as")
 
 
 def choose_better_problem(setup: Setup) -> tuple[str, str] | None:
@@ -32,17 +33,15 @@ def choose_better_problem(setup: Setup) -> tuple[str, str] | None:
 
 def can_replace_problem(setup: Setup) -> bool:
     """Return whether the user has chosen neither the problem nor settings that belong to it."""
-    if not has_default_problem(setup) or setup.settings.baseline not in (*FOUND, "tuned"):
+    finds_baseline = setup.settings.baseline in (*FOUND, "tuned")  # the other values are "none" and the id of a run
+    if not has_default_problem(setup) or not finds_baseline:
         return False
-    return not any(override.lstrip("+~").startswith(_OF_ONE_PROBLEM) for override in setup.invocation.overrides)
+    overrides = setup.invocation.overrides
+    return not any(override.lstrip("+~").startswith(_PROBLEM_SPECIFIC_SETTINGS) for override in overrides)
 
 
 def describe_better_problem(setup: Setup, throughput: float) -> str:
-    """Return the summary's line `better` for a slow run; "" if no problem is known on which such a run gains.
-
-    Args:
-        throughput: the run's throughput over that of its baseline.
-    """
+    """Return the summary's line `better` for a slow run; "" if no problem is known on which such a run gains."""
     better = choose_better_problem(setup)
     if better is None or not can_replace_problem(setup) or not _can_gain(setup, throughput):
         return ""
@@ -54,18 +53,16 @@ def suggest_gaining_run(setup: Setup, throughput: float) -> list[str]:
     """Return the overrides for a similar run that was measured to gain, mostly on another problem; else [].
 
     If an algorithm gains on no problem, a related one that gains is suggested, if there is one.
-
-    Args:
-        throughput: the run's throughput over that of its baseline.
     """
     if not _can_gain(setup, throughput):
         return []
-    replicas = _suggest_socket_replicas(setup)
-    if replicas:
-        return replicas
+    replica_overrides = _suggest_socket_replicas(setup)
+    if replica_overrides:
+        return replica_overrides
     better = choose_better_problem(setup)
     if better:
-        return [better[0]]  # its settings
+        problem_override, _reason = better
+        return [problem_override]
     if setup.algorithm.splits_model:
         return ["algorithm=all_reduce", MORE_COMPUTE[0]]
     if _has_shared_kernel(setup) and not setup.algorithm.is_sgd:
@@ -74,7 +71,7 @@ def suggest_gaining_run(setup: Setup, throughput: float) -> list[str]:
 
 
 def _has_shared_kernel(setup: Setup) -> bool:
-    """Return whether the workers update a shared model in a native kernel."""
+    """Return whether the workers update a shared model in a native kernel: a compiled loop that releases the GIL."""
     return setup.algorithm.needs_shared_memory and setup.algorithm.releases_gil(setup.problem)
 
 
@@ -86,13 +83,13 @@ def _can_gain(setup: Setup, throughput: float) -> bool:
 
 
 def _suggest_socket_replicas(setup: Setup) -> list[str]:
-    """Return the overrides for a replica on each of two sockets, if the run is Hogwild with its defaults; else [].
+    """Return the overrides for one model replica per socket, if default Hogwild runs on two sockets; else [].
 
-    Three or four replicas blow up. docs/guides/hogwild.md has the speedups for 2 to 128 workers.
+    With three or four replicas the loss blows up. docs/guides/hogwild.md has the speedups for 2 to 128 workers.
     """
     algorithm = setup.algorithm
-    changes = ("algorithm.", "algorithm/", "data")
-    has_changes = any(override.lstrip("+~").startswith(changes) for override in setup.invocation.overrides)
+    prefixes = ("algorithm.", "algorithm/", "data")
+    has_changes = any(override.lstrip("+~").startswith(prefixes) for override in setup.invocation.overrides)
     if not isinstance(algorithm, Hogwild) or setup.choices["algorithm"] != "hogwild" or has_changes:
         return []
     if not algorithm.releases_gil(setup.problem) or _count_sockets(setup) != REPLICAS:
@@ -107,5 +104,5 @@ def _count_sockets(setup: Setup) -> int:
     machine = setup.machine
     if isinstance(machine, RealMachine):
         return machine.count_sockets()
-    memory = getattr(machine, "memory", None)
+    memory = getattr(machine, "memory", None)  # the simulator's model of sockets and caches, if it has one
     return memory.num_sockets(setup.num_workers) if memory else 1

@@ -33,13 +33,18 @@ def warn_about_fixed_rate(setup: Setup, summary: Summary) -> Caveat | None:
 
 
 def _has_measured_rate(setup: Setup) -> bool:
-    """Return whether the problem's recipe has measured that no higher rate suits the run's global batch."""
+    """Return whether the run's learning rate is at least the best one that was measured for its global batch.
+
+    These measurements are part of the problem's recipe, its best known training, and hold for the recipe's optimizer.
+    """
     recipe = get_recipe(setup)
     optimizer = setup.algorithm.known_settings.optimizer
-    if not (recipe and recipe.tuned_rates and optimizer and is_same_kind(optimizer, build_recipe_optimizer(setup))):
+    if not recipe or not recipe.tuned_rates:
+        return False
+    if not optimizer or not is_same_kind(optimizer, build_recipe_optimizer(setup)):
         return False
     batch = count_global_batch(setup)
-    largest_tuned_batch = recipe.tuned_rates[-1][0]
+    largest_tuned_batch, _its_rate = recipe.tuned_rates[-1]
     if largest_tuned_batch < min(batch, recipe.critical_batch):  # the rate may rise beyond the tuned batches
         return False
     best_rate = recipe.find_rate(batch, setup.problem.minibatch_size)
@@ -50,7 +55,8 @@ def _has_measured_rate(setup: Setup) -> bool:
 def _averages_at_baseline_rate(setup: Setup) -> bool:
     """Return whether each worker has the baseline's batch size and learning rate, and the workers average."""
     algorithm = setup.algorithm
-    if setup.settings.baseline not in FOUND or algorithm.compared_with != "sgd":
+    is_baseline_automatic = setup.settings.baseline in FOUND  # it is not tuned, named by its id, or turned off
+    if not is_baseline_automatic or algorithm.compared_with != "sgd":
         return False
     baseline = make_baseline(setup).algorithm
     is_same = (algorithm.learning_rate, algorithm.batch_size) == (baseline.learning_rate, baseline.batch_size)

@@ -215,8 +215,7 @@ def _add_micro_batches(setup: Setup, run: Summary) -> list[str]:
     compute_s = samples * setup.num_workers * run["perf/compute_frac"] / run["perf/samples_per_s"]
     max_count = min(4 * setup.num_workers, samples // MICRO_BATCH_SAMPLES, int(compute_s / MICRO_BATCH_S))
     counts = [count for count in range(2 * settings.micro_batches, max_count + 1) if samples % count == 0]
-    count = max(counts, default=0)
-    return _change_settings(setup, micro_batches=count) if count else []
+    return _change_settings(setup, micro_batches=max(counts)) if counts else []
 
 
 def _suggest_replicas(setup: Setup, algorithm: Hogwild) -> list[str]:

@@ -294,8 +294,7 @@ def _compute_work_s(run: Summary) -> float:
     """Return the compute seconds per sample, summed over all workers."""
     shares = _Shares.of(run)
     _charge_interruptions_(shares, run)  # this takes checkpoints and faults out of the work
-    working = shares.work
-    return run["run/num_workers"] * working * (1 - run.get("perf/disturbed_frac", 0.0)) / run["perf/samples_per_s"]
+    return run["run/num_workers"] * shares.work * (1 - run.get("perf/disturbed_frac", 0.0)) / run["perf/samples_per_s"]
 
 
 def _estimate_gain(fraction: float) -> float:

@@ -26,15 +26,16 @@ from harness.terminal.doubts import CHEAPER_STEP, has_cheaper_step
 def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: References | None) -> None:
     """Add to a run's summary how accurate a simulation is, why the run was slow, and which commands to try next."""
     summary = outcome.summary
-    if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and setup.timed_as is None:
+    is_timed_as_itself = setup.timed_as is None  # `timed_as` would charge the step times of a larger model
+    if info.kind == "simulated" and "perf/time_per_epoch_s" in summary and is_timed_as_itself:
         algorithm, hardware, problem, *_ = info.tags
         sentence = accuracy.sentence(hardware, algorithm, problem, info.num_workers)
         summary["sim/accuracy"] = accuracy.NO_PREDICTION if "measured/is_whole_run" in summary else sentence
     summary.update(summarize_twin(setup))  # the twin of a real run is its simulation
-    if "run/twin_command" in summary:
-        overrides = [word for word in shlex.split(summary["run/twin_command"]) if is_override(word)]
-        typed = [word for word in setup.invocation.arguments if is_override(word)]
-        summary[TWIN] = find_changes([*typed, *setup.invocation.slurm_overrides], overrides)  # the twin's changes
+    if "run/twin_command" in summary:  # also store which overrides the twin's command adds to the run's, or drops
+        twin_overrides = [word for word in shlex.split(summary["run/twin_command"]) if is_override(word)]
+        run_overrides = [word for word in setup.invocation.arguments if is_override(word)]
+        summary[TWIN] = find_changes([*run_overrides, *setup.invocation.slurm_overrides], twin_overrides)
     summary.update(advise_on_loading(setup, summary))
     if outcome.failure is None and setup.invocation.has_directory:
         store_caveats_(summary, [Caveat("unlogged", warn_about_early_calls(summary, setup.invocation.directory))])
@@ -44,16 +45,17 @@ def add_advice_(outcome: Outcome, setup: Setup, info: RunInfo, references: Refer
 
 def advise_on_speedup_(summary: Summary, setup: Setup, info: RunInfo, references: References) -> None:
     """Add the advice that needs the baselines to the summary of a finished run."""
-    if references.baseline is None or not references.baseline.limit:  # it is neither shortened nor left out
+    baseline = references.baseline
+    if baseline is None or not baseline.limit:  # a `limit` says why a baseline was shortened or left out
         summary.update(summarize_tuning(setup))
-    if "speedup/advice" in summary and references.baseline and setup.settings.baseline in FOUND:
-        rows = references.baseline.rows  # the baseline has missed the target
-        advice = diagnose_baseline(rows, setup.settings.target)
-        decayed = blame_decayed_rate(advice, make_sequential_baseline(setup), rows)
-        if decayed:
-            summary["speedup/advice"] = f"the baseline missed the target, and {decayed}"
+    has_baseline_missed_target = "speedup/advice" in summary
+    if has_baseline_missed_target and baseline and setup.settings.baseline in FOUND:  # it is neither tuned nor named
+        diagnosis = diagnose_baseline(baseline.rows, setup.settings.target)
+        decay_advice = blame_decayed_rate(diagnosis, make_sequential_baseline(setup), baseline.rows)
+        if decay_advice:
+            summary["speedup/advice"] = f"the baseline missed the target, and {decay_advice}"
     is_measured = info.kind == "real" or "measured/step_s" in summary
-    if is_measured and references.baseline and has_cheaper_step(info.config, references.baseline.summary):
-        summary[CHEAPER_STEP] = True
+    if is_measured and baseline and has_cheaper_step(info.config, baseline.summary):
+        summary[CHEAPER_STEP] = True  # a worker may be faster per sample than the baseline, which inflates the speedup
     summary.update(explain_slowdown(setup, summary, references))
     store_caveats_(summary, [warn_about_efficiency(setup, summary) or warn_about_fixed_rate(setup, summary)])

@@ -8,9 +8,7 @@ from algorithms.parts.optimizers.schedules import Constant
 from harness.records.metrics import Summary
 from harness.runner.advice.remedies import merge_overrides
 from harness.runner.baselines.setups import FOUND, make_baseline
-from harness.runner.baselines.trials import (
-    why_not_tunable,
-)
+from harness.runner.baselines.trials import why_not_tunable
 from harness.runner.checks.budget import why_length_matters
 from harness.runner.checks.streams import lacks_length
 from harness.runner.defaults.recipe import build_recipe_optimizer, get_recipe
@@ -20,29 +18,25 @@ from harness.terminal.calls import TUNE, find_changes
 from harness.terminal.commands import typed
 
 # A recipe, which is a problem's best sequential training, is measured on one worker. So its command drops the run's
-# overrides below `_OF_PARALLELISM`, except those below `_OF_EACH_STEP`.
-_OF_WORKERS = ("hardware.num_workers", "hardware.stragglers", "hardware.deaths")
-_OF_PARALLELISM = ("algorithm", "data", "seed", "evaluate_replicas", *_OF_WORKERS)
-_WARMUP = ("algorithm.schedule.warmup_epochs", "algorithm.schedule.warmup_start")
-_OF_EACH_STEP = (
-    "algorithm.optimizer",
-    "algorithm.max_grad_norm",
-    "algorithm.autocast",
-    "algorithm.accumulate",
-    *_WARMUP,
-)
+# overrides of the settings in `_PARALLEL_KEYS`, except those in `_STEP_KEYS`, which matter on one worker too.
+_WORKER_KEYS = ("hardware.num_workers", "hardware.stragglers", "hardware.deaths")
+_PARALLEL_KEYS = ("algorithm", "data", "seed", "evaluate_replicas", *_WORKER_KEYS)
+_WARMUP_KEYS = ("algorithm.schedule.warmup_epochs", "algorithm.schedule.warmup_start")
+_GRADIENT_KEYS = ("algorithm.max_grad_norm", "algorithm.autocast", "algorithm.accumulate")
+_STEP_KEYS = ("algorithm.optimizer", *_GRADIENT_KEYS, *_WARMUP_KEYS)
 
 
 def summarize_tuning(setup: Setup) -> Summary:
     """Return summary entries that say whether the baseline is tuned and, if not, the command that tunes it."""
     if setup.settings.baseline == "tuned":
         return {"speedup/baseline_tuned": True}
-    if setup.settings.baseline not in FOUND or why_not_tunable(setup):
+    is_baseline_automatic = setup.settings.baseline in FOUND  # it is not named by its id, or turned off
+    if not is_baseline_automatic or why_not_tunable(setup):
         return {}
     config_dirs = setup.invocation.config_dirs
     entries: Summary = {"speedup/baseline_tuned": False}
     entries["speedup/tune_command"] = _format_command(config_dirs, _list_tuning_settings(setup))
-    entries[TUNE] = _find_tuning_changes(setup)
+    entries[TUNE] = _find_tuning_changes(setup)  # the overrides that this command adds to the run's, or drops
     if has_measured_baseline(setup):
         entries["speedup/baseline_from_recipe"] = True
     if would_follow_recipe(setup):
@@ -101,7 +95,7 @@ def is_kept_for_recipe(override: str) -> bool:
     (True, False)
     """
     key = get_key(override)
-    return is_inside(key, _OF_EACH_STEP) or not is_inside(key, _OF_PARALLELISM)
+    return is_inside(key, _STEP_KEYS) or not is_inside(key, _PARALLEL_KEYS)
 
 
 def get_key(override: str) -> str:
@@ -116,11 +110,13 @@ def is_inside(key: str, places: tuple[str, ...]) -> bool:
 
 def _list_tuning_settings(setup: Setup) -> list[str]:
     """Return a run's overrides without those that a tuning chooses by itself."""
-    budget = ("budget.seconds", "budget.until_target") if why_length_matters(setup) else ("budget.",)
+    # A tuning sets the length of its trials, unless the learning rate schedule depends on the run's length.
+    keeps_length = bool(why_length_matters(setup))
+    budget = ("budget.seconds", "budget.until_target") if keeps_length else ("budget.",)
     left_out = (*budget, "baseline=", "resume=", "sweep=", "checkpoint.", "faults.", "faults/")
     overrides = merge_overrides(setup.invocation.overrides, [])  # without what resumes or replays an earlier run
     settings = [override for override in overrides if not override.lstrip("+").startswith(left_out)]
-    if lacks_length(setup) and not why_length_matters(setup):
+    if lacks_length(setup) and not keeps_length:  # a stream of unknown length would refuse the default budget
         settings.append("budget.until_target=true")
     return [*settings, *setup.invocation.slurm_overrides]
 

@@ -51,19 +51,22 @@ def summarize_twin(setup: Setup) -> Summary:
         return {"run/twin_advice": _advise_on_calibration(setup)}
     machine = [f"hardware={clusters[0]}", f"hardware.network.devices_per_host={hardware.ranks_on_this_host}"]
     summary = _summarize_command(setup, machine)
-    if clusters[1:]:
+    if len(clusters) > 1:
         summary["run/twin_advice"] = f"if this run was on {clusters[0]}, and not on {' or '.join(clusters[1:])}"
     return summary
 
 
 def _summarize_command(setup: Setup, machine: list[str]) -> Summary:
     """Return the twin's command. `machine` has its option `hardware=...` first, and then that hardware's settings."""
+    hardware_option, *hardware_settings = machine
     worker_settings = [f"hardware.num_workers={setup.num_workers}"]
     if stragglers := setup.hardware.known_settings.stragglers:
         worker_settings.append(f"+hardware.stragglers={str(stragglers).replace(' ', '')}")
-    arguments = [*_list_repeated_arguments(setup), machine[0], *worker_settings, *machine[1:]]
+    arguments = [*_list_repeated_arguments(setup), hardware_option, *worker_settings, *hardware_settings]
     arguments += _undo_files(setup, arguments)
-    if setup.invocation.slurm_overrides and machine[0] == f"hardware={TWIN}":  # else it would model the login host
+    # `TWIN` is the hardware sim_here, which models the host that it runs on. So after a run on Slurm, the twin must go
+    # to Slurm too, which takes Hydra's multirun mode (-m). Otherwise it would model the login host.
+    if setup.invocation.slurm_overrides and hardware_option == f"hardware={TWIN}":
         arguments = ["-m", *(word for word in arguments if word != "hydra.mode=RUN"), *setup.invocation.slurm_overrides]
     summary: Summary = {"run/twin_command": f"{typed('run')} {shlex.join(arguments)}"}
     lacking = [name for name, assumed in UNMODELLED.items() if getattr(setup.hardware, name, assumed) != assumed]
@@ -83,12 +86,12 @@ def _advise_on_calibration(setup: Setup) -> str:
 def _list_repeated_arguments(setup: Setup) -> list[str]:
     """Return the real run's arguments without its hardware, its place in a sweep, and the ids or folders of runs."""
     baseline_is_run_id = setup.settings.baseline not in (*FOUND, "tuned", "none")
-    folders = {folder: shown(Path(folder)) for folder in setup.invocation.config_dirs}
+    shown_folders = {folder: shown(Path(folder)) for folder in setup.invocation.config_dirs}
     arguments = []
     for word in setup.invocation.arguments:
         is_left_out = LEFT_OUT.match(word) or (baseline_is_run_id and word.startswith("baseline="))
         if not (is_override(word) and is_left_out):
-            arguments.append(folders.get(word, word))
+            arguments.append(shown_folders.get(word, word))
     return arguments
 
 
@@ -96,7 +99,7 @@ def _list_machine_settings(hardware: Hardware) -> list[str]:
     """Return the twin's option `hardware=...`, and then its settings; [] if the workers are not on local cores."""
     if isinstance(hardware, RealMachine):
         transport = [] if hardware.transport == "auto" else [f"hardware.transport={hardware.transport}"]
-        return [f"hardware={TWIN}", *transport, *_list_seat_settings(hardware)]
+        return [f"hardware={TWIN}", *transport, *_list_socket_settings(hardware)]
     if isinstance(hardware, LinkedHosts):
         links = (f"hardware.network.{name}={value}" for name, value in asdict(hardware.network).items())
         return ["hardware=sim_netns4", *links]
@@ -110,10 +113,11 @@ def _is_on_one_host(hardware: Torchrun) -> bool:
     return world is not None and hardware.ranks_on_this_host >= world.size
 
 
-def _list_seat_settings(machine: RealMachine) -> Iterator[str]:
+def _list_socket_settings(machine: RealMachine) -> Iterator[str]:
     """Yield the overrides by which `sim_here`, the twin of `hardware=cpu`, gets a machine's sockets and policies."""
     topology = machine.topology
-    # Under a quota, `sim_here` has only as many cores as workers, which every policy would spread over all sockets.
+    # State the sockets if they differ from this host's, or if workers fill one socket before the next. Under a CPU
+    # quota, `sim_here` would have just one core per worker, and so use all sockets whatever the pinning policy.
     fills_sockets = topology.num_sockets > 1 and machine.pin_policy != "spread"
     if fills_sockets or topology != read_topology().group_nodes():
         yield f"hardware.memory.sockets={topology.num_sockets}"
@@ -133,7 +137,7 @@ def _list_pin_settings(policy: str) -> list[str]:
 
 
 def _undo_files(setup: Setup, arguments: list[str]) -> list[str]:
-    """Return the overrides that undo what the user's YAML files set: a sweep, and settings that the simulator lacks."""
+    """Return overrides that cancel two things in a user's YAML files: a sweep, and settings of real hardware only."""
     choices = setup.invocation.choices
     has_files = choices.get("experiment") or any(word.startswith("-") for word in arguments)  # such as --config-dir
     config = composed_as_typed(arguments) if has_files else None

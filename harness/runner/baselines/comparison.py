@@ -24,8 +24,9 @@ from harness.target import BLEW_UP
 from harness.terminal.progress import Progress
 
 Keep = Callable[[Outcome, Status], None]  # writes a run's results so far, with a status
-# What a run is compared with while another job still trains its baselines.
-_AWAITED = References(Reference([], {}, limit="is a job of its own, which has not finished"), Reference([], {}))
+# Placeholders for both baselines while another job on Slurm still trains them.
+_UNFINISHED = Reference(rows=[], summary={}, limit="is a job of its own, which has not finished")
+_AWAITED = References(baseline=_UNFINISHED, alone=Reference(rows=[], summary={}))
 
 
 @dataclass
@@ -48,12 +49,17 @@ class Baselines:
     references: References | None = None
 
     def prepare(self) -> None:
-        """Find, train and time the baselines. If the run may end early, only time those that the index has already."""
+        """Find or train the baselines, and time them.
+
+        The baselines of a run that may end early depend on its length, so `compare` trains them. Here, only those
+        that the index has already are timed, and only if the run's folder has not kept a baseline for a resume.
+        """
         setup = self.setup
+        finds_baseline = setup.settings.baseline in (*FOUND, "tuned")  # the other values are "none" and the id of a run
         if not setup.settings.budget.may_end_early:
             self.references = find_references(setup, self.index, self.progress, self.tuned, self.kept)
             self._time_references(has_run=False)
-        elif self.timings and setup.settings.baseline in (*FOUND, "tuned") and not self.kept.get("baseline"):
+        elif self.timings and finds_baseline and not self.kept.get("baseline"):
             stored = find_stored_references(match_run_length(setup, None), self.index, self.tuned)
             for role, reference in stored.list_trained():
                 self.timings.add_timings(reference, role)
@@ -71,7 +77,7 @@ class Baselines:
             self.references = None
             return outcome
         if _awaits_job(self.setup):
-            outcome.summary.update(_AWAITED.compare(outcome, None) | {AWAITS_BASELINE: True})
+            outcome.summary.update(_AWAITED.compare(outcome, target_loss=None) | {AWAITS_BASELINE: True})
             return outcome
         try:
             if self.setup.settings.budget.may_end_early or self.references is not None:
@@ -115,8 +121,8 @@ class Baselines:
             return
         for role, reference in self.references.list_trained():
             timed = reference
-            if reference.setup is not None and not reference.factors:
-                # After the run, a user's `train` would overwrite the files that it has written.
+            if reference.setup is not None and not reference.factors:  # it can be repeated, and has no timings yet
+                # Repeating a user's algorithm after the run could overwrite files that its `train` wrote in the run.
                 may_repeat = not has_run or reference.setup.algorithm.is_built_in
                 timed = self.timings.add_timings(reference, role, may_repeat)
                 self.kept.keep(role, timed)
@@ -124,14 +130,15 @@ class Baselines:
             self.references = replace(self.references, **changes)
 
     def _add_late_timings_(self, outcome: Outcome, keep: Keep) -> None:
-        """Time the baselines that have come after the run, and add the timings of a short run to its summary."""
+        """Time the baselines that were trained after the run, save the results, and time a short run again."""
         assert self.timings is not None and self.references is not None
         self._time_references(has_run=True)
         summary = outcome.summary | self._summarize(outcome)
         keep(replace(outcome, summary=summary), "finished")
         self.timings.announce_run(summary["run/id"])
         baseline = self.references.baseline
-        if baseline and baseline.setup and baseline.extent == "full" and "speedup/throughput" in summary:
+        has_repeatable_baseline = baseline and baseline.setup and baseline.extent == "full"
+        if has_repeatable_baseline and "speedup/throughput" in summary:
             outcome.summary.update(time_short_run(self.setup, summary, self.progress))
 
     def _summarize(self, outcome: Outcome) -> Summary:
@@ -151,7 +158,8 @@ def summarize_speedups(
     timings[COMMAND_ID] = command_id
     if references.baseline is not None:
         timings |= summarize_timings(outcome.summary | entries, references.baseline)
-    timed = replace(outcome, summary=outcome.summary | timings)  # the intervals follow the range of the timings
+    # Compare again with the timings in the summary, since their range decides the intervals of the speedups.
+    timed = replace(outcome, summary=outcome.summary | timings)
     return timings | references.compare(timed, setup.settings.target)
 
 
@@ -169,7 +177,7 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
     index = RunIndex(Path(setup.settings.runs_dir))
     kept = KeptBaselines(setup, folder if setup.settings.checkpoint.is_on else None)
     if _awaits_job(setup):
-        return Baselines(setup, index, progress, kept, None, None)
+        return Baselines(setup, index, progress, kept, tuned=None, timings=None)
     timings = CommandTimings(setup, index, progress) if needs_timings(setup) else None
     tuned = tune_baseline_once(setup, index, progress, kept) if setup.settings.baseline == "tuned" else None
     baselines = Baselines(setup, index, progress, kept, tuned, timings)
@@ -178,7 +186,7 @@ def find_baselines(setup: Setup, progress: Progress, folder: Path | None) -> Bas
 
 
 def _awaits_job(setup: Setup) -> bool:
-    """Return whether another job trains the run's baselines. After a resume that changes the run, it has none."""
+    """Return whether another Slurm job trains the run's baselines. A run that a resume has changed has none."""
     return setup.invocation.part == RUN_PART and needs_timings(setup)
 
 

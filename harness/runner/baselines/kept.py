@@ -30,7 +30,7 @@ from harness.runner.setup import Setup
 from harness.settings.build import class_path
 
 FILE = KEPT_BASELINES
-# settings that do not change the speed of one worker
+# These settings do not change the speed of one worker.
 _NO_SPEED = ("hardware.num_workers", "hardware.timeout_s", "hardware.network", "hardware.stragglers")
 
 
@@ -54,30 +54,34 @@ class KeptBaselines:
         self.is_resumed = bool(stored) or has_checkpoint
         self.predates = has_checkpoint and not stored
 
-        # Find the settings that this resume or an earlier one has changed.
         mode = setup.settings.baseline
         hashes = _hash_settings(setup) if self._folder else {}
         self._content = stored or {"asked": mode, "settings": hashes, "changed": [], "begun": {}, "runs": {}}
-        first_hashes = self._content["settings"]
-        for group in hashes.keys() & {"algorithm", "hardware"}:
-            # Releases up to 0.6 hashed the class with its module, which may move.
-            if first_hashes.get(group) == digest(class_path(getattr(setup, group))):
-                first_hashes[group] = hashes[group]
-        changed = self._content["changed"]
-        different = [key for key, value in hashes.items() if first_hashes.get(key, value) != value]
-        changed += [key for key in different if key not in changed]  # this extends the list in `_content`
-
-        # If the user now asks for other baselines, keep only the whole runs that still serve.
+        self._changed: list[str] = self._content["changed"]  # the same list, so that its additions reach the file
+        self._add_changed_settings(hashes)
         if mode != self._content["asked"] and mode != "auto":
-            runs = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
-            if mode != "full":
-                runs = {role: run for role, run in runs.items() if role == "alone"}
-            self._content |= {"asked": mode, "begun": {}, "runs": {} if mode == "fresh" else runs}
+            self._switch_mode(mode)
         if self.predates and mode in ("auto", "fresh", "tuned"):
-            self._content["begun"] = {"baseline": 2, "alone": 2}  # a baseline that was begun twice is left out
-        self._changed: list[str] = changed
+            self._content["begun"] = {"baseline": 2, "alone": 2}  # train neither: one that was begun twice is left out
         self.were_cut = any(role not in self._content["runs"] for role in self._content["begun"])
         self._write_file()
+
+    def _add_changed_settings(self, hashes: dict[str, str]) -> None:
+        """Add to `_changed` the settings whose hashes differ from those of the run's first command."""
+        first_hashes = self._content["settings"]
+        for group in hashes.keys() & {"algorithm", "hardware"}:
+            # Releases up to 0.6 hashed a class with its module. Such a hash of the same class counts as no change.
+            if first_hashes.get(group) == digest(class_path(getattr(self._setup, group))):
+                first_hashes[group] = hashes[group]
+        different = [key for key, value in hashes.items() if first_hashes.get(key, value) != value]
+        self._changed += [key for key in different if key not in self._changed]
+
+    def _switch_mode(self, mode: str) -> None:
+        """Keep only the baselines that ran in full and still serve, after a resume has changed `baseline` to `mode`."""
+        runs = {role: run for role, run in self._content["runs"].items() if not run["limit"]}
+        if mode != "full":  # the user asks for another sequential run
+            runs = {role: run for role, run in runs.items() if role == "alone"}
+        self._content |= {"asked": mode, "begun": {}, "runs": {} if mode == "fresh" else runs}
 
     def tries(self, role: str) -> int:
         """Return how many commands have begun to train a baseline."""
@@ -135,7 +139,7 @@ def _read_baselines(path: Path) -> dict[str, Any]:
     """Return the content of `baselines.json`; {} if the file is missing or damaged."""
     with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
         content = json.loads(path.read_text(encoding="utf-8"))
-        if all(Reference(**run) for run in content["runs"].values()):  # damaged runs raise an error here
+        if all(Reference(**run) for run in content["runs"].values()):  # always true, but a damaged run raises an error
             return {key: content[key] for key in ("asked", "settings", "changed", "begun", "runs")}
     return {}
 

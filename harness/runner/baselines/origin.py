@@ -39,11 +39,11 @@ class Origin:
         is_changed = record.manifest().get("changes")
         index.add(key({"changed": self.key}) if is_changed else self.key, record)
         measured_here.add(record.manifest()["id"])
-        mark_done(record.manifest()["id"])  # tell the jobs beside this one
+        mark_done(record.manifest()["id"])  # for `was_just_measured` in jobs that run at the same time
 
 
 def was_just_measured(run_id: str) -> bool:
-    """Return whether a run was made by this process, or by a job beside it."""
+    """Return whether a run was made by this process, or by a job that runs at the same time."""
     return run_id in measured_here or is_done(run_id)
 
 
@@ -51,24 +51,23 @@ def run_key(setup: Setup) -> str:
     """Return a hash of all that decides the result of a run, except its `Dependencies`."""
     components = [setup.algorithm, setup.problem, setup.data, setup.timed_as]
     target = setup.settings.target
-    return key(
-        {
-            "components": _describe_with_classes(components),
-            "hardware": describe_hardware(setup),
-            "host": _describe_host(setup) if setup.hardware.kind == "real" else None,
-            "own_step": setup.own_step and asdict(setup.own_step),  # the timed step that gives a simulation its speed
-            "data": [setup.problem.data_version(), *setup.settings.weights.version()],
-            "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
-            **describe_mixed_loss(setup.problem),
-            "stop_epochs": setup.stop_epochs,
-            # The target decides where the run takes probes, the extra evaluations that locate the crossing.
-            "target": [target.metric, target.level, target.rises, target.resolution],
-            "lasting": _describe_with_classes([setup.settings.checkpoint, setup.settings.faults]),
-            "loader": asdict(setup.settings.loader),
-            "code": _hash_own_code(),
-            "versions": [versions(), installed_packages()],
-        }
-    )
+    inputs = {
+        "components": _describe_with_classes(components),
+        "hardware": describe_hardware(setup),
+        "host": _describe_host(setup) if setup.hardware.kind == "real" else None,
+        "own_step": setup.own_step and asdict(setup.own_step),  # the timed step that gives a simulation its speed
+        "data": [setup.problem.data_version(), *setup.settings.weights.version()],
+        "settings": [setup.settings.seed, _describe_budget(setup), setup.settings.replay],
+        **describe_mixed_loss(setup.problem),
+        "stop_epochs": setup.stop_epochs,
+        # The target decides where the run takes probes, the extra evaluations that locate the crossing.
+        "target": [target.metric, target.level, target.rises, target.resolution],
+        "lasting": _describe_with_classes([setup.settings.checkpoint, setup.settings.faults]),
+        "loader": asdict(setup.settings.loader),
+        "code": _hash_own_code(),
+        "versions": [versions(), installed_packages()],
+    }
+    return key(inputs)
 
 
 def describe_hardware(setup: Setup) -> dict[str, Any]:
@@ -82,7 +81,7 @@ def describe_hardware(setup: Setup) -> dict[str, Any]:
 def _describe_host(setup: Setup) -> dict[str, Any]:
     """Return this host with the models of the GPUs that a real run would take.
 
-    For a baseline that is a job on Slurm, return its sweep instead. It serves all nodes with the same CPU and GPUs.
+    A baseline that is a Slurm job serves any node with the same CPU and GPUs, so its sweep takes the host's place.
     """
     gpus = cuda.devices()[: setup.num_workers] if setup.hardware.has_gpus else []
     if setup.invocation.part == BASELINE_PART:
@@ -103,6 +102,7 @@ def _describe_with_classes(value: Any) -> Any:
 
 
 def _describe_budget(setup: Setup) -> dict[str, Any]:
+    """Return the budget with its length in epochs, so that the key does not depend on the unit that was typed."""
     return asdict(replace(setup.settings.budget, epochs=setup.epochs, steps=None, tokens=None, rounds=None))
 
 

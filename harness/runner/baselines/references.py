@@ -82,9 +82,9 @@ class Reference:
         return replace(self, summary=retarget(self.summary, self.rows, target))
 
     def extrapolate_throughput(self, samples: float) -> "Reference":
-        """Return the run with the throughput that it would have had over `samples` samples.
+        """Return a shortened run with the throughput that it would have had over `samples` samples.
 
-        The first steps are slower than the others, so the missing samples get the rate of the run's last interval.
+        The first steps are slow, so the missing samples get the rate of the last interval, if there are at least two.
         """
         if len(self.rows) < 3 or not (rate := self.rows[-1].get("perf/samples_per_s")):
             return self
@@ -119,17 +119,18 @@ class References:
     def compare(self, outcome: Outcome, target_loss: Target | float | None) -> Summary:
         """Return the known speedups and statistical efficiency against both baselines, at the run's target."""
         run = replace(Reference.of(outcome), factors=[find_median_factor(outcome.summary)]).scale_to_median()
-        baseline = self.baseline.scale_to_median() if self.baseline else run
+        baseline = self.baseline.scale_to_median() if self.baseline else run  # None stands for the run itself
         if baseline.extent == "full":
             baseline = baseline.retarget(target_loss)
             entries = Speedup(run, baseline).summarize()
-            if "search/trials" in run.summary:
+            if "search/trials" in run.summary:  # the run is a hyperparameter search
                 entries |= time_to_best(run.rows, baseline.rows)
             if run.summary.get("target/reached") and not baseline.summary["target/reached"]:
                 target = Target.of(baseline.summary)
                 entries["speedup/advice"] = advise_on_baseline(baseline.rows, target, self.is_tuned)
         else:
             entries = _compare_throughput(run, baseline)
+        # Of the comparison with the same algorithm on one worker, only the throughput is kept, as `speedup/self`.
         alone = self.alone.scale_to_median() if self.alone else run
         if alone.extent == "full" and "target/value" in alone.summary:
             self_speedup = compare_at_target(run.summary, alone.retarget(target_loss).summary)

@@ -64,7 +64,7 @@ class Span:
         """Return the span of a recorded run. `over` is "target" or "run", like `speedup/throughput_over`."""
         run_s = summary["time/run_s"]
         if over == "run":
-            return cls(setup, summary["progress/sample"], run_s, run_s)
+            return cls(setup, samples=summary["progress/sample"], seconds=run_s, run_s=run_s)
         seconds = summary["target/time_s"]
         samples = summary["target/samples_per_s"] * seconds
         return cls(setup, samples, seconds, run_s, summary.get("target/exchange_s", 0.0))
@@ -98,21 +98,20 @@ class Span:
         program = make_program(setup, probes=True)
         end = math.ceil(round(self.samples, 6))  # a rounding error must not add a sample
         budget = program.budget_samples
+        # Snapshots are possible every `stride` samples: after a step, a chunk of a kernel, or a federated round.
         rounds = setup.preflight.rounds
         stride = setup.stride if rounds is None else math.ceil(rounds.report_samples * rounds.reports)
-        if not self.needs_whole_budget:  # all workers must still have whole batches at the end of the span
+        if not self.needs_whole_budget:  # train a little beyond `end`, so that no worker's batch is cut short before it
             budget = min(budget, end + (setup.num_workers + 1) * stride)
-        # Take snapshots around the end of the span, to interpolate its time. They are possible every `stride` samples.
+        # Take snapshots around the end of the span, and interpolate its time between them.
         milestones = sorted({point for point in (max(stride, end - stride), end, budget) if point <= budget})
-        program = replace(
-            program, budget_samples=budget, milestones=milestones, ending=None, evaluates_on_workers=False
-        )
-        program = replace(program, round_limit=None)  # the samples end the repetition
+        program = replace(program, budget_samples=budget, milestones=milestones, evaluates_on_workers=False)
+        program = replace(program, ending=None, round_limit=None)  # only `budget` ends the repetition
         execution = setup.machine.execute(program, _TimesOnly(lambda samples: update(min(samples, end))))
         if execution.failure is not None:
             raise execution.failure
         snapshots = [snapshot for snapshot in execution.observations if not snapshot.is_probe]
         stamps = list(map(stamp_point, group_by_point(snapshots, setup.num_workers)))  # each point's counts and times
-        samples = [0, *(stamp.samples + stamp.in_flight for stamp in stamps)]
+        samples = [0, *(stamp.samples + stamp.in_flight for stamp in stamps)]  # in flight: done, but not yet counted
         seconds = float(np.interp(self.samples, samples, [0.0, *(stamp.time_s for stamp in stamps)]))
         return Timing((seconds + self.exchange_s) / self.seconds, execution.metrics.get("perf/disturbed_frac", 0.0))

@@ -31,8 +31,9 @@ from harness.terminal.progress import Progress
 FILE = "baseline_timings.jsonl"  # in the folder of a sweep
 LONGEST_S = 60.0  # a baseline whose repetition would take longer keeps its recorded time
 MOST_TIMINGS = 5  # fewer suffice if they add up to `SHORT_S`
-ENOUGH_S = {2: 10.0, 3: 0.5}  # this many timings suffice once they have taken these seconds, with the start of workers
-ENOUGH_ALONE_S = dict.fromkeys(range(1, MOST_TIMINGS), 0.5)  # the run with one worker does not enter the speedup
+# By the number of timings so far: take no further one if repeating has cost these seconds, with the start of workers.
+ENOUGH_S = {2: 10.0, 3: 0.5}
+ENOUGH_ALONE_S = dict.fromkeys(range(1, MOST_TIMINGS), 0.5)  # less, since the main speedup does not depend on this run
 
 
 class CommandTimings:
@@ -46,7 +47,7 @@ class CommandTimings:
 
     def __init__(self, setup: Setup, index: RunIndex, progress: Progress) -> None:
         self._progress = progress
-        self._is_own_job = setup.invocation.part == BASELINE_PART  # its recorded time then serves its whole sweep
+        self._is_own_job = setup.invocation.part == BASELINE_PART  # a Slurm job for the baseline, timed only once
         self._stored = {entry.id: entry.created for entry in index.entries()}  # the dates of earlier commands' runs
         self._timings: dict[str, list[Timing]] = {}  # by the id of the baseline
         self._file: Path | None = None
@@ -58,16 +59,17 @@ class CommandTimings:
         self._read_shared()
 
     def _read_shared(self) -> None:
+        """Read the lines that this command's jobs have appended to the sweep's file."""
         for line in read_lines(self._file).entries if self._file else ():
             if line["command_id"] == self.command_id and "timings" in line:
                 self._timings[line["run_id"]] = [Timing(*timing) for timing in line["timings"]]
-            elif line["command_id"] == self.command_id:  # a line of `announce_run`
+            elif line["command_id"] == self.command_id:  # `announce_run` says that the run is not of an earlier command
                 self._stored.pop(line["run_id"], None)
 
     def add_timings(self, reference: Reference, role: str, may_repeat: bool = True) -> Reference:
-        """Return a baseline with this command's timings. One of an earlier command has none if it is not repeated."""
+        """Return a baseline with this command's timings. There are none if it is an older run that is not repeated."""
         run_id = reference.summary["run/id"]
-        with claim(f"timing {run_id}"):  # a launcher's job beside this one may be timing it
+        with claim(f"timing {run_id}"):  # a lock, since another job of the sweep may be timing it now
             self._read_shared()
             if run_id not in self._timings:
                 self._timings[run_id] = self._measure(reference, role, may_repeat)
@@ -96,8 +98,8 @@ class CommandTimings:
         summary = reference.summary
         timings = []
         if summary["run/id"] not in self._stored or self._is_own_job:
-            timings.append(Timing(1.0, summary.get("perf/disturbed_frac", 0.0)))
-        span = Span.of(reference.setup, summary, "target" if "target/samples_per_s" in summary else "run")
+            timings.append(Timing(factor=1.0, disturbed_frac=summary.get("perf/disturbed_frac", 0.0)))
+        span = Span.of(reference.setup, summary, over="target" if "target/samples_per_s" in summary else "run")
         if self._is_own_job or not may_repeat or span.repetition_s > LONGEST_S:
             return timings
         return _repeat_span(span, timings, ROLES[role], ENOUGH_ALONE_S if role == "alone" else ENOUGH_S, self._progress)
@@ -112,7 +114,7 @@ def time_short_run(setup: Setup, summary: Summary, progress: Progress) -> Summar
     span = Span.of(setup, summary, summary["speedup/throughput_over"])
     if not span.is_short or setup.hardware.joins_world:  # the ranks of a launcher run only one program
         return {}
-    timings = _repeat_span(span, [Timing(1.0, 0.0)], "the run", ENOUGH_S, progress)
+    timings = _repeat_span(span, [Timing(factor=1.0, disturbed_frac=0.0)], "the run", ENOUGH_S, progress)
     timings_s = [timing.factor * span.seconds for timing in timings]
     return {TIMINGS: timings_s, MEDIAN: statistics.median(timings_s)} if len(timings) > 1 else {}
 
@@ -141,7 +143,7 @@ def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
     if baseline.factors:
         recorded_s = baseline.summary.get("target/time_s") or baseline.summary["time/run_s"]
         entries["time/baseline_timings_s"] = [factor * recorded_s for factor in baseline.factors]
-    run_timings_s = summary.get(TIMINGS, [1.0])
+    run_timings_s = summary.get(TIMINGS, [1.0])  # only their ratios count, so any value serves for a single timing
     count = max(len(run_timings_s), len(baseline.factors))
     if count == 1:
         return entries
@@ -157,7 +159,7 @@ def summarize_timings(summary: Summary, baseline: Reference) -> Summary:
 
 
 def summarize_margins(references: References, sequential: Setup) -> Summary:
-    """Return the margins of the baselines' timings, and `perf/slice*`, in which each timing counts as a slice."""
+    """Return the margins of the baselines' timings, and `perf/slice*`, where a slice means one such timing."""
     entries: Summary = {}
     for key, reference in ((TIMING_MARGIN, references.baseline), (SELF_MARGIN, references.alone)):
         if reference and reference.factors:

@@ -322,11 +322,7 @@ def _read_if_intact(record: Record, target: Target) -> Reference | None:
 
 
 def _run_reference(
-    setup: Setup,
-    index: RunIndex,
-    progress: Progress,
-    may_diverge: bool,
-    watch: Callable[[int], None] | None = None,
+    setup: Setup, index: RunIndex, progress: Progress, may_diverge: bool, watch: Callable[[int], None] | None = None
 ) -> Reference:
     """Train a baseline, and leave it out if it fails. With `may_diverge`, a diverged one has no rows and no `limit`."""
     outcome, _ = measure_baseline(setup, index, progress, watch)

@@ -22,7 +22,7 @@ from harness.runner.setup import Setup
 
 FOUND = ("auto", "fresh", "full")  # with these values of `baseline`, the harness finds or runs the baseline
 RESERVE = 4  # if a run ends at its target, its baselines get at least this many times its epochs
-LONGER = 1.5  # a crossing of the target is decided after a quarter more samples, and the next evaluation
+LONGER = 1.5  # a run must hold its target for 25% more samples, up to an evaluation; this factor leaves room for that
 
 
 def make_baseline(setup: Setup) -> Setup:
@@ -40,7 +40,7 @@ def make_baseline(setup: Setup) -> Setup:
 
 
 def make_sequential_baseline(setup: Setup) -> Setup:
-    """Return the result of `make_baseline`, or for a search or an ensemble that of `make_sequential`."""
+    """Return the sequential baseline: SGD or, for a search or an ensemble, the algorithm itself on one worker."""
     return make_sequential(setup) if setup.algorithm.compared_with == "itself" else make_baseline(setup)
 
 
@@ -52,7 +52,7 @@ def lengthen_baseline(baseline: Setup) -> Setup:
 
 def make_matching_baseline(setup: Setup) -> Setup:
     """Return the baseline with the run's optimizer and budget, even if these are defaults. A tuning starts from it."""
-    return _make_sgd_setup(setup, {})
+    return _make_sgd_setup(setup, replaced={})
 
 
 def _make_sgd_setup(setup: Setup, replaced: Mapping[str, Any]) -> Setup:
@@ -69,13 +69,14 @@ def _make_sgd_setup(setup: Setup, replaced: Mapping[str, Any]) -> Setup:
     problem = setup.problem
     is_per_sample_sgd = algorithm.batch_size == 1 and algorithm.is_sgd and not get_metric_schedule(setup)
     if problem.kernel is not None and setup.hardware.runs_kernels and not is_per_sample_sgd:
-        best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=PlainSGD(0.0), schedule=CONSTANT)
+        plain = PlainSGD(weight_decay=0.0)
+        best = SGD(problem.learning_rate, batch_size=1, accumulate=1, optimizer=plain, schedule=CONSTANT)
         # Workers that run a native kernel cannot evaluate the model.
         setup = replace(setup, settings=replace(setup.settings, evaluate_on="auto"))
     else:
-        optimizer = algorithm.known_settings.optimizer or PlainSGD(0.0)
+        optimizer = algorithm.known_settings.optimizer or PlainSGD(weight_decay=0.0)
         schedule = algorithm.known_settings.schedule or CONSTANT
-        # A client's batch size of 0 stands for all its own data.
+        # Federated clients pick their own samples, and a batch size of 0 then stands for all of a client's data.
         size = algorithm.count_batch_samples(problem) if algorithm.takes == "own" else algorithm.batch_size
         accumulate = _count_micro_batches(setup)
         best = SGD(algorithm.learning_rate, size, accumulate=accumulate, optimizer=optimizer, schedule=schedule)
@@ -87,18 +88,18 @@ def _make_sgd_setup(setup: Setup, replaced: Mapping[str, Any]) -> Setup:
 
 
 def _apply_recipe(sequential: SGD, setup: Setup) -> SGD:
-    """Return SGD with the recipe's rate, batch and optimizer, if its optimizer is `PlainSGD` or the recipe's kind."""
+    """Return SGD with the rate, batch and optimizer of the problem's recipe, which is its best known training."""
     recipe = get_recipe(setup)
     if recipe is None or (sequential.releases_gil(setup.problem) and setup.hardware.runs_kernels):
         return sequential
     optimizer = build_recipe_optimizer(setup)
-    if sequential.optimizer == PlainSGD(0.0):
+    if sequential.optimizer == PlainSGD(weight_decay=0.0):  # the recipe's optimizer replaces it, and brings its warmup
         if sequential.schedule == CONSTANT:
             sequential = replace(sequential, schedule=replace(CONSTANT, warmup_epochs=recipe.warmup_epochs))
     elif is_same_kind(sequential.optimizer, optimizer):
-        optimizer = sequential.optimizer  # with the run's weight decay
+        optimizer = sequential.optimizer  # the recipe's rate suits the run's optimizer, which keeps its weight decay
     elif type(sequential.optimizer) is not PlainSGD:
-        return sequential
+        return sequential  # the run has another kind of optimizer, for which the recipe's rate was not measured
     size = recipe.batch_size or setup.undivided_minibatch_size
     return replace(sequential, learning_rate=recipe.learning_rate, batch_size=size, optimizer=optimizer)
 

@@ -41,12 +41,14 @@ def stop_at_target(setup: Setup, seed: int, stop_epochs: float, observations: in
     A run that cannot end early uses its budget. A default budget becomes `MOST_EPOCHS`, unless the schedule needs it.
     """
     budget = setup.settings.budget
-    # A server that counts its messages in advance would wait for ever, so the user must ask for its early end.
+    # A server that does not declare its state may expect a fixed number of messages, and would wait for ever after an
+    # early end. So such a run ends early only if the user has asked for that.
     may_count_messages = setup.algorithm.servers() and not (setup.algorithm.tracks_state or budget.until_target)
     can_end = not (may_count_messages or why_no_early_end(setup))
     is_typed = any(override.lstrip("+").startswith("budget.epochs=") for override in setup.invocation.overrides)
-    has_default_epochs = "budget.epochs" in setup.suited or (budget.epochs == USUAL_EPOCHS and not is_typed)
-    is_default = has_default_epochs and (budget.steps, budget.tokens, budget.rounds) == (None, None, None)
+    is_set_by_rule = "budget.epochs" in setup.suited  # a rule has fitted the default to the chosen options
+    has_default_epochs = is_set_by_rule or (budget.epochs == USUAL_EPOCHS and not is_typed)
+    is_default = has_default_epochs and budget.steps is None and budget.tokens is None and budget.rounds is None
     keeps_budget = budget.limits_samples and (not is_default or bool(why_length_matters(setup)))
     epochs = setup.epochs if keeps_budget else MOST_EPOCHS
     if not can_end and not why_length_matters(setup):
@@ -78,30 +80,29 @@ def score_trial(setup: Setup, outcome: Outcome) -> Result:
     target = setup.settings.target
     if failure is not None and not isinstance(failure, TwinclockError):
         raise failure
-    budget = setup.settings.budget
-    # A trial that cannot end early is given a small budget instead.
-    has_cut_budget = not budget.until_target and setup.epochs == setup.stop_epochs
-    had_whole_budget = setup.stop_epochs >= setup.epochs and not has_cut_budget  # a longer trial would get no further
     if summary.get("target/reached"):
         rule = f"must be beyond the initial model's {target.metric}, {outcome.rows[0][target.metric]:.4g}"
         rule += f" (set target.mode={'min if it should fall' if target.rises else 'max if it should rise'})"
         require(summary["stat/epochs_to_target"] > 0, target.setting, rule, target.level)
     if failure is not None:
         return Result(error=scrubbed(str(failure)), is_refused=isinstance(failure, UserError))
-    is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)
-    had_whole_budget |= GIVEN_UP in summary
-    if summary.get("target/lost") and (is_confirmed or had_whole_budget):
+    is_confirmed = target.is_confirmed(outcome.rows[0], outcome.probes)  # later evaluations cannot move the crossing
+    # For a trial that cannot end early, `stop_at_target` cuts the budget itself to `stop_epochs`.
+    has_cut_budget = not setup.settings.budget.until_target and setup.epochs == setup.stop_epochs
+    had_whole_budget = setup.stop_epochs >= setup.epochs and not has_cut_budget
+    is_final = had_whole_budget or GIVEN_UP in summary  # a trial with a later `stop_epochs` would get no further
+    if summary.get("target/lost") and (is_confirmed or is_final):
         return Result(error=f"the run reached {target} and did not hold it: choose an easier target, or a larger batch")
     if summary.get("target/reached"):
-        reached = Result(summary["stat/epochs_to_target"], summary["target/time_s"], 0.0, summary["progress/epoch"])
-        return replace(reached, is_cut_short=not (is_confirmed or had_whole_budget))
-    left = max(0.0, target.gap(outcome.rows[-1])) / target.gap(outcome.rows[0])
-    return Result(left=left, spent_epochs=math.inf if had_whole_budget else setup.stop_epochs)
+        reached = Result(epochs=summary["stat/epochs_to_target"], time_s=summary["target/time_s"], left=0.0)
+        return replace(reached, spent_epochs=summary["progress/epoch"], is_cut_short=not (is_confirmed or is_final))
+    gap_frac = max(0.0, target.gap(outcome.rows[-1])) / target.gap(outcome.rows[0])
+    return Result(left=gap_frac, spent_epochs=math.inf if is_final else setup.stop_epochs)
 
 
 def why_missed(found: Tuned, setup: Setup) -> str:
     """Return why the tuning `found` has no settings that reach the target, and what may help."""
-    first = found.best.first
+    first = found.best.first  # the result of the best settings with the first seed
     rates = found.best.tried
     if first.error:
         return first.error if first.is_refused else f"every trial failed: {first.error}"

@@ -48,8 +48,9 @@ def make_baseline_with(setup: Setup, settings: Settings) -> Setup:
     values = dict(settings)
     size = int(values.get(BATCH, baseline.algorithm.batch_size))
     require(size <= setup.problem.num_samples, BATCH, "must be at most the size of the training set", size)
-    without_kernel = 1 if setup.problem.kernel is None else 2  # the smallest batch that no native kernel takes
-    smallest = 1 if _runs_kernel(baseline) else max(setup.problem.traits.min_batch_size, without_kernel)
+    # A batch size of 1 selects the problem's native kernel. A baseline that does not run it must not be tuned into it.
+    smallest_without_kernel = 1 if setup.problem.kernel is None else 2
+    smallest = 1 if _runs_kernel(baseline) else max(setup.problem.traits.min_batch_size, smallest_without_kernel)
     require(size >= min(smallest, baseline.algorithm.batch_size), BATCH, f"must be at least {smallest}", size)
     return replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=values[RATE], batch_size=size))
 
@@ -58,8 +59,8 @@ def pose_baseline_question(setup: Setup, case: object, cheap_case: object) -> Qu
     """Return the `Question` that says which settings of a baseline to tune. A native kernel keeps a batch size of 1."""
     baseline = make_matching_baseline(setup)
     size = min(baseline.step_samples, setup.problem.num_samples)
-    others = () if _runs_kernel(baseline) else ((BATCH, size),)
-    return Question(case, cheap_case, baseline.algorithm.learning_rate, others, compute_step_epochs(baseline))
+    also_tuned = () if _runs_kernel(baseline) else ((BATCH, size),)  # pairs of a setting and the value to start from
+    return Question(case, cheap_case, baseline.algorithm.learning_rate, also_tuned, compute_step_epochs(baseline))
 
 
 def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Setup:
@@ -81,14 +82,14 @@ def find_tuned_baseline(setup: Setup, index: RunIndex, progress: Progress) -> Se
     if tuning.time_s == math.inf:
         raise UserError(f"baseline=tuned has no result: {why_missed(tuning, setup)}")
     baseline = make_final_baseline(setup, tuning.settings, setup.settings.seed, RESERVE * tuning.best.epochs)
-    record = measure_baseline(baseline, index, progress)[1]
+    _, record = measure_baseline(baseline, index, progress)
     if record is not None:
         remember_baseline(setup, record)
     return baseline
 
 
 def tune_baseline_once(setup: Setup, index: RunIndex, progress: Progress, kept: KeptBaselines) -> Setup | None:
-    """Return the result of `find_tuned_baseline`; None if the run has its baseline already, or cannot have one."""
+    """Return the tuned baseline; None if a resumed run has kept it or was cut short in it, or if none can be had."""
     if kept.get("baseline") is not None or kept.why_incomparable:
         return None
     if kept.tries("baseline"):
@@ -98,7 +99,7 @@ def tune_baseline_once(setup: Setup, index: RunIndex, progress: Progress, kept: 
         kept.keep("baseline", Reference.without_room(reason))
         return None
     kept.begin("baseline")
-    with claim(_make_origin(setup).key):  # a job beside this one may be tuning it
+    with claim(_make_origin(setup).key):  # a lock, since another job may be tuning it now
         return find_tuned_baseline(setup, index, progress)
 
 
@@ -135,15 +136,16 @@ def _tune_baseline(setup: Setup, progress: Progress) -> Tuned:
                 return Result(error=scrubbed(str(error)), is_refused=True)
             return try_setup(baseline, trial.seed, trial.stop_epochs)
 
-        return driven(tuned(pose_baseline_question(setup, "", "")), lambda trials: list(map(run, trials)))
+        search = tuned(pose_baseline_question(setup, case="", cheap_case=""))  # `run` knows its one case already
+        return driven(search, lambda trials: list(map(run, trials)))  # the search yields trials and gets their results
 
 
 def _make_origin(setup: Setup) -> Origin:
-    """Return the `Origin` of a run's tuned baseline. The budget counts only if the schedule depends on it."""
+    """Return the `Origin` of a tuned baseline. Its key has the budget only if the schedule depends on that."""
     baseline = make_matching_baseline(setup)
-    batch_size = 1 if _runs_kernel(baseline) else 2  # placeholders, so that the key omits the tuned settings
+    batch_size = 1 if _runs_kernel(baseline) else 2  # fixed values keep the tuned rate and batch out of the key
     baseline = replace(baseline, algorithm=replace(baseline.algorithm, learning_rate=1.0, batch_size=batch_size))
-    budget = Budget(keep_one_worker(setup).epochs if why_length_matters(baseline) else 1.0, 1)
+    budget = Budget(keep_one_worker(setup).epochs if why_length_matters(baseline) else 1.0, observations=1)
     baseline = replace(baseline, scaling=Scaling())  # the best settings do not depend on a twin's measured speed
     origin = Origin(replace(baseline, settings=replace(baseline.settings, seed=0, budget=budget)))
     origin.key = key({"tuned": origin.key})

@@ -116,10 +116,9 @@ def solve_factor(predict: Callable[[float], float], measured_s: float) -> tuple[
         factor += change
         step_s = predict(factor)
         slope_s = (step_s - before_s) / change
-    raise UserError(
-        f"that step is predicted at {unscaled_s:.4g} s, and the speed of computing cannot explain {measured_s:.4g} s, "
-        "since communication decides it: measure a step on fewer devices, or give the network's measured.collectives"
-    )
+    cause = f"the speed of computing cannot explain {measured_s:.4g} s, since communication decides it"
+    fix = "measure a step on fewer devices, or give the network's measured.collectives"
+    raise UserError(f"that step is predicted at {unscaled_s:.4g} s, and {cause}: {fix}")
 
 
 def _check_scalable(setup: Setup) -> None:

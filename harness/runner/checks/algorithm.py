@@ -27,14 +27,16 @@ def ask_algorithm(setup: Setup) -> list[str]:
 
 def _can_train(setup: Setup, problem: Problem) -> bool:
     """Return whether the algorithm can train a problem here, perhaps with other settings."""
-    for num_workers in (setup.num_workers, 1):
+    for num_workers in (setup.num_workers, 1):  # a problem that is refused for the run's workers may work with one
         try:
             setup.algorithm.preflight(problem, num_workers, setup.settings.budget.epochs or 1.0)
             break
+        except Unfit:  # no setting would help
+            return False
         except UserError as error:
-            if error.field.startswith(("algorithm.", "hardware.")) and not isinstance(error, Unfit):
+            if error.field.startswith(("algorithm.", "hardware.")):
                 break  # only a setting is refused, and not the problem
-            if num_workers == 1 or isinstance(error, Unfit):
+            if num_workers == 1:
                 return False
     if problem.runs_user_code:
         _ = problem.traits  # this raises if the model or its data cannot be made

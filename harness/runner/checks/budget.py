@@ -76,12 +76,11 @@ def why_no_early_end(setup: Setup) -> str:
     """Return why the ranks of a run cannot agree to end before their samples are spent; "" if they can."""
     algorithm = setup.algorithm
     name = f"algorithm={setup.choices['algorithm']}"
+    is_untracked = algorithm.takes == "own" and not algorithm.tracks_state
     reasons = {
         f"{name} trains no model": algorithm.compared_with == "nothing",
         f"{name} divides its budget among its models in advance": algorithm.compared_with == "itself",
-        f"{name} chooses its own samples, and does not set tracks_state (docs/guides/algorithms.md)": (
-            algorithm.takes == "own" and not algorithm.tracks_state
-        ),
+        f"{name} chooses its own samples, and does not set tracks_state (docs/guides/algorithms.md)": is_untracked,
         "replay= repeats a whole run": setup.settings.replay is not None,
         "a rank that hardware.deaths kills cannot agree on the last step": setup.hardware.known_settings.deaths,
         "workers of data.order=permuted wait for each other between epochs": setup.data.order == "permuted",
@@ -106,13 +105,13 @@ def note_borrowed_target(setup: Setup) -> list[str]:
     if not data_settings or is_typed or target.metric != LOSS or target.level is None:
         return []
     files = {file.stem: with_parts(file, "problem") for file in sorted((CONF / "problem").glob("*.yaml"))}
-    sources = {  # the built-in problems that have this class and this target
-        option: node
-        for option, node in files.items()
-        if (node.get("_target_"), node.get("target_loss")) == (class_path(problem), target.level)
-    }
+    sources = {}  # the YAML files of the built-in problems that have this class and this target, by their names
+    for option, node in files.items():
+        if node.get("_target_") == class_path(problem) and node.get("target_loss") == target.level:
+            sources[option] = node
     source_settings = (dict(node.items_ex(resolve=False)) for node in sources.values())
-    if not sources or any(data_settings.items() <= settings.items() for settings in source_settings):
+    has_source_data = any(data_settings.items() <= settings.items() for settings in source_settings)  # a subset test
+    if not sources or has_source_data:
         return []
     option, node = next(iter(sources.items()))
     chosen_for = f"problem.path={node.path}" if node.get("path") else f"the synthetic data of problem={option}"

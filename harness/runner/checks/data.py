@@ -26,13 +26,11 @@ def check_own_samples(setup: Setup) -> list[str]:
     """Refuse a data policy that assigns samples to workers, if the algorithm picks its samples itself."""
     local = isinstance(setup.data, LocalData) or setup.data.servers() > 0
     if setup.algorithm.takes == "own" and local:
-        algorithm = setup.choices["algorithm"]
-        data = setup.choices["data"]
         instead = "data=partitioned"
         if isinstance(setup.data, LocalData) and setup.algorithm.known_settings.partition is not None:
             instead += f" algorithm/partition={setup.data.rule.option}"
-        cause = f"algorithm={algorithm} gives samples to its workers itself"
-        raise UserError(f"{cause}, so that data={data} cannot: use {instead}")
+        cause = f"algorithm={setup.choices['algorithm']} gives samples to its workers itself"
+        raise UserError(f"{cause}, so that data={setup.choices['data']} cannot: use {instead}")
     return []
 
 

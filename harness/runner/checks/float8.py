@@ -11,12 +11,12 @@ def check_float8(setup: Setup) -> list[str]:
     if name is None:
         return []
     hardware = setup.hardware.known_settings
-    computes = filter(None, (hardware.compute, *hardware.compute_from_rank.values()))
-    devices = [compute for compute in computes if compute.streams]  # the accelerators among the compute models
+    computes = filter(None, (hardware.compute, *hardware.compute_from_rank.values()))  # the simulator's device models
+    devices = [compute for compute in computes if compute.streams]  # only accelerators have streams
     for device in devices:
-        gpu = getattr(device, "gpu", None)  # a model without a named GPU is not limited by its capability
+        gpu = getattr(device, "gpu", None)  # a model that names no GPU is not limited by a CUDA compute capability
         supported = [recipe.name for recipe in RECIPES.values() if gpu is None or recipe.capability <= gpu.capability]
-        if "float8" not in getattr(device, "flops_per_s", ["float8"]):  # a table of speeds that lacks float8
+        if hasattr(device, "flops_per_s") and "float8" not in device.flops_per_s:  # it has no speed for float8
             supported = []
         if name not in supported:
             field = "algorithm.inner.float8" if setup.algorithm.known_settings.inner else "algorithm.float8"

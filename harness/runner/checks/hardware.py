@@ -20,11 +20,9 @@ def check_launcher(setup: Setup) -> list[str]:
     """Refuse hardware=cpu and the like under torchrun: rank 0 would start workers, and other ranks idle."""
     world = find_world(os.environ)
     if world is not None and world.launcher == TORCHRUN and not setup.hardware.joins_world:
-        raise UserError(
-            f"hardware={setup.choices['hardware']} starts its workers itself, and torchrun has started "
-            f"{world.size} (RANK and WORLD_SIZE are set): use hardware=torchrun, or start `{typed('run')} ...` without "
-            "torchrun"
-        )
+        cause = f"hardware={setup.choices['hardware']} starts its workers itself, and torchrun has started {world.size}"
+        fix = f"use hardware=torchrun, or start `{typed('run')} ...` without torchrun"
+        raise UserError(f"{cause} (RANK and WORLD_SIZE are set): {fix}")
     return []
 
 
@@ -36,10 +34,9 @@ def check_shared_memory(setup: Setup) -> list[str]:
         lacks = f"algorithm={algorithm} needs memory that all workers share, which hardware={hardware} does not have"
         if remedy := setup.hardware.how_to_share_memory:
             raise UserError(f"{lacks} across hosts: {remedy}, or use algorithm=parameter_server")
-        raise UserError(
-            f"{lacks}: use hardware={names_of('hardware', lambda option: option.shares_memory)} or "
-            f"algorithm={names_of('algorithm', lambda option: not option.needs_shared_memory)}"
-        )
+        other_hardware = names_of("hardware", lambda option: option.shares_memory)
+        other_algorithms = names_of("algorithm", lambda option: not option.needs_shared_memory)
+        raise UserError(f"{lacks}: use hardware={other_hardware} or algorithm={other_algorithms}")
     return []
 
 
@@ -56,11 +53,9 @@ def check_compute_model(setup: Setup) -> list[str]:
     compute = setup.hardware.known_settings.compute
     by_sample = compute is not None and compute.batch_s(2) > compute.batch_s(1)
     if by_sample and setup.preflight.batch_of(0, setup.num_workers)[1] < setup.num_workers:  # workers share a batch
-        raise UserError(
-            f"hardware/compute={type(compute).__name__.lower()} charges a worker for whole samples, and workers of "
-            f"algorithm={setup.choices['algorithm']} each do a part of them: use one that charges operators, such as "
-            "hardware/compute=cascade_lake_core"
-        )
+        charges = f"hardware/compute={type(compute).__name__.lower()} charges a worker for whole samples"
+        cause = f"{charges}, and workers of algorithm={setup.choices['algorithm']} each do a part of them"
+        raise UserError(f"{cause}: use one that charges operators, such as hardware/compute=cascade_lake_core")
     return []
 
 

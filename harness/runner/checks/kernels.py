@@ -22,12 +22,12 @@ def name_kernel_obstacle(setup: Setup) -> str:
     if isinstance(algorithm, GradientAlgorithm):
         settings = {"max_grad_norm": algorithm.max_grad_norm, "autocast": algorithm.autocast}
         causes = [f"algorithm.{name}={value}" for name, value in settings.items() if value is not None]
-        kernel_settings: dict[str, Any] = dict.fromkeys(settings)  # these settings as a kernel needs them
+        kernel_settings: dict[str, Any] = dict.fromkeys(settings, None)  # a kernel needs both to be off
         optimizer = vars(algorithm).get("optimizer")
         if optimizer is not None and not optimizer.is_plain:
             causes.append("an algorithm/optimizer other than plain SGD")
             kernel_settings["optimizer"] = PlainSGD(weight_decay=0.0)
-        if causes and replace(algorithm, **kernel_settings).releases_gil(setup.problem):
+        if causes and replace(algorithm, **kernel_settings).releases_gil(setup.problem):  # without them it has a kernel
             return f"with {' and '.join(causes)}"
     return f"for problem={setup.choices['problem']}"
 
@@ -36,11 +36,10 @@ def check_gpus(setup: Setup) -> list[str]:
     """Refuse GPUs for an algorithm that exists only as a native kernel."""
     instead = setup.algorithm.instead_on_gpus
     if instead and setup.hardware.has_gpus and not setup.hardware.runs_kernels:
-        raise UserError(
-            f"algorithm={setup.choices['algorithm']} exists only for CPUs, as a native kernel, which "
-            f"hardware={setup.choices['hardware']} does not run: use algorithm={instead}, the nearest one on GPUs, or "
-            f"hardware={'cpu' if setup.hardware.kind == 'real' else 'sim_cpu'}"
-        )
+        cause = f"algorithm={setup.choices['algorithm']} exists only for CPUs, as a native kernel"
+        cpus = "cpu" if setup.hardware.kind == "real" else "sim_cpu"
+        fix = f"use algorithm={instead}, the nearest one on GPUs, or hardware={cpus}"
+        raise UserError(f"{cause}, which hardware={setup.choices['hardware']} does not run: {fix}")
     return []
 
 
@@ -53,35 +52,25 @@ def _needs_autograd(setup: Setup) -> bool:
 
 def check_kernel(setup: Setup) -> list[str]:
     """Refuse hardware that does not run the native kernel which the algorithm has chosen."""
-    if setup.algorithm.releases_gil(setup.problem) and not (setup.hardware.runs_kernels or _needs_autograd(setup)):
-        algorithm = setup.choices["algorithm"]
-        hardware = setup.choices["hardware"]
-        raise UserError(
-            f"algorithm={algorithm} with algorithm.batch_size=1 runs the problem's native kernel, which "
-            f"hardware={hardware}{_describe_simd(setup)} does not run: set algorithm.batch_size above 1, or use "
-            f"{_suggest_kernel_hardware(setup)}"
-        )
-    return []
-
-
-def _describe_simd(setup: Setup) -> str:
-    level = setup.hardware.known_settings.simd
-    return "" if level is None else f" with hardware.simd={level}"
-
-
-def _suggest_kernel_hardware(setup: Setup) -> str:
-    if _describe_simd(setup):
-        return "hardware.simd=null"
-    return f"hardware={names_of('hardware', lambda option: option.runs_kernels)}"
+    if not setup.algorithm.releases_gil(setup.problem) or setup.hardware.runs_kernels or _needs_autograd(setup):
+        return []
+    cause = f"algorithm={setup.choices['algorithm']} with algorithm.batch_size=1 runs the problem's native kernel"
+    hardware = f"hardware={setup.choices['hardware']}"
+    simd_level = setup.hardware.known_settings.simd
+    if simd_level is None:
+        instead = f"hardware={names_of('hardware', lambda option: option.runs_kernels)}"
+    else:
+        hardware += f" with hardware.simd={simd_level}"
+        instead = "hardware.simd=null"
+    raise UserError(f"{cause}, which {hardware} does not run: set algorithm.batch_size above 1, or use {instead}")
 
 
 def check_rows(setup: Setup) -> list[str]:
     """Refuse a data policy that copies or reorders the rows of a native kernel's data, if they cannot be moved."""
     data = setup.data
-    policy = setup.choices["data"]
     if not data.moves_rows:
         return []
-    setting = f"data={policy}" if data.per_node else "data.order=permuted"
+    setting = f"data={setup.choices['data']}" if data.per_node else "data.order=permuted"
     instead = "data=partitioned" if data.per_node else "data.order=index"
     if reason := _explain_unmovable_rows(setup):
         raise UserError(f"{setting} moves the rows of a native kernel, and {reason}: use {instead}")
@@ -93,11 +82,10 @@ def check_rows(setup: Setup) -> list[str]:
 
 
 def _explain_unmovable_rows(setup: Setup) -> str:
-    """Return why the rows of a kernel cannot be moved, or "" if they can."""
+    """Return why a run has no native kernel, or none whose rows of data can be moved; "" if they can be moved."""
     algorithm = setup.algorithm
     problem = setup.problem
     name = f"algorithm={setup.choices['algorithm']}"
-    problem_choice = f"problem={setup.choices['problem']}"
     if _needs_autograd(setup):
         return "GPUs run none"
     if not algorithm.releases_gil(problem):
@@ -108,7 +96,7 @@ def _explain_unmovable_rows(setup: Setup) -> str:
         return f"{name} keeps a value for each sample, which cannot be moved with its row"
     kernel = problem.kernel
     has_rows = kernel is not None and kernel.row_data is not None
-    return "" if has_rows else f"the kernel of {problem_choice} reads no rows that could be moved"
+    return "" if has_rows else f"the kernel of problem={setup.choices['problem']} reads no rows that could be moved"
 
 
 def warn_about_kernels(setup: Setup) -> list[str]:

@@ -37,11 +37,10 @@ def check_loss(setup: Setup) -> list[str]:
             fix = "raise algorithm.batch_size" + (", or use fewer micro-batches" if passes > 1 else "")
             refusal = "the loss compares samples, and would get them one by one"
             raise UserError(f"{refusal} (algorithm.batch_size={batch_size}): {fix}")
-        notes.append(
-            f"the loss cannot be split: this run averages {ranks * passes} losses of {batch_size // passes} samples "
-            f"each, which is not the loss of one batch of {ranks * batch_size}; in a dry run, two halves gave a "
-            f"gradient that is {written(100 * terms.difference, digits=2)} % off (docs/reference/models.md)"
-        )
+        split = f"this run averages {ranks * passes} losses of {batch_size // passes} samples each"
+        differs = f"which is not the loss of one batch of {ranks * batch_size}"
+        test = f"in a dry run, two halves gave a gradient that is {written(100 * terms.difference, digits=2)} % off"
+        notes.append(f"the loss cannot be split: {split}, {differs}; {test} (docs/reference/models.md)")
     if passes > 1 and not terms.has_rules:
         notes.append("no rule gives the loss's denominator from the labels, so an extra forward pass counts it")
     if ranks > 1 and terms.is_weighted and not algorithm.uses_standard_step:
@@ -54,10 +53,9 @@ def _describe_communicating_loss(global_batch_size: int, passes: int) -> str:
     """Return the note for a loss that compares samples, and may gather those of all ranks to do so."""
     if passes == 1:
         return "the loss communicates with other ranks, so no dry run has checked it (docs/reference/models.md)"
-    return (
-        f"the loss cannot be split: this run averages {passes} micro-batches of {global_batch_size // passes} samples "
-        f"on all ranks together, which is not the loss of one batch of {global_batch_size} (docs/reference/models.md)"
-    )
+    split = f"{passes} micro-batches of {global_batch_size // passes} samples on all ranks together"
+    differs = f"which is not the loss of one batch of {global_batch_size}"
+    return f"the loss cannot be split: this run averages {split}, {differs} (docs/reference/models.md)"
 
 
 def _count_averaging_ranks(setup: Setup) -> int:

@@ -17,7 +17,7 @@ def check_room(setup: Setup, free_bytes: float | None = None) -> list[str]:
     problem = setup.problem
     free_bytes = limits.free_bytes() if free_bytes is None else free_bytes
     if problem.is_large:
-        needed_bytes, takes = _estimate_large_model(setup)  # `takes` begins the message
+        needed_bytes, message = _estimate_large_model(setup)
     elif (model_size := problem.model_size()) is None:
         return []
     else:
@@ -25,14 +25,14 @@ def check_room(setup: Setup, free_bytes: float | None = None) -> list[str]:
         copies_per_worker = 1 if _is_on_gpus(setup) else 2  # on CPUs: the model and its gradient
         num_copies = _EVALUATED + _count_model_copies(setup) * copies_per_worker
         needed_bytes = num_copies * model_bytes
-        takes = f"{num_copies} copies of a model of {description} take"
-    takes = f"{takes} {needed_bytes / 1e9:.3g} GB of memory"
+        message = f"{num_copies} copies of a model of {description} take"
+    message += f" {needed_bytes / 1e9:.3g} GB of memory"
     if needed_bytes > free_bytes and setup.settings.weights.check_memory:
         fix = "take fewer workers, or smaller data"
         if problem.is_large:
             fix = "use more hosts, or a smaller model" if setup.algorithm.splits_model else "use algorithm=fsdp"
-        raise UserError(f"{takes}, and {free_bytes / 1e9:.3g} GB are free: {fix}, or set weights.check_memory=false")
-    return [takes] if needed_bytes > LARGE_BYTES else []
+        raise UserError(f"{message}, and {free_bytes / 1e9:.3g} GB are free: {fix}, or set weights.check_memory=false")
+    return [message] if needed_bytes > LARGE_BYTES else []
 
 
 def warn_about_building(setup: Setup) -> list[str]:
@@ -56,7 +56,8 @@ def _estimate_large_model(setup: Setup) -> tuple[float, str]:
     num_builds = 1 if facts.key else num_copies  # a model that cannot be pickled is built by each worker
     whole_bytes = facts.total_bytes * num_builds if facts.why_whole else 0  # if it cannot be built shard by shard
     shard_bytes = 0 if _is_on_gpus(setup) else (facts.total_bytes + facts.trained_bytes) / setup.num_workers
-    return whole_bytes + num_copies * (shard_bytes + facts.largest_bytes), f"the shards of {model} for {workers} take"
+    worker_bytes = shard_bytes + facts.largest_bytes  # a worker's shard, and the largest parameter as a whole
+    return whole_bytes + num_copies * worker_bytes, f"the shards of {model} for {workers} take"
 
 
 def _count_model_copies(setup: Setup) -> int:

@@ -33,14 +33,14 @@ def check_model(setup: Setup) -> list[str]:
     notes += [*_check_parameters(traits), *_warn_about_generators(problem)]
     _check_sync_batch_norm(setup)
     notes += check_loss(setup)
-    if traits.min_batch_size > 1:
+    if traits.min_batch_size > 1:  # the model cannot train on one sample, so each forward pass of a step needs more
         batch_size = algorithm.count_batch_samples(problem)
         least = traits.min_batch_size * algorithm.accumulate
-        rule = f"must be at least {least}, as the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
+        reason = f"the BatchNorm layer {traits.batch_norm} needs 2 samples in a forward pass"
         if traits.fails_on_one:
             least *= algorithm.known_settings.micro_batches
-            rule = f"must be at least {least}, as the model, loss or collate_fn fails on one sample, as .squeeze() may"
-        require(batch_size >= least, "algorithm.batch_size", rule, batch_size)
+            reason = "the model, loss or collate_fn fails on one sample, as .squeeze() may"
+        require(batch_size >= least, "algorithm.batch_size", f"must be at least {least}, as {reason}", batch_size)
     for name, optimizer in vars(algorithm).items():
         if isinstance(optimizer, Optimizer) and not optimizer.is_plain:
             notes += _check_optimizer(f"algorithm.{name}", optimizer, traits.shapes, traits.sparse)
@@ -56,10 +56,10 @@ def check_passes(algorithm: GradientAlgorithm, problem: Problem) -> list[str]:
 
 
 def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
-    """Refuse a schedule-free optimizer in `algorithm.<name>`, unless the run evaluates the weights of its `eval()`."""
+    """Refuse a schedule-free optimizer in `algorithm.<name>` if the run would not evaluate its `eval()` weights."""
     algorithm = setup.algorithm
-    is_observed = algorithm.observes_optimizer and optimizer is algorithm.known_settings.optimizer
-    if not is_observed and optimizer.bind(stand_ins(setup.problem.traits.shapes), 1e-3).has_modes:
+    is_evaluated = algorithm.observes_optimizer and optimizer is algorithm.known_settings.optimizer
+    if not is_evaluated and optimizer.bind(stand_ins(setup.problem.traits.shapes), 1e-3).has_modes:
         cause = f"algorithm={setup.choices['algorithm']} evaluates other weights than this optimizer has"
         fix = "use another optimizer, or an algorithm such as ddp, fsdp or pipeline"
         if optimizer.is_per_tensor:
@@ -69,7 +69,8 @@ def _check_modes(setup: Setup, name: str, optimizer: Optimizer) -> None:
 
 def _check_sync_batch_norm(setup: Setup) -> None:
     """Refuse `SyncBatchNorm` without GPUs, and where its collectives would wait for ranks that do not call them."""
-    is_data_parallel = setup.preflight.batch_of(0, setup.num_workers)[1] == setup.num_workers  # no shared batches
+    _, num_batches = setup.preflight.batch_of(0, setup.num_workers)
+    is_data_parallel = num_batches == setup.num_workers  # each worker has a batch of its own
     works = setup.hardware.device_per_rank and setup.algorithm.synchronous and is_data_parallel
     for name in setup.problem.traits.sync_batch_norms:
         if setup.algorithm.servers() or (setup.num_workers > 1 and not works):
@@ -96,14 +97,17 @@ def _warn_about_generators(problem: Problem) -> list[str]:
 
 def _check_parameters(traits: Traits) -> list[str]:
     """Refuse a model that replaces a parameter or a gradient, and warn if a parameter loses its memory format."""
-    for name in traits.replaced:
+    if traits.replaced:
+        name = traits.replaced[0]
         fix = "create it with the model, and write `weight.data.copy_(new)` in place of `weight.data = new`"
         raise UserError(f"the forward pass replaces the parameter {name}, so the optimizer would miss it: {fix}")
-    for name in traits.cleared:
+    if traits.cleared:
         fix = "call no `zero_grad` there, and take inner gradients with torch.autograd.grad"
-        raise UserError(f"the loss replaces the gradient of {name}, so the optimizer would miss it: {fix}")
-    fix = "for channels_last, convert the inputs in the model's forward"
-    return [f"the parameter {name} loses its memory format and trains contiguous: {fix}" for name in traits.strided[:1]]
+        raise UserError(f"the loss replaces the gradient of {traits.cleared[0]}, so the optimizer would miss it: {fix}")
+    if traits.strided:  # the parameters that are not contiguous
+        fix = "for channels_last, convert the inputs in the model's forward"
+        return [f"the parameter {traits.strided[0]} loses its memory format and trains contiguous: {fix}"]
+    return []
 
 
 def _check_optimizer(
@@ -120,7 +124,8 @@ def _check_optimizer(
         if closure is not None and closure.default is closure.empty:  # the argument is required
             fix = "use one such as torch.optim.Adam"
             raise UserError(f"{field} is {type(torch_optimizer).__name__}, which needs a closure: {fix}")
-    valid_keys = [*OWN_KEYS, *sorted({key for built in torch_optimizers for key in built.defaults} - {"lr"})]
+    torch_keys = {key for torch_optimizer in torch_optimizers for key in torch_optimizer.defaults}
+    valid_keys = [*OWN_KEYS, *sorted(torch_keys - {"lr"})]  # a group has our keys, such as lr_scale, and torch's
     notes = []
     unselected = dict(shapes)
     for number, group in enumerate(optimizer.groups):

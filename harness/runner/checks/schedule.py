@@ -40,8 +40,9 @@ def try_steps(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler, steps
     algorithm = setup.algorithm
     problem = setup.problem
     optimizer = algorithm.known_settings.optimizer
-    rate = scheduler.rate(steps * scheduler.interval)  # a later failure ends the run with the same message
-    scheduled_options = sorted({key for group in rate.groups for key in group.options})
+    # Step the scheduler `steps` times. If it fails only later, the run ends with the same message as here.
+    rate = scheduler.rate(steps * scheduler.interval)
+    scheduled_options = sorted({key for group in rate.groups for key in group.options})  # such as momentum or betas
     if scheduled_options and optimizer is None:
         sets = f"algorithm.schedule={schedule.name} sets {scheduled_options[0]}"
         fix = "give it cycle_momentum=false" if scheduled_options == ["momentum"] else "use another algorithm"
@@ -49,6 +50,7 @@ def try_steps(setup: Setup, schedule: TorchSchedule, scheduler: Scheduler, steps
     if scheduled_options and type(optimizer) is PlainSGD:
         with_state = Momentum(optimizer.weight_decay, momentum=0.0, nesterov=False, groups=optimizer.groups)
         setup = replace(setup, algorithm=_replace_part(algorithm, optimizer, with_state))
+    # A native kernel runs one chunk of samples per call, at one learning rate. So a short interval shortens the chunks.
     chunk = min(scheduler.interval, schedule.chunk_size(CHUNK, problem.num_samples))
     cause = f"algorithm.schedule.interval={schedule.interval} calls the native kernel every {chunk} samples"
     fix = "use a round number of samples, such as algorithm.schedule.interval=1000"
@@ -85,4 +87,5 @@ def schedule_by_samples(setup: Setup) -> Algorithm:
 
 
 def _replace_part(algorithm: Algorithm, old: object, new: Any) -> Algorithm:
+    """Return a copy of the algorithm in which the field that holds the object `old` holds `new`."""
     return replace(algorithm, **{name: new for name, part in vars(algorithm).items() if part is old})
