@@ -16,13 +16,14 @@ def fit_workers_to_layers(setup: Setup) -> Findings:
     """Return the setup with the most workers that can split the model, and a note if the hardware offers more."""
     offered = setup.num_workers
     with_all_workers = setup.with_workers(offered)
-    if not setup.has_default_workers:
+    if not setup.has_default_workers:  # only a default number of workers that split a model may be lowered
         return [with_all_workers]
-    is_refused = _refuses_workers(with_all_workers)
+    is_refused = _refuses_workers(with_all_workers)  # this also records whether a pipeline had to cut nested layers
     if not is_refused and not has_needed_nested_layers(setup.problem):
         return [with_all_workers]
-    # First try cuts between the outermost layers only. A pipeline cuts inside of nested layers only if that fails.
-    for problem in (setup.problem.with_findings({"may_open_layers": False}), setup.problem):
+    # Prefer fewer stages to cuts inside of nested layers. Allow such cuts only if not even two workers fit without.
+    with_outer_cuts_only = setup.problem.with_findings({"may_open_layers": False})
+    for problem in (with_outer_cuts_only, setup.problem):
         for num_workers in reversed(range(2, offered + 1)):
             if _refuses_workers(replace(setup, problem=problem).with_workers(num_workers)):
                 continue
@@ -46,26 +47,24 @@ def warn_about_workers(setup: Setup) -> list[str]:
     """Return a warning if some of the workers that the user asks for are not used."""
     offered = setup.hardware.workers_offered
     used = setup.num_workers
-    if used == offered or setup.hardware.num_workers is None:
-        return _warn_about_servers(setup)
+    if used == offered:
+        return []
+    if setup.hardware.num_workers is None:
+        return _warn_about_servers(setup, offered, used)
     return [f"algorithm={setup.choices['algorithm']} uses {used} of the {offered} workers offered"]
 
 
-def _warn_about_servers(setup: Setup) -> list[str]:
-    """Return a warning if servers take the place of workers, and the user has not set the number of workers."""
-    offered = setup.hardware.workers_offered
-    used = setup.num_workers
-    if setup.hardware.num_workers is not None or not setup.num_servers or used == offered:
+def _warn_about_servers(setup: Setup, offered: int, used: int) -> list[str]:
+    """Return a warning if servers take the place of workers, in a run whose number of workers the user has not set."""
+    if not setup.num_servers:
         return []
     try:
         replace(setup.hardware, num_workers=offered + setup.num_servers).check_size()
         remedy = f"set hardware.num_workers={offered}"
     except UserError:  # the hardware has no room for that many workers plus the servers
         remedy = f"give those hardware.num_workers={used}"
-    return [
-        f"hardware.num_workers=null: beside its servers this run has {used} of the {offered} workers that runs without "
-        f"servers have: {remedy} to compare them"
-    ]
+    shortfall = f"beside its servers this run has {used} of the {offered} workers that runs without servers have"
+    return [f"hardware.num_workers=null: {shortfall}: {remedy} to compare them"]
 
 
 def warn_about_tasks(setup: Setup) -> list[str]:

@@ -19,8 +19,8 @@ CONSTANT = Constant(warmup_epochs=0.0, warmup_start=0.1)  # the constant schedul
 
 def choose_baseline_settings(defaults: Defaults, setup: Setup) -> Setup:
     """Return the setup with the defaults of its baseline. The rules for the run's own defaults must come first."""
-    if setup.algorithm.compared_with != "sgd":
-        return replace(setup, budget_recipe=None)
+    if setup.algorithm.compared_with != "sgd":  # the baseline is the algorithm itself, or there is none
+        return replace(setup, budget_recipe=None)  # so no recipe gives the baseline a budget of its own
     return replace(setup, baseline_settings=_choose_settings(defaults, setup))
 
 
@@ -29,17 +29,18 @@ def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:
     if not _is_default(defaults, RATE, BATCH_RATE):
         return {}
     settings: dict[str, Any] = {}
-    if defaults.has_usual("optimizer") and defaults.has_usual("schedule"):  # both are as in our file in conf/
-        settings = {"optimizer": PlainSGD(0.0), "schedule": CONSTANT}
+    if defaults.has_usual("optimizer") and defaults.has_usual("schedule"):  # the user has left both as conf/ has them
+        settings = {"optimizer": PlainSGD(weight_decay=0.0), "schedule": CONSTANT}
         for name in ("max_grad_norm", "autocast"):
             if defaults.has_usual(name):
-                settings[name] = None
+                settings[name] = None  # turn off what only the algorithm's file has turned on
 
     algorithm = setup.with_workers(1).algorithm
     problem = setup.problem
     optimizer = settings.get("optimizer") or algorithm.known_settings.optimizer
     is_sgd = optimizer is None or type(optimizer) is PlainSGD
     batch_size = algorithm.count_batch_samples(problem)
+    # Replace a default batch by the problem's minibatch. Single samples stay for a native kernel or another optimizer.
     if _is_default(defaults, BATCH, PROBLEMS_BATCH) and (is_sgd or batch_size > 1):
         has_kernel = problem.kernel is not None and setup.hardware.runs_kernels
         batch_size = 1 if has_kernel and batch_size == 1 else setup.undivided_minibatch_size
@@ -50,7 +51,7 @@ def _choose_settings(defaults: Defaults, setup: Setup) -> dict[str, Any]:
 
 
 def _is_default(defaults: Defaults, key: str, problems_value: str) -> bool:
-    """Return whether a setting is as in our file, was replaced by a rule, or is the interpolation `problems_value`."""
-    if key in defaults.notes or written(defaults.config, key) == problems_value:
+    """Return whether a setting was replaced by a rule, is the interpolation `problems_value`, or is as in conf/."""
+    if key in defaults.notes or written(defaults.config, key) == problems_value:  # a rule notes each key it replaces
         return True
     return defaults.has_usual(key.removeprefix("algorithm."))

@@ -26,7 +26,7 @@ LOCAL_EPOCHS = "algorithm.local_epochs"
 SMALLEST_BLOCK = "algorithm.min_block_parameters"
 _MICRO_BATCHES_PER_WORKER = 2  # smaller micro-batches cost more than their shorter bubble saves
 _SMALLEST_BLOCK = 100_000  # FSDP's hooks take milliseconds per block, and sharding one of this size saves only 0.4 MB
-_SETTLING_WORKERS = (check_ranks, check_devices_exist, fit_workers_to_layers)  # they settle the number of workers
+_WORKER_COUNT_CHECKS = (check_ranks, check_devices_exist, fit_workers_to_layers)  # they decide the number of workers
 
 
 def divide_among_used_workers_(defaults: Defaults, setup: Setup) -> Setup:
@@ -37,7 +37,7 @@ def divide_among_used_workers_(defaults: Defaults, setup: Setup) -> Setup:
     used = find_num_workers(setup)
     if used != config.hardware.num_workers:
         defaults.replace_(WORKERS, used, "per_worker divides among the workers that train")
-    if WORKERS not in defaults.notes:
+    if WORKERS not in defaults.notes:  # no rule has replaced the number, so the values are resolved correctly already
         return setup
     for group in ("hardware", "problem", "algorithm"):
         setup = rebuild_group(defaults, setup, group)
@@ -67,16 +67,18 @@ def choose_layout_(defaults: Defaults, setup: Setup) -> Setup:
         return setup
     usual_batch = setup.problem.minibatch_size
     num_workers, preflight = find_layout(setup)
-    num_batches = preflight.batch_of(0, num_workers)[1]  # the different batches in a step
+    _, num_batches = preflight.batch_of(0, num_workers)  # the batches of a step; workers that split a model share one
     workers_per_batch = num_workers // num_batches
     has_stages = any(axis.name == "pipeline" and axis.size > 1 for axis in preflight.axes)
     has_micro_batches = has_stages and written(defaults.config, MICRO_BATCHES) is not ABSENT
     micro_batches = _MICRO_BATCHES_PER_WORKER * workers_per_batch if has_micro_batches else 1
     if workers_per_batch > 1 and _has_default_batch(defaults):
-        # Each micro-batch is a usual batch, while the global batch is at most twice the critical one.
-        count = max(workers_per_batch, min(micro_batches, int(2 * recipe.critical_batch / usual_batch / num_batches)))
+        # A shared batch gets one usual batch for each micro-batch, and at least one for each worker. Micro-batches
+        # may raise the global batch only to twice the critical batch, beyond which larger batches save few steps.
+        most_usual_batches = int(2 * recipe.critical_batch / usual_batch / num_batches)
+        num_usual_batches = max(workers_per_batch, min(micro_batches, most_usual_batches))
         reason = f"{workers_per_batch} workers share a batch"
-        setup = replace_setting_(defaults, setup, BATCH, usual_batch * count, reason)
+        setup = replace_setting_(defaults, setup, BATCH, usual_batch * num_usual_batches, reason)
     if defaults.has(MICRO_BATCHES):
         micro_batches = min(micro_batches, setup.algorithm.batch_size)
         reason = "smaller micro-batches compute more slowly"
@@ -116,7 +118,7 @@ def _has_default_batch(defaults: Defaults) -> bool:
 def find_num_workers(setup: Setup) -> int:
     """Return the number of workers that the run will use. A refusal is ignored here, since the checks repeat it."""
     with suppress(UserError):
-        setup, _ = apply_checks(setup, _SETTLING_WORKERS)
+        setup, _ = apply_checks(setup, _WORKER_COUNT_CHECKS)
     return setup.num_workers
 
 
@@ -124,14 +126,15 @@ def find_layout(setup: Setup) -> tuple[int, Preflight]:
     """Return the result of `find_num_workers`, and the `Preflight` that has the axes of these workers."""
     preflight = Preflight()
     with suppress(UserError):
-        setup, _ = apply_checks(setup, _SETTLING_WORKERS)
+        setup, _ = apply_checks(setup, _WORKER_COUNT_CHECKS)
         preflight = setup.preflight
     return setup.num_workers, preflight
 
 
 def averages_every_step(algorithm: Algorithm) -> bool:
     """Return whether all workers of an algorithm take each step together, on one model."""
-    return algorithm.synchronous and not algorithm.decentralised and algorithm.takes != "own"
+    picks_own_samples = algorithm.takes == "own"  # as the clients of a federation do
+    return algorithm.synchronous and not algorithm.decentralised and not picks_own_samples
 
 
 def count_averaged_batch(setup: Setup, global_batch: int) -> int:
@@ -154,16 +157,17 @@ def count_averaged_batch(setup: Setup, global_batch: int) -> int:
 
 
 def count_global_batch(setup: Setup) -> int:
-    """Return the samples that all workers together train one model on at a time. A split model takes a dry run."""
+    """Return the samples that all workers together train one model on at a time. This may need a dry run."""
     algorithm = setup.algorithm
     batch_size = algorithm.count_batch_samples(setup.problem)
     if isinstance(algorithm, WithClients):
         return min(batch_size, algorithm.count_client_samples(setup.problem)) * algorithm.clients_per_update
-    if algorithm.takes == "own":
+    if algorithm.takes == "own":  # the algorithm picks its samples itself, as a search or an ensemble does
         return batch_size
     if algorithm.splits_model:
         num_workers, preflight = find_layout(setup)
-        return batch_size * preflight.batch_of(0, num_workers)[1]
+        _, num_batches = preflight.batch_of(0, num_workers)
+        return batch_size * num_batches
     if isinstance(algorithm, OuterAlgorithm):
         with suppress(UserError):
             return max(1, algorithm.num_replicas(setup.num_workers)) * algorithm.step_samples(setup.num_workers)

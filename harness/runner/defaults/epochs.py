@@ -17,18 +17,21 @@ def choose_epochs_(defaults: Defaults, setup: Setup) -> Setup:
     budget = setup.settings.budget
     if recipe is None or not (budget.epochs and defaults.has(EPOCHS)):
         return setup
-    usual_batch = recipe.batch_size or setup.problem.minibatch_size
+    usual_batch = recipe.batch_size or setup.problem.minibatch_size  # the batch for which `recipe.epochs` holds
     global_batch = count_global_batch(setup) if find_batch_recipe(defaults, setup) else usual_batch
-    averaged_batch = count_averaged_batch(setup, global_batch)  # smaller, if only neighbours average
-    # The run needs the steps of the batch that it averages, and each step takes the global batch.
+    averaged_batch = count_averaged_batch(setup, global_batch)  # smaller if gossip averages only among neighbours
+    # `growth` is the factor on the recipe's epochs. The averaged batch decides how many steps the run needs, but each
+    # of these steps uses up a whole global batch.
     growth = count_growth(recipe, averaged_batch, usual_batch) * global_batch / averaged_batch
-    # If the rate was lowered for stability, the run needs more steps. It gets no more steps than one worker would.
+    # A rate that trials have lowered to `stable_fraction` needs more steps, up to as many as the usual batch takes.
     stable_growth = min(growth / setup.stable_fraction, global_batch / usual_batch)
     reason = "the lower rate needs more steps" if stable_growth > growth else "the problem's recipe gives it"
     growth = max(growth, stable_growth)
-    if not (averages_every_step(setup.algorithm) and setup.algorithm.is_sgd):
+    steps_like_all_reduce = averages_every_step(setup.algorithm) and setup.algorithm.is_sgd
+    if not steps_like_all_reduce:
         growth *= recipe.untuned_epochs_factor
-    epochs = _round_epochs(recipe.epochs * growth * len(setup.algorithm.seeds(0)))  # there is a seed for each model
+    num_models = len(setup.algorithm.seeds(0))  # an ensemble has a seed for each model, and each needs the epochs
+    epochs = _round_epochs(recipe.epochs * growth * num_models)
     defaults.replace_(EPOCHS, epochs, reason)
     return replace(setup, settings=replace(setup.settings, budget=replace(budget, epochs=epochs)), budget_recipe=recipe)
 
@@ -39,8 +42,9 @@ def count_recipe_epochs(recipe: Recipe, batch_size: int, minibatch_size: int) ->
 
 
 def count_growth(recipe: Recipe, batch_size: int, usual_batch: int) -> float:
-    """Return how many times the recipe's epochs a batch needs. A smaller batch than the usual one gets no fewer."""
-    return max(1.0, batch_size / usual_batch / recipe.compare_steps(batch_size, usual_batch))
+    """Return the factor on the recipe's epochs for a batch size. It is never below 1, even for a small batch."""
+    work_per_step = recipe.compare_steps(batch_size, usual_batch)  # in steps of the usual batch
+    return max(1.0, batch_size / usual_batch / work_per_step)
 
 
 def _round_epochs(epochs: float) -> float:

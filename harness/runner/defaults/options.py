@@ -21,7 +21,7 @@ def drop_foreign_test_file_(defaults: Defaults, setup: Setup) -> Setup:
     if test_path is None:
         return setup
     file = Path(str(defaults.config.problem.path))
-    name = file.stem if file.suffix in SUFFIXES else file.name
+    name = file.stem if file.suffix in SUFFIXES else file.name  # the name without a suffix of compression
     if name == defaults.find_our_value(PATH):  # the run trains on the preset's own file
         return setup
     return replace_setting_(defaults, setup, TEST_PATH, None, f"{test_path} belongs to another training file")
@@ -36,18 +36,19 @@ def follow_suggestions_(defaults: Defaults, setup: Setup) -> Setup:
 
 
 def follow_hints_(defaults: Defaults, setup: Setup) -> Setup:
-    """Apply the problem's `training_hints` for the run's algorithm, and for the option in conf/ that it extends."""
-    by_option = get_hints(setup.problem).algorithms or {}
-    for option in (defaults.choices["algorithm"], defaults.find_our_option("algorithm")):
-        for name, value in list_values(by_option.get(option or "", {}), ""):
+    """Apply the problem's `training_hints` for the run's algorithm, and for the algorithm in conf/ that it extends."""
+    hints_by_algorithm = get_hints(setup.problem).algorithms or {}
+    for algorithm_name in (defaults.choices["algorithm"], defaults.find_our_option("algorithm")):
+        for name, value in list_values(hints_by_algorithm.get(algorithm_name or "", {}), ""):
             key = f"algorithm.{name}"
-            is_chosen = defaults.is_chosen(f"problem.training_hints.algorithms.{option}.{name}")  # a user's hint
-            # Our own hints give way to a user's rate or batch size in the problem, and a user's hints do not.
-            may_replace = defaults.is_unwritten(key) if is_chosen else defaults.has(key)
-            # The rates were measured with the algorithm's usual optimizer.
+            is_users_hint = defaults.is_chosen(f"problem.training_hints.algorithms.{algorithm_name}.{name}")
+            # A default may refer to the problem's rate or batch size. If the user has set that, only a user's hint
+            # may replace the default: `is_unwritten` is still true then, and `has` is false.
+            may_replace = defaults.is_unwritten(key) if is_users_hint else defaults.has(key)
+            # A hinted rate was measured with the algorithm's usual optimizer, so it is skipped for any other.
             if not may_replace or (key.endswith(".learning_rate") and not defaults.has_usual_optimizer()):
                 continue
             setup = replace_setting_(defaults, setup, key, value, "that suits the algorithm on this problem")
-            if is_chosen:
-                del defaults.notes[key]  # a preset or a user has chosen the value, so the run's name shows it
+            if is_users_hint:
+                del defaults.notes[key]  # without a note the value counts as chosen, so the run's name shows it
     return setup

@@ -72,17 +72,17 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
     if not defaults.has(WORKERS):
         return setup
     hardware = setup.hardware
-    # The checks leave out the workers among which a model cannot be split, since that takes dry runs.
+    # This flag lets `fit_workers_to_layers` lower the number later, once dry runs show how far a model can be split.
     setup = replace(setup, has_default_workers=setup.algorithm.splits_model and not hardware.joins_world)
-    offered = hardware.num_workers
+    offered = hardware.num_workers  # None stands for as many as the machine has
     cores = _count_uneven_cores(defaults, setup)
     if offered is None and cores:
         return _replace_workers_(defaults, setup, cores, "a real run has this number of cores")
-    if offered is None or hardware.known_settings.network is None:
+    if offered is None or hardware.known_settings.network is None:  # the remaining rules are for clusters
         return setup
     if setup.algorithm.needs_shared_memory and not hardware.shares_memory and hardware.how_to_share_memory:
-        on_one_host = hardware.hosts.count(hardware.hosts[0])
-        return _replace_workers_(defaults, setup, on_one_host, "only the GPUs of one host share memory")
+        ranks_of_first_host = hardware.hosts.count(hardware.hosts[0])  # `hosts` has the host of each rank
+        return _replace_workers_(defaults, setup, ranks_of_first_host, "only the GPUs of one host share memory")
     num_servers = setup.num_servers - setup.num_colocated  # the servers that need a device of their own
     if hardware.kind == "simulated" and 0 < num_servers < offered and not _can_connect(hardware, offered + num_servers):
         reason = "the network has no further place for a server"
@@ -91,10 +91,11 @@ def choose_workers_(defaults: Defaults, setup: Setup) -> Setup:
 
 
 def _count_uneven_cores(defaults: Defaults, setup: Setup) -> int | None:
-    """Return a calibrated machine's cores if they do not divide evenly among its sockets. Its model then has more."""
-    calibrated = set(setup.calibration.get("settings", ()))
-    if not calibrated >= CALIBRATED_SIZES or defaults.config.hardware.memory.pin_policy == "siblings":
-        return None
+    """Return a calibrated machine's cores if they do not divide evenly among its sockets; else None."""
+    # A calibration rounds the cores per socket up, so the simulated machine then has more cores than the real one.
+    is_calibrated = CALIBRATED_SIZES.issubset(setup.calibration.get("settings", ()))
+    if not is_calibrated or defaults.config.hardware.memory.pin_policy == "siblings":
+        return None  # with "siblings", workers take hardware threads and not whole cores
     cores = stored_calibration.value("machine.cores", 0)
     return cores if cores % defaults.config.hardware.memory.sockets else None
 
@@ -120,7 +121,7 @@ def add_workers_for_clients_(defaults: Defaults, setup: Setup) -> Setup:
     except UserError:
         defaults.notes[WORKERS] = f"{sampled} sampled clients queue for {offered} workers: the network is too small"
         return setup
-    setup = _replace_workers_(defaults, setup, sampled, "")
+    setup = _replace_workers_(defaults, setup, sampled, reason="")  # a longer note replaces the usual one below
     choice = f"with algorithm.queue_clients=true they queue for {offered}"
     defaults.notes[WORKERS] = f"{WORKERS}={sampled}, so that the sampled clients work side by side; {choice}"
     return setup
@@ -139,8 +140,8 @@ def _count_wanted_workers(setup: Setup) -> int | None:
     if not 1 < hardware.workers_offered < sampled:
         return None
     replay = setup.settings.replay
-    if replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled:  # too few ranks were recorded
-        return None
+    if replay and len(interleaving.read(Path(replay, interleaving.FILE))) <= sampled:
+        return None  # the replayed run had too few ranks for the sampled clients and their server
     return sampled
 
 

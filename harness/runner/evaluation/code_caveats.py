@@ -28,15 +28,17 @@ def list_code_caveats(problem: Problem) -> list[Caveat]:
 
 
 def _describe_attributes(attributes: ChangedAttributes) -> Iterator[Caveat]:
-    """Yield caveats on the attributes that training changes. The `missed` ones affect the evaluated loss."""
-    model_names = join_names([name for name in attributes.missed if not name.startswith(LOSS_PATH)])
+    """Yield caveats on the attributes that training changes: first the model's, and then those of the loss object."""
+    missed = attributes.missed  # the evaluated loss depends on these attributes, but evaluations miss their changes
+    model_names = join_names([name for name in missed if not name.startswith(LOSS_PATH)])
     if model_names:
         sentence = f"training changes {model_names}, but the evaluated and the saved model lack that change"
         yield Caveat("evaluation", sentence, "keep such state in a tensor, with register_buffer")
-    changed = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
-    loss_names = join_names([name for name in changed if name in attributes.missed])
-    if changed and attributes.is_loss_shared:
-        sentence = f"training changes {changed[0]}, and the baselines and all ranks in one process share that loss"
+    changed_in_loss = [name for name in attributes.changed if name.startswith(LOSS_PATH)]
+    loss_names = join_names([name for name in changed_in_loss if name in missed])
+    if changed_in_loss and attributes.is_loss_shared:
+        name = changed_in_loss[0]
+        sentence = f"training changes {name}, and the baselines and all ranks in one process share that loss"
         yield Caveat("state", f"{sentence}, so the result may be wrong", "let problem.loss name its class")
     elif loss_names:
         sentence = f"training changes {loss_names}, but the loss is evaluated in its initial state"
@@ -51,8 +53,9 @@ def join_names(names: Sequence[str]) -> str:
 def describe_sharing(problem: Problem) -> str:
     """Return a sentence if every build of the model has one and the same trainable parameter; else ""."""
     copies = problem._model_copies
-    shared_names = copies.shared if copies.has_given_up else ()  # once copying is given up, all uses get the original
+    # A model whose builds share tensors is copied for each use. That is given up if the copies would train differently.
+    shared_names = copies.shared if copies.has_given_up else ()
     for name in shared_names:
-        if name in problem.traits.shapes:
+        if name in problem.traits.shapes:  # `shapes` lists the trainable parameters
             return f"every build of the model has the same parameter {name}, and your code does not work with a copy"
     return ""

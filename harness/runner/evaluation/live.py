@@ -99,14 +99,12 @@ class Live(Monitor):
         self._lock = threading.Lock()
         self._due_s = time.perf_counter() + EVERY_S if self.trains else math.inf  # the earliest next pause
         self._initial_metrics: Mapping[str, float] | None = None
-        evaluate = self.evaluator.metrics
-        target = setup.settings.target
         self._points = EvaluatedPoints()
         self.probes = Probes(
-            target,
+            setup.settings.target,
             grid,
             setup.num_workers,
-            evaluate,
+            self.evaluator.metrics,
             self.initial_metrics,
             self._make_probe_row,
             self.evaluator.look_ahead,

@@ -18,11 +18,7 @@ _RESERVED = ("progress/", "time/", "perf/", "run/", "target/", "speedup/")
 
 
 class MeasuredColumns:
-    """Collects the notes of a run's ranks, each with sums of measured values. Any thread may add a note.
-
-    Args:
-        show_note: tells the user something.
-    """
+    """Collects the notes of a run's ranks, each with sums of measured values. Any thread may add a note."""
 
     def __init__(self, show_note: Callable[[str], None]) -> None:
         self._show_note = show_note

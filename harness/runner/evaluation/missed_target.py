@@ -68,7 +68,6 @@ def revise_target_advice(advice: Advice, setup: Setup, samples: int = 0, rows: S
 
     Args:
         samples: the number of samples that the run has trained on.
-        rows: the run's history.
     """
     cause = describe_vanished_rate(setup, samples) or blame_decayed_rate(advice, setup, rows)
     if not cause and advice.epochs is None:
@@ -84,12 +83,7 @@ def blame_decayed_rate(advice: Advice, setup: Setup, rows: Sequence[Row]) -> str
 
 
 def diagnose_curve(rows: Sequence[Row], target_loss: float, algorithm: Algorithm, num_workers: int) -> Advice | None:
-    """Return why a curve ends above its target and which settings would reach it; None if the curve does not show it.
-
-    Args:
-        rows: the run's history, from `harness.records.metrics.history`.
-        target_loss: the value of `train/loss` to reach.
-    """
+    """Return why a curve ends above its target and which settings would reach it; None if it does not show that."""
     curve = [(row["progress/epoch"], row["train/loss"]) for row in rows if "train/loss" in row]
     epochs = curve[-1][0]
     second_half = [(epoch, loss) for epoch, loss in curve if epoch >= epochs / 2]

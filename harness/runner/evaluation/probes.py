@@ -90,17 +90,18 @@ class Probes:
         for number in sorted(self._waiting):
             point = self._waiting[number]
             if self._grid[number] >= self.wanted_from:
-                self._initial()  # evaluate the initial model first, so that cancelling leaves nothing half done
+                self._initial()  # do this first: cancelling it inside `_have_decided` would leave a probe half done
                 coming = [self._waiting[later] for later in sorted(self._waiting)]
-                self._look_ahead(self._points.drop_known(coming))
-                metrics, spread = self._points.evaluate(point, self._evaluate)
-                values = self._evaluated[number] = {**metrics, **spread}
+                self._look_ahead(self._points.drop_known(coming))  # several models may be evaluated in one pass
+                metrics, consensus_distance = self._points.evaluate(point, self._evaluate)
+                values = self._evaluated[number] = {**metrics, **consensus_distance}
                 self.rows.append(self._row_of(stamp_point(point), values))
                 self.wanted_from = math.inf if self._have_decided() else self._grid[number] + 1
                 self.decides_from = self._find_deciding_samples()
             del self._waiting[number]
-        for number in [index for index in list(self._open) if self._grid[index] < self.wanted_from]:
-            self._open.pop(number, None)
+        for number in list(self._open):  # iterate over a copy, since workers may add snapshots meanwhile
+            if self._grid[number] < self.wanted_from:  # the probe is incomplete, and no longer needed
+                self._open.pop(number, None)
 
     def conclude(self, snapshots: Sequence[Observation]) -> None:
         """Update this execution's probe rows with the snapshots' final times, and drop rows without a snapshot."""
@@ -119,7 +120,7 @@ class Probes:
 
     def _find_deciding_samples(self) -> float:
         """Return `decides_from`. It is rounded down to the grid, since a step may end beyond its probe's point."""
-        if not (self._may_give_up and self.rows):
+        if not (self._may_give_up and self.rows):  # only a run until the target ends when its crossing is decided
             return math.inf
         samples = self._target.find_deciding_samples(self._initial(), self.rows)
         if samples == math.inf:

@@ -11,7 +11,7 @@ from harness.core.user_logs.logged import catch_logs
 from harness.records.metrics import Row
 from harness.runner.evaluation.snapshots import Point, join_snapshots
 from harness.runner.setup import Setup
-from harness.target import EXCHANGE, Target
+from harness.target import EXCHANGE, is_rising
 
 
 def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observation], Mapping[str, float]]) -> Row:
@@ -20,12 +20,13 @@ def evaluate_replicas(setup: Setup, point: Point, evaluate: Callable[[Observatio
     target = setup.settings.target
     alive = [snapshot for snapshot in point if not snapshot.has_died]
     ordered = sorted(alive, key=lambda snapshot: snapshot.member or 0)
-    with catch_logs():  # only the run's model logs pictures
-        replicas = [evaluate(join_snapshots(ordered[at : at + size])[0]) for at in range(0, len(ordered), size)]
+    shards_by_replica = [ordered[first : first + size] for first in range(0, len(ordered), size)]
+    with catch_logs():  # discard what these evaluations log, since only the run's model logs pictures
+        replica_metrics = [evaluate(join_snapshots(shards)[0]) for shards in shards_by_replica]  # [0] is the model
     row = {}
-    for key in replicas[0]:
-        values = [metrics[key] for metrics in replicas]
-        rises = (target if key == target.metric else Target(None, key, 0.0)).rises  # whether larger values are better
+    for key in replica_metrics[0]:
+        values = [metrics[key] for metrics in replica_metrics]
+        rises = target.rises if key == target.metric else is_rising(key)  # whether larger values are better
         name = key.replace("/", "_")
         row[f"replicas/mean_{name}"] = fmean(values)
         row[f"replicas/worst_{name}"] = min(values) if rises else max(values)
@@ -38,8 +39,9 @@ def add_exchanges_(
     """Add the time of averaging the replicas to each evaluation at which they differ; see `hardware/averaging.py`."""
     unequal_rows = [row for row in (*rows, *probes) if row.get("stat/consensus_distance")]
     if unequal_rows and evaluates_average(program, setup.machine.workers_offered):
+        # The averaging is timed once: at the time when the run reached its target, or else at its end.
         start_s = setup.settings.target.summary(rows, probes).get("target/time_s") or rows[-1]["time/run_s"]
         if seconds := setup.machine.time_averaging(program, execution, start_s):
             for row in unequal_rows:
                 row[EXCHANGE] = seconds
-    execution.metrics.pop(EXCHANGE, None)
+    execution.metrics.pop(EXCHANGE, None)  # real workers report the time here, but it belongs only in the rows

@@ -38,8 +38,6 @@ class Evaluator:
     """Loads snapshots into a problem's models, which are built once, and evaluates them.
 
     Args:
-        seed: the run's seed.
-        device: the device of the models.
         cancellable: returns a context that another thread or a signal may end.
 
     Attributes:
@@ -235,7 +233,8 @@ def join_snapshots(point: Point) -> tuple[Observation, dict[str, float]]:
     """Return the run's model at an evaluation point, and its consensus distance; see `average_snapshots`."""
     if point[0].member is None:  # the snapshot is of the run's common model already
         return point[0], {}
-    snapshots = sorted((snapshot for snapshot in point if not snapshot.has_died), key=_get_rank)
+    alive = [snapshot for snapshot in point if not snapshot.has_died]
+    snapshots = sorted(alive, key=lambda snapshot: snapshot.member or 0)  # `member` is the worker's rank
     parameters, spread = _combine_models(snapshots)
     return replace(stamp_point(snapshots), parameters=parameters, buffers=_combine_buffers(snapshots)), spread
 
@@ -321,8 +320,3 @@ def _combine_buffers(snapshots: Sequence[Observation]) -> dict[int, Buffers]:
         all_buffers = [buffers for ranks in by_seed.values() for buffers in ranks]
         return {next(iter(by_seed)): mean_buffers(all_buffers)}
     return {seed: mean_buffers(ranks) for seed, ranks in by_seed.items()}  # an ensemble
-
-
-def _get_rank(snapshot: Observation) -> int:
-    assert snapshot.member is not None
-    return snapshot.member

@@ -27,27 +27,24 @@ _Row = Mapping[str, Any]
 
 
 def describe_stall(target: Target, initial: _Row, probes: Sequence[_Row]) -> str:
-    """Return why a run is given up, judging by its evaluations `probes`; "" if it may still reach its target.
-
-    Args:
-        initial: the metrics of the initial model.
-    """
-    stall = _take_stall([row for row in probes if LOSS in row])
+    """Return why a run is given up, judging by its initial metrics and its `probes`; "" if it may reach its target."""
+    stall = _select_possible_stall([row for row in probes if LOSS in row])
     if not stall or LOSS not in initial:
         return ""
-    first = initial[LOSS]
-    whole_way = target.gap(initial) if target.metric == LOSS else abs(first)
+    initial_loss = initial[LOSS]
+    whole_way = target.gap(initial) if target.metric == LOSS else abs(initial_loss)  # how far the loss has to fall
     losses = [row[LOSS] for row in stall]
     earlier = losses[: len(losses) // 2]
     later = losses[len(losses) // 2 :]
     level = median(later)
     is_improving = max(later) < min(earlier) or level < median(earlier) - IMPROVING * whole_way
-    if is_improving or min(losses) < first - (1 - FAR) * whole_way:  # the run improves, or is not far from its target
+    is_near_target = min(losses) < initial_loss - (1 - FAR) * whole_way
+    if is_improving or is_near_target:
         return ""
     lowest = min(row.get(LOSS, math.inf) for row in probes)
     highest = max(row.get(LOSS, -math.inf) for row in probes)
-    if highest - first > BLOWN_UP * abs(first):
-        accident = f"rose from {first:.4g} to {highest:.4g}"
+    if highest - initial_loss > BLOWN_UP * abs(initial_loss):
+        accident = f"rose from {initial_loss:.4g} to {highest:.4g}"
     elif min(losses) - lowest > FALLEN_BACK * whole_way:
         accident = f"fell back from {lowest:.4g}"
     else:
@@ -60,7 +57,8 @@ def describe_lost_patience(patience: Patience | None, rows: Sequence[_Row]) -> s
     """Return how the patience of a run has run out in these rows of its history, as a phrase; "" if it has not."""
     if patience is None:
         return ""
-    row_by_samples = {row["progress/sample"]: row for row in rows if row["progress/sample"] and patience.metric in row}
+    trained_rows = [row for row in rows if row["progress/sample"]]  # all but the row of the initial model
+    row_by_samples = {row["progress/sample"]: row for row in trained_rows if patience.metric in row}
     samples = patience.find_last_progress((samples, row[patience.metric]) for samples, row in row_by_samples.items())
     if samples is None:
         return ""
@@ -69,10 +67,11 @@ def describe_lost_patience(patience: Patience | None, rows: Sequence[_Row]) -> s
     return f"{lost} after it was {best[patience.metric]:.4g} at epoch {best['progress/epoch']:.4g}" if best else lost
 
 
-def _take_stall(probes: Sequence[_Row]) -> Sequence[_Row]:
+def _select_possible_stall(probes: Sequence[_Row]) -> Sequence[_Row]:
     """Return the fewest last probes that span the length of a stall; none if the run is too short."""
-    for number in range(len(probes) - STALLED_PROBES, -1, -1):
-        epochs, updates = (probes[-1][key] - probes[number][key] for key in ("progress/epoch", "progress/update"))
+    for first in range(len(probes) - STALLED_PROBES, -1, -1):
+        epochs = probes[-1]["progress/epoch"] - probes[first]["progress/epoch"]
+        updates = probes[-1]["progress/update"] - probes[first]["progress/update"]
         if epochs >= max(STALLED_EPOCHS, STALLED_FRAC * probes[-1]["progress/epoch"]) and updates >= STALLED_UPDATES:
-            return probes[number:]
+            return probes[first:]
     return []

@@ -55,7 +55,7 @@ def find_warnings(
     if budget_samples is not None and not unsteady:
         warnings.append(_warn_about_miscount(setup, summary, budget_samples))
     warnings.append(Caveat("samples", warn_about_repeats(setup, summary)))
-    return [warning for warning in warnings if warning and warning.sentence]
+    return [warning for warning in warnings if warning and warning.sentence]  # None or "" means that all is well
 
 
 def _warn_about_met_target(target: Target, summary: Summary, rows: Sequence[Row]) -> Caveat | None:
@@ -96,11 +96,11 @@ def _warn_about_loss(setup: Setup, summary: Summary, rows: Sequence[Row], stall:
     unsteady = stall or _describe_rise(rows, BLEW_UP in summary) or _warn_about_lost_target(summary, rows)
     if not unsteady:
         return None
-    vanished = "" if BLEW_UP in summary else describe_vanished_rate(setup, summary.get("progress/sample", 0))
+    vanished_rate = "" if BLEW_UP in summary else describe_vanished_rate(setup, summary.get("progress/sample", 0))
     steadier_settings = ", or ".join(setup.algorithm.suggest_steadier_settings())
     blame = "" if BLEW_UP in summary else blame_unequal_shards(setup)
     fix = f"{blame}; if that does not help, try {steadier_settings}" if blame else f"try {steadier_settings}"
-    return Caveat("unsteady", unsteady, vanished or fix)
+    return Caveat("unsteady", unsteady, vanished_rate or fix)  # a vanished rate comes with a fix of its own
 
 
 def _describe_rise(rows: Sequence[Row], has_blown_up: bool = False) -> str:
@@ -124,6 +124,7 @@ def _warn_about_lost_target(summary: Summary, rows: Sequence[Row]) -> str:
 def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
     """Return a warning if workers that should train one model together exchanged nothing."""
     algorithm = setup.algorithm
+    # Workers need no messages if they share memory, or train separate models: an ensemble (several seeds) or a search.
     must_send = not algorithm.needs_shared_memory and len(algorithm.seeds(0)) == 1 and "search/trials" not in summary
     has_exchanged = "comm/bytes_total" in summary or "comm/bytes_per_update" in summary
     if setup.num_workers == 1 or has_exchanged or not must_send:
@@ -138,8 +139,8 @@ def _warn_about_no_exchange(setup: Setup, summary: Summary) -> Caveat | None:
 def _warn_about_early_end(setup: Setup, summary: Summary) -> Caveat | None:
     """Return a warning if the run ended before its replicas or groups of workers first averaged with each other."""
     steps = summary["progress/update"]
-    first = setup.preflight.first_average  # a step number
-    if steps >= first or setup.num_workers == setup.preflight.replica_size:
+    first = setup.preflight.first_average  # the step in which the replicas first average
+    if steps >= first or setup.num_workers == setup.preflight.replica_size:  # a single replica has none to average with
         return None
     sentence = f"the run ended after {steps} steps, and all its workers would first average after {first}"
     return Caveat(NO_EXCHANGE, sentence, "lower algorithm.period, or raise the budget")
@@ -149,7 +150,7 @@ def _warn_about_miscount(setup: Setup, summary: Summary, budget_samples: int) ->
     """Return a warning if the algorithm has reported at most half of the budget's samples to `worker.observe`."""
     samples = summary["progress/sample"]
     if setup.algorithm.takes == "own" or "run/deaths" in summary or 2 * samples > budget_samples:
-        return None
+        return None  # an algorithm that picks its "own" samples, or a run whose workers died, may rightly have fewer
     observed = f"`train` observed {samples:,} of {budget_samples:,} samples, so that times are wrong"
     return Caveat("miscounted", observed, "call worker.observe(model, samples=len(batch)) after each update")
 
@@ -173,9 +174,9 @@ def _warn_about_readers(setup: Setup, summary: Summary) -> Caveat | None:
 def warn_about_repeats(setup: Setup, summary: Summary) -> str:
     """Return a warning if the stream ended and was restarted at other than its declared length; else ""."""
     stream = get_stream(setup)
-    if stream is not None and is_divided(setup):
+    if stream is not None and is_divided(setup):  # each worker reads its own share of the stream
         return _warn_about_shares(setup, stream, summary)
-    length = round(summary.get("data/stream_samples_max", 0))
+    length = round(summary.get("data/stream_samples_max", 0))  # the samples after which the stream ended, or 0
     if stream is None or length == stream.length or not 0 < length < summary["progress/sample"]:
         return ""
     ended = f"{stream.field} ended after {length:,} of the run's {summary['progress/sample']:,} samples"

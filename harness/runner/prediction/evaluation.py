@@ -43,7 +43,6 @@ def add_predicted_rates(summary: Summary, num_samples: int) -> Summary:
 def describe_assumptions(setup: Setup) -> Summary:
     """Return summary entries for a prediction's assumptions, such as its dtypes (docs/reference/metrics.md)."""
     dtype = setup.problem.dtype
-    choices = setup.invocation.choices
     precision = getattr(setup.hardware.known_settings.compute, "matmul_precision", None)
     computes_in = precision or setup.preflight.compute_dtype or dtype
     rates = getattr(setup.hardware.known_settings.compute, "flops_per_s", ())
@@ -55,6 +54,6 @@ def describe_assumptions(setup: Setup) -> Summary:
         entries["predicted/expert_skew"] = setup.preflight.metrics.get("predicted/expert_skew", 1.0)
     if setup.preflight.float8:
         entries["predicted/float8"] = setup.preflight.float8
-    if optimizer := choices.get("algorithm/optimizer"):
+    if optimizer := setup.invocation.choices.get("algorithm/optimizer"):
         entries["predicted/optimizer"] = optimizer
     return entries

@@ -53,7 +53,7 @@ def evaluates_on_workers(setup: Setup) -> bool:
         UserError: if `evaluate_on=workers`, and the workers cannot evaluate.
     """
     if list_steering_metrics(setup):
-        return setup.hardware.clock_kind == "wall"  # real workers then evaluate, and simulated ones never do
+        return setup.hardware.clock_kind == "wall"  # real workers evaluate what they wait for; simulated ones never do
     evaluate_on = setup.settings.evaluate_on
     if setup.settings.evaluate_replicas and setup.algorithm.decentralised:
         check_own_models(evaluate_on, setup.algorithm)
@@ -82,7 +82,7 @@ def list_steering_metrics(setup: Setup) -> tuple[str, ...]:
     if reason and schedule:
         needs = f"algorithm.schedule.metric={schedule.metric} needs all workers to wait for each evaluation"
         raise UserError(f"{needs}, and {reason}: {fix}, or use a schedule without a metric")
-    return () if reason else tuple(dict.fromkeys(metrics))
+    return () if reason else tuple(dict.fromkeys(metrics))  # the schedule and the patience may follow the same metric
 
 
 def find_obstacle_to_waiting(setup: Setup) -> tuple[str, str]:
@@ -92,7 +92,7 @@ def find_obstacle_to_waiting(setup: Setup) -> tuple[str, str]:
         return reason, "train a plain model with algorithm=ddp and data=partitioned"
     if setup.hardware.known_settings.deaths:
         return "a rank that hardware.deaths kills would never come", "leave out hardware.deaths"
-    if setup.hardware.clock_kind == "virtual":
+    if setup.hardware.clock_kind == "virtual":  # the remaining obstacles concern only real workers
         return "", ""
     if not setup.hardware.evaluates_on_workers:
         return f"the workers of hardware={setup.choices['hardware']} cannot evaluate", "use hardware=cpu"
@@ -111,17 +111,14 @@ def is_on_workers(
     hardware: Hardware,
     choices: Mapping[str, str],
 ) -> bool:
-    """Return whether the workers evaluate the model. Simulated workers never do: they live in the main process.
-
-    Raises:
-        UserError: if `evaluate_on=workers` is set, and the workers cannot evaluate.
-    """
+    """Return whether the workers evaluate the model. Simulated workers never do: they live in the main process."""
     if wanted == "main" or not hardware.evaluates_on_workers or algorithm.compared_with == "nothing":
         return False
-    gains = algorithm.splits_model or problem.evaluates_on_device  # otherwise one CPU evaluates the whole model anyway
+    # Workers help only with a split model, or on their devices. Otherwise one CPU evaluates the whole model anyway.
+    do_workers_help = algorithm.splits_model or problem.evaluates_on_device
     if wanted == "auto":
-        is_worthwhile = gains and problem.is_large
-        if not is_worthwhile and problem.dry_run_device.type == "cpu":
+        is_worthwhile = do_workers_help and problem.is_large
+        if not is_worthwhile and problem.dry_run_device.type == "cpu":  # a model that needs a GPU is left to workers
             return False
     reason = _explain_not_on_workers(algorithm, problem, data, choices)
     if reason and wanted == "workers":

@@ -29,7 +29,8 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     replay = read_replay(setup)
     parts = setup.algorithm, setup.problem, setup.data
     program = Program(*parts, settings.seed, samples, milestones, replay, setup.preflight, loader=settings.loader)
-    if program.observes_own and setup.algorithm.synchronous:  # each worker reports a model or a shard of its own
+    # Workers that report their own models or shards do so after whole steps, so a step needs one evaluation at most.
+    if program.observes_own and setup.algorithm.synchronous:
         milestones = _keep_last_of_each_step(milestones, setup.step_samples)
     program = replace(
         program,
@@ -44,8 +45,9 @@ def make_program(setup: Setup, probes: bool = False) -> Program:
     if setup.timed_as is not None:
         program = replace(program, timed_as=make_program(setup.large()))
     if budget.may_end_early:
-        by_runner = budget.until_target or (budget.patience is not None and not program.steering_metrics)
-        ending = Ending(budget.seconds or math.inf, by_runner, setup.stop_epochs, setup.settings.patience)
+        # With `at_target`, the runner ends the run. It also does so for a patience whose metric workers do not await.
+        at_target = budget.until_target or (budget.patience is not None and not program.steering_metrics)
+        ending = Ending(budget.seconds or math.inf, at_target, epochs=setup.stop_epochs, patience=settings.patience)
         program = replace(program, ending=ending)
     if not probes or target.level is None or target.resolution is None:
         return program

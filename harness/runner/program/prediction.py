@@ -40,12 +40,15 @@ def estimate_needed_samples(setup: Setup) -> int:
     preflight = setup.preflight
     period = preflight.period  # the number of steps after which a worker's communication repeats, if it is declared
     startup = preflight.startup_steps  # the first steps, which differ from later ones and are not measured
-    if preflight.rounds is not None:
+    if preflight.rounds is not None:  # the period of a federated server counts its clients' reports, and not steps
         return math.ceil(FEDERATED_PERIODS * (period or 1) * preflight.rounds.report_samples)
     if period is None:
-        steps = startup - 1 + (FAKE_STEPS_IF_SPLIT if algorithm.splits_model and algorithm.synchronous else FAKE_STEPS)
+        fake_steps = FAKE_STEPS_IF_SPLIT if algorithm.splits_model and algorithm.synchronous else FAKE_STEPS
+        steps = startup + fake_steps - 1  # both counts include the first step
     elif algorithm.synchronous:
         steps = startup + period + 1  # a period ends when the step after it begins
-    else:  # a worker may claim batches of its next period before the others have finished this one
-        steps = startup + period * (math.ceil(ASYNCHRONOUS_STEPS / period) + 1) + 1
-    return steps * algorithm.batch_size * preflight.batch_of(0, setup.num_workers)[1]
+    else:  # add a spare period, since a worker may claim batches of it before the others have finished the last one
+        measured_periods = math.ceil(ASYNCHRONOUS_STEPS / period)
+        steps = startup + period * (measured_periods + 1) + 1
+    _, batches_per_step = preflight.batch_of(0, setup.num_workers)
+    return steps * algorithm.batch_size * batches_per_step

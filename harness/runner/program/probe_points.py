@@ -50,9 +50,11 @@ def add_kernel_probes(program: Program, num_workers: int, resolution: float) -> 
     num_samples = program.problem.num_samples
     chunk = find_usual_chunk(num_samples, num_workers)
     growth = min(1 / USUAL_OBSERVATIONS, PIECE / num_workers)  # a chunk's size, as a fraction of the samples so far
-    probes = space_geometrically(max(1, min(chunk, num_samples // FIRST_PIECES)), resolution, program.budget_samples)
-    if num_workers == 1:
-        probes = _move_to_chunk_ends(probes, ChunkSize(chunk, Chunking(num_samples, sys.maxsize, 1, growth, chunk)))
+    first_probe = max(1, min(chunk, num_samples // FIRST_PIECES))
+    probes = space_geometrically(first_probe, resolution, program.budget_samples)
+    if num_workers == 1:  # the chunks of a single worker are known in advance; no budget shortens the last ones here
+        rule = Chunking(num_samples, budget=sys.maxsize, num_workers=1, growth=growth, piece=chunk)
+        probes = _move_to_chunk_ends(probes, ChunkSize(chunk, rule))
     probes = [samples for samples in probes if samples <= program.budget_samples]
     return replace(program, probes=probes, chunk=chunk, chunk_growth=growth)
 
@@ -91,8 +93,9 @@ def _move_to_chunk_ends(points: list[int], chunks: ChunkSize) -> list[int]:
     for point in points:
         end = ends[-1]
         while end < point:
-            size = chunks.after(end)
-            end += size * (math.ceil((point - end) / size) if size == chunks else 1)  # full-size chunks grow no more
+            size = chunks.after(end)  # the size of the next chunk; as an int, `chunks` is the largest size
+            num_chunks = math.ceil((point - end) / size) if size == int(chunks) else 1  # skip all equal chunks at once
+            end += size * num_chunks
         ends.append(end)
     return sorted(set(ends[1:]))
 

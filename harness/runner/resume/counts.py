@@ -34,6 +34,7 @@ def count_worker_batches(attempt: Attempt, decided: Sequence[Interleaving]) -> l
 
 def add_counts_(execution: Execution, counted: Counts | None) -> None:
     """Add the counts of earlier executions to this execution's bytes and measures, in place."""
+    # Ranks report the bytes that a restart has sent again under keys such as "goodput/repeated_sent_bytes 3".
     repeated = {key: execution.metrics.pop(key) for key in list(execution.metrics) if key.startswith(REPEATED)}
     if counted is None:
         return
@@ -47,8 +48,9 @@ def add_counts_(execution: Execution, counted: Counts | None) -> None:
         execution.workers = [replace(first, sent_bytes=first.sent_bytes + count_earlier_bytes(SENT)), *others]
     if host_bytes := execution.metrics.pop(HOST_BYTES, 0) + count_earlier_bytes(THROUGH_HOST):
         execution.metrics[HOST_BYTES] = host_bytes
+    # Recompute each measure's mean, percentile and maximum from the earlier values and those of this execution.
     measures: list[Measures] = [{key: Tally(pairs) for key, pairs in counted.measures.items()}]
-    for of_rank in execution.measures:
-        series = {key: values for key, values in of_rank.items() if isinstance(values, list | Tally)}
-        measures.append(counted.new_of(series))  # without the one-time measures that the checkpoint has already
+    for rank_measures in execution.measures:
+        series = {key: values for key, values in rank_measures.items() if isinstance(values, list | Tally)}
+        measures.append(counted.new_of(series))  # a one-time measure, such as memory, keeps its earlier value
     execution.metrics |= distributions(measures)

@@ -56,12 +56,11 @@ def identify_command(config: DictConfig, setup: Setup) -> Command:
         return Command(Path(), None, [])
     runs_dir = Path(invocation.hydra.runtime.cwd, setup.settings.runs_dir)
     users_folders = (invocation.hydra.runtime.cwd, *_list_users_folders(invocation))
-    environment = {dotted(setting.key): setting.value for setting in setup.from_environment}
     identity = {
         "overrides": sorted(_drop_resume(invocation.overrides)),
         "options": [invocation.choices[group] for group in NAMING],
         "folders": [os.path.relpath(folder, runs_dir) for folder in users_folders],
-        "environment": environment,
+        "environment": {dotted(setting.key): setting.value for setting in setup.from_environment},
     }
     return Command(runs_dir, identity, jobs)
 

@@ -38,14 +38,10 @@ class _Holder(NamedTuple):
 
 @contextmanager
 def lock_folder(directory: Path, what: str = "run") -> Iterator[None]:
-    """Lock a folder for this block, so that no other process resumes the run, sweep or tuning in it.
-
-    Raises:
-        FolderInUse: if another process is still working in the folder.
-    """
+    """Lock the folder of a run, sweep or tuning for this block. Raise `FolderInUse` if another process works in it."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
-        is_locked = _is_locked(descriptor)
+        is_locked = _is_locked(descriptor)  # this takes the lock if it is free; closing the descriptor releases it
         holder = _read_holder(directory)
         is_in_use = _is_alive(holder, is_locked, directory) if holder else is_locked
         if is_in_use:
@@ -76,7 +72,7 @@ def _is_holding(holder: _Holder) -> bool:
         process = psutil.Process(holder.pid)
         return process.status() != psutil.STATUS_ZOMBIE and process.create_time() < holder.touched_s + SKEW_S
     except psutil.Error as error:
-        return isinstance(error, psutil.AccessDenied)
+        return isinstance(error, psutil.AccessDenied)  # a process that we may not inspect still exists
 
 
 def _is_locked(descriptor: int) -> bool | None:
@@ -102,7 +98,7 @@ def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
     if holder.host == platform.node():
         exists = psutil.pid_exists(holder.pid)
         if is_locked is False or (is_locked is None and not exists):
-            return False
+            return False  # a living holder on this host has the lock; if there are no locks (None), its pid exists
         if is_locked and exists:
             return True
     if time.time() - holder.touched_s > SILENCE_S + SKEW_S:
@@ -110,9 +106,9 @@ def _is_alive(holder: _Holder, is_locked: bool | None, directory: Path) -> bool:
     note = f"note: waiting up to {SILENCE_S:g} s for a sign of life of process {holder.pid} on {holder.host}"
     print(note, flush=True)
     deadline_s = time.monotonic() + SILENCE_S
-    while (now := _read_holder(directory)) == holder and time.monotonic() < deadline_s:
+    while (latest := _read_holder(directory)) == holder and time.monotonic() < deadline_s:
         time.sleep(BEAT_S / 10)
-    return now not in (holder, None)  # a heartbeat has changed the file, and the holder has not deleted it
+    return latest is not None and latest != holder  # a heartbeat changes `touched_s`; an ending holder deletes the file
 
 
 @contextmanager
