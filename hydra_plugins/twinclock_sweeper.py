@@ -56,9 +56,10 @@ class TwinclockSweeper(Sweeper):
         from harness.hidden_devices import are_devices_hidden, keeps_devices  # noqa: PLC0415
 
         assert self.launcher is not None and self.config is not None and self.hydra_context is not None
+        config = self.config
         task = run_task if self._task is run_task else None  # None in a user's Hydra application
         holds_devices = Report.owns_process and not are_devices_hidden() and not keeps_devices()
-        is_side_by_side = may_run_side_by_side(self.config, is_our_task=task is not None, holds_devices=holds_devices)
+        is_side_by_side = may_run_side_by_side(config, is_our_task=task is not None, holds_devices=holds_devices)
         if is_side_by_side:
             start_job_server()
         import_without_collecting("harness.commands.sweeps.sweep")
@@ -68,16 +69,9 @@ class TwinclockSweeper(Sweeper):
 
         overrides = [*list_params(self._params), *arguments]
         loader = self.hydra_context.config_loader
-        launch_job = JobLauncher(self.config, loader, task) if is_side_by_side else None
+        launch_job = JobLauncher(config, loader, task) if is_side_by_side else None
         return sweep(
-            self.config,
-            loader,
-            self.launcher,
-            overrides,
-            self._max_batch_size,
-            Report.arguments,
-            launch_job,
-            holds_devices,
+            config, loader, self.launcher, overrides, self._max_batch_size, Report.arguments, launch_job, holds_devices
         )
 
 

@@ -19,7 +19,7 @@ def write_stubs(root: Path, folder: Path) -> None:
     (for_types,) = (node for node in tree.body if isinstance(node, ast.If))  # the block `if TYPE_CHECKING:`
     imports = [node for node in for_types.body if isinstance(node, ast.ImportFrom)]
     names = sorted(alias.asname or alias.name for node in imports for alias in node.names)
-    tree.body = [tree.body[0], *imports, *ast.parse(f"__all__ = {names}").body]
+    tree.body = [tree.body[0], *imports, *ast.parse(f"__all__ = {names}").body]  # the first statement is the docstring
 
     pending = {folder / "__init__.pyi": tree}  # the stubs that are yet to be written, by their paths
     while pending:
@@ -40,7 +40,8 @@ def _read_interface(source: Path) -> ast.Module:
     tree = ast.parse(source.read_bytes())
     used = set(_list_names(tree))
     for node in ast.walk(tree):
-        if isinstance(node, ast.FunctionDef) and not _declares_attributes(node):
+        # Constructors keep their bodies, from which a type checker infers the types of attributes.
+        if isinstance(node, ast.FunctionDef) and node.name not in ("__init__", "__post_init__"):
             docstring = node.body[:1] if ast.get_docstring(node) else []
             node.body = [*docstring, ast.Expr(ast.Constant(...))]
     needless = used - set(_list_names(tree))
@@ -50,13 +51,8 @@ def _read_interface(source: Path) -> ast.Module:
     return tree
 
 
-def _declares_attributes(function: ast.FunctionDef) -> bool:
-    """Return whether a function is a constructor, from whose body a type checker infers the types of attributes."""
-    return function.name in ("__init__", "__post_init__")
-
-
 def _list_names(tree: ast.AST) -> Iterator[str]:
-    """Yield the names that a module uses, also in quoted annotations and in `__all__`."""
+    """Yield a module's names, also from quoted annotations and `__all__`. A string with a final period is prose."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Name):
             yield node.id
@@ -69,8 +65,9 @@ def _prune_import(statement: ast.stmt, needless: set[str]) -> bool:
     if not isinstance(statement, ast.Import | ast.ImportFrom) or getattr(statement, "module", "") == "__future__":
         return True
     statement.names = [alias for alias in statement.names if (alias.asname or alias.name).split(".")[0] not in needless]
-    for alias in statement.names if isinstance(statement, ast.ImportFrom) else ():
-        alias.asname = alias.asname or alias.name  # in a stub, only this form lets others import the name
+    if isinstance(statement, ast.ImportFrom):
+        for alias in statement.names:
+            alias.asname = alias.asname or alias.name  # a stub exports only names that it imports as `x as x`
     return bool(statement.names)
 
 
@@ -78,7 +75,7 @@ def _redirect_imports(tree: ast.Module, root: Path) -> Iterator[Path]:
     """Let a module import Twinclock's other modules from the stubs, and yield their source files."""
     for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom) and node.module and node.module != "twinclock":
-            modules = [node.module, *(f"{node.module}.{alias.name}" for alias in node.names)]
+            modules = [node.module, *(f"{node.module}.{alias.name}" for alias in node.names)]  # a name may be a module
             if sources := [source for module in modules for source in _find_source(module, root)]:
                 node.module = f"{INTERNAL}.{node.module}"
                 yield from sources
@@ -88,4 +85,5 @@ def _find_source(module: str, root: Path) -> list[Path]:
     """Return the file of one of Twinclock's modules in a list, which is empty for any other name."""
     path = root.joinpath(*module.split("."))
     candidates = (path.with_suffix(".py"), path / "__init__.py")
-    return [file for file in candidates if path.name.islower() and file.is_file()]  # macOS ignores the case of names
+    is_module_name = path.name.islower()  # on macOS, a class `Worker` would otherwise match the file worker.py
+    return [file for file in candidates if is_module_name and file.is_file()]

@@ -29,7 +29,8 @@ class NameClash(ImportError):
 
 def users_package(package: str) -> ModuleSpec | None:
     """Return the package or module of this name on `sys.path` that is not Twinclock's, or None."""
-    folders = [folder for folder in sys.path if not os.path.isfile(os.path.join(folder, "harness/deprecated/moved.py"))]
+    marker = "harness/deprecated/moved.py"  # a folder with this file is a copy of Twinclock
+    folders = [folder for folder in sys.path if not os.path.isfile(os.path.join(folder, marker))]
     spec = PathFinder.find_spec(package, folders)
     if spec and spec.origin is None:  # a namespace package would look for its folders again, on all of `sys.path`
         candidates = (os.path.abspath(os.path.join(folder, package)) for folder in folders)
@@ -70,7 +71,7 @@ def our_modules(package: str) -> frozenset[str]:
 
 
 def is_ours(name: str) -> bool:
-    """Return whether a dotted name, also an old one, means something in `algorithms`, `hardware` or `harness`."""
+    """Return whether a name in the three packages below is Twinclock's. Old ones are, unless the user may have them."""
     package, _, rest = name.partition(".")
     if package not in ("algorithms", "hardware", "harness"):
         return False
@@ -80,7 +81,7 @@ def is_ours(name: str) -> bool:
 
 
 def may_define(module: ModuleSpec, name: str) -> bool:
-    """Return whether the source of a module may define a name, without running it."""
+    """Return whether a module's source mentions a name or has `import *`. Any module may define `__all__`."""
     if not (module.origin or "").endswith(".py"):
         return False
     source = Path(str(module.origin)).read_text("utf-8", "replace")
@@ -88,14 +89,11 @@ def may_define(module: ModuleSpec, name: str) -> bool:
 
 
 def refuse_clashes(file: Path, package: str, among: set[str]) -> None:
-    """Refuse a user's file that would import one of Twinclock's modules in place of the user's own.
+    """Raise `NameClash` if a user's file would import one of Twinclock's modules in place of the user's own.
 
     Args:
         package: the package of the file, for relative imports.
         among: the top-level packages in which Twinclock's modules have precedence.
-
-    Raises:
-        NameClash: naming the user's module.
     """
     for name in _list_imports(file, package):
         if name.partition(".")[0] in among:
@@ -103,15 +101,11 @@ def refuse_clashes(file: Path, package: str, among: set[str]) -> None:
 
 
 def refuse_hidden(name: str) -> None:
-    """Refuse a dotted name that refers to something in a user's module, if a module of Twinclock hides that module.
-
-    Raises:
-        NameClash: naming the user's module.
-    """
+    """Raise `NameClash` if a dotted name refers to something in a user's module that one of Twinclock's hides."""
     if not (has_ours(name) and (users := users_module(name))):
         return
-    folders = users.submodule_search_locations
-    inner = name.split(".")[2:3]  # the third part, if any: ["c"] for "a.b.c"
+    folders = users.submodule_search_locations  # None if the user's module is a single file, which always clashes
+    inner = name.split(".")[2:3]  # ["c"] for "a.b.c"; [] for "a.b", so that the path below is the user's package itself
     paths = (Path(folder, *inner) for folder in folders or ())
     is_in_package = any(path.is_dir() or path.with_suffix(".py").exists() for path in paths)
     if folders is None or is_in_package or may_define(users, inner[0]):

@@ -25,7 +25,7 @@ from harness.libraries import LIBRARIES
 from harness.rules import Component
 from harness.state.lazy_copies import copy_lazily
 
-_OF_EVERY_MODULE = frozenset(vars(nn.Module())) - {"training"}
+_OF_EVERY_MODULE = frozenset(vars(nn.Module())) - {"training"}  # torch's own attributes, such as the tables of hooks
 _SEARCHED_ITEMS = 1000  # the items of a longer container are taken for constants
 _SEARCHED_OBJECTS = 20_000  # in one attribute, the objects beyond this number are taken for constants
 _COPIED_BYTES = 2**20  # larger arrays, nested tensors, and parameters that cannot be copied lazily are not restored
@@ -40,7 +40,7 @@ def list_owners(root: Any, name: str) -> dict[str, Any]:
 
 
 def locate_attributes(owner: Any, tensors_too: bool = True) -> dict[str, dict[str, Any]]:
-    """Return the dict that holds each attribute of an object. With `tensors_too`, buffers and parameters count."""
+    """Map the name of each attribute to the dict that stores it. With `tensors_too`, buffers and parameters count."""
     table = getattr(owner, "__dict__", {})
     if not isinstance(owner, nn.Module):
         return dict.fromkeys(table, table)
@@ -51,7 +51,7 @@ def locate_attributes(owner: Any, tensors_too: bool = True) -> dict[str, dict[st
 
 
 def refill_(container: Any, content: Any) -> None:
-    """Replace the items of a list, a deque, a dict or a set. Another thread may be reading those that stay."""
+    """Replace a container's items. It avoids `clear` where it can, since another thread may be reading them."""
     if isinstance(container, list):
         container[:] = content
     elif isinstance(container, dict):
@@ -91,7 +91,7 @@ class KeptAttributes:
         self._owners = owners
         self._tensors_too = tensors_too
         self._kept: dict[tuple[str, str], _Kept] = {}  # by the owner's path and the attribute's name
-        self._lent = {id(owner): owner for owner in owners.values()}  # what the block gets, by the original's id
+        self._lent = {id(owner): owner for owner in owners.values()}  # by an original's id: its copy, or else itself
         self._unsearched: deque[Any] = deque()  # lent values whose contents `_keep_contents` has yet to visit
 
     def __enter__(self) -> Self:
@@ -114,13 +114,14 @@ class KeptAttributes:
         """Restore one attribute now, or delete it if it is new."""
         original = self._kept.get((path, name))
         if original is None:
-            del locate_attributes(self._owners[path])[name][name]  # the first index gives the dict that holds it
+            table = locate_attributes(self._owners[path])[name]
+            del table[name]
         else:
             original.table[name] = original.value
             original.undo.close()
 
     def _search_breadth_first(self, undo: ExitStack) -> None:
-        """Note how changes inside the lent values are undone. Recursion would fail on a long chain of objects."""
+        """Fill `undo` for all that the queued values hold, at any depth. Recursion would fail on a long chain."""
         limit = len(self._lent) + _SEARCHED_OBJECTS
         while self._unsearched and len(self._lent) < limit:
             self._keep_contents(self._unsearched.popleft(), undo)
@@ -153,7 +154,7 @@ class KeptAttributes:
         return value
 
     def _keep_contents(self, value: Any, undo: ExitStack) -> None:
-        """Note how changes inside an array, a container or a helper object are undone, and lend what it holds."""
+        """Add a callback to `undo` that restores an array or a container, and queue the objects inside a value."""
         if type(value) is np.ndarray and value.flags.writeable and value.nbytes <= _COPIED_BYTES:
             undo.callback(np.copyto, value, value.copy())
         elif type(value) is tuple:
@@ -166,9 +167,11 @@ class KeptAttributes:
             self._lend(vars(value))  # its attributes are then restored like the items of any dict
 
     def _keep_items(self, container: list | deque | dict | set, undo: ExitStack) -> None:
-        if self._tensors_too or len(container) <= _SEARCHED_ITEMS:
+        """Add a callback to `undo` that restores a container. In a short one, replace small tensors by copies."""
+        is_short = len(container) <= _SEARCHED_ITEMS
+        if self._tensors_too or is_short:
             undo.callback(refill_, container, copy.copy(container))
-        if len(container) <= _SEARCHED_ITEMS and not isinstance(container, set):
+        if is_short and not isinstance(container, set):
             for key in list(container) if isinstance(container, dict) else range(len(container)):
                 if not (torch.is_tensor(container[key]) and _is_large(container[key])):
                     container[key] = self._lend(container[key])
@@ -179,7 +182,7 @@ def _is_large(tensor: torch.Tensor) -> bool:
 
 
 def _is_helper(value: Any) -> bool:
-    """Return whether an object's attributes are state. Those of a library's logger or file must not be put back."""
+    """Return whether an object is the user's or declares state. A library's logger or file must not be restored."""
     kind = type(value)
     if kind is SimpleNamespace:
         return True

@@ -22,14 +22,10 @@ LOSS_PATH = "problem.loss"  # the name of the loss in messages and in checkpoint
 
 
 class RankLoss(NamedTuple):
-    """The loss that one rank trains with.
-
-    Args:
-        setting: the value of `problem.loss` from which it was made.
-    """
+    """The loss that one rank trains with."""
 
     function: Callable
-    setting: Any
+    setting: Any  # the value of `problem.loss` from which the function was made
     device: torch.device
 
 

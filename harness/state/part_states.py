@@ -35,7 +35,7 @@ class PartStates:
         self._losses = {id(part) for path, part in parts.items() if _is_loss(path)}  # the loss and its submodules
         self._settings = {path: "" if _is_loss(path) else _hash_settings(part) for path, part in parts.items()}
         self._initial = {}  # each attribute's fingerprint before training, by the part's path and the attribute's name
-        self._objects = set()  # the attributes into whose initial object a state can be loaded
+        self._objects = set()  # the attributes that begin as a generator or as an object with a `state_dict`
         for path, name, value in self._list_attributes():
             self._initial[path, name] = self._take_fingerprint(name, value)
             if _needs_object(value):
@@ -66,7 +66,8 @@ class PartStates:
                 if (path, name) in self._objects or can_overwrite(present, saved):
                     load_(present, saved)
                 elif _is_loss(path):
-                    _restore_attribute_(part, name, tree_map_only(torch.Tensor, self._move_tensor, saved))
+                    moved = tree_map_only(torch.Tensor, lambda tensor: tensor.to(self._device), saved)
+                    _restore_attribute_(part, name, moved)
                 else:
                     object.__setattr__(part, name, saved)  # the dataclass may be frozen
 
@@ -92,11 +93,9 @@ class PartStates:
             return f"the layout has changed, so all ranks went on with rank 0's {', '.join(changed)}"
         return ""
 
-    def _move_tensor(self, tensor: torch.Tensor) -> torch.Tensor:
-        return tensor.to(self._device)
-
     def _take_fingerprint(self, name: str, value: Any) -> int:
-        return take_fingerprint(value, () if name == WHOLE else self._losses)
+        """Return a number that changes with an attribute. A reference to the loss or its submodules is not followed."""
+        return take_fingerprint(value, elsewhere=() if name == WHOLE else self._losses)
 
     def _is_same_part(self, path: str, state: Mapping[str, Any]) -> bool:
         return path in state and state[path]["settings"] == self._settings.get(path)
@@ -112,8 +111,9 @@ class PartStates:
                 yield path, name, value
 
     def _can_save(self, path: str, name: str, value: Any) -> bool:
-        """Return whether the state is plain, and the attribute needs an object to load into exactly if it has one."""
-        return _needs_object(value) == ((path, name) in self._objects) and is_plain(state_of(value))
+        """Return whether a resume could restore an attribute. It can fill a new part's generator, but not make one."""
+        began_as_object = (path, name) in self._objects
+        return _needs_object(value) == began_as_object and is_plain(state_of(value))
 
 
 def convert_loss_state(saved: Mapping[str, Any]) -> dict[str, Any]:
@@ -142,11 +142,11 @@ def _restore_attribute_(owner: Any, name: str, saved: Any) -> None:
 
 
 def _read_attributes(path: str, part: Any) -> dict[str, Any]:
-    """Return a part's attributes by name. Attributes that hold other parts are left out, and saved separately."""
+    """Return a part's attributes by name, except other parts. The name `WHOLE` stands for the part's `state_dict`."""
     if _is_loss(path):
         attributes = {name: table[name] for name, table in locate_attributes(part).items()}
         if isinstance(part, nn.Module) or not hasattr(part, "load_state_dict"):
-            return attributes
+            return attributes  # a module's `state_dict` would miss its plain attributes
         return {WHOLE: part} | {name: value for name, value in attributes.items() if is_plain(value)}
     if hasattr(part, "load_state_dict"):
         return {WHOLE: part}

@@ -36,6 +36,7 @@ def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements:
     [(2, 1), (3, 0)]
     """
     shape = [sum(map(len, ranges)) for ranges in indices]
+    # First cut the rank's elements into boxes of the shard. Then cut each box where two concatenated ranges meet.
     boxes = [Piece((0,) * len(shape), local)] if elements is None else _cut_into_boxes(local, shape, elements.start)
     pieces = []
     for box in boxes:
@@ -49,23 +50,26 @@ def pieces_of(local: torch.Tensor, indices: Sequence[Sequence[range]], elements:
 
 
 def _cut_into_boxes(flat: torch.Tensor, shape: Sequence[int], start: int) -> list[Piece]:
-    """Cut consecutive elements of a tensor into the rest of a row, whole rows, and the beginning of a row."""
-    if not len(flat) or not shape:
-        return [Piece((), flat.view(()))] if len(flat) else []
+    """Cut a tensor's elements from flat index `start` on into the rest of a row, whole rows, and a row's beginning."""
+    if not len(flat):
+        return []
+    if not shape:  # a scalar
+        return [Piece((), flat.view(()))]
     width = prod(shape[1:])
-    row, skipped = divmod(start, width)
-    if skipped or len(flat) < width:  # a part of one row is cut along the next dimension
-        count = min(len(flat), width - skipped)
-        first = [Piece((row, *at), values[None]) for at, values in _cut_into_boxes(flat[:count], shape[1:], skipped)]
+    row, column = divmod(start, width)
+    if column or len(flat) < width:  # a part of one row is cut along the next dimension
+        count = min(len(flat), width - column)
+        boxes_in_row = _cut_into_boxes(flat[:count], shape[1:], column)
+        first = [Piece((row, *box.offsets), box.values[None]) for box in boxes_in_row]
     else:
-        count = len(flat) // width * width
+        count = len(flat) // width * width  # the elements of all whole rows
         first = [Piece((row, *(0 for _ in shape[1:])), flat[:count].view(-1, *shape[1:]))]
     return first + _cut_into_boxes(flat[count:], shape, start + count)
 
 
 def _list_overlaps(ranges: Sequence[range], start: int, size: int) -> Iterator[tuple[int, slice]]:
     """Yield a box's overlap with each range of a dimension: the unsharded index, and the slice of the box."""
-    position = 0
+    position = 0  # the index in the shard at which `span` begins; `start`, `begin` and `end` index the shard too
     for span in ranges:
         begin = max(start, position)
         end = min(start + size, position + len(span))

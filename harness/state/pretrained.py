@@ -38,7 +38,7 @@ def base_of(model: nn.Module) -> Any:
     if not is_a(_unwrap_module(model), "PreTrainedModel"):
         return None
     base = _copy_without_wrappers(model)
-    if base._hf_peft_config_loaded:
+    if base._hf_peft_config_loaded:  # transformers would then save only the adapter, which this copy lacks
         base._hf_peft_config_loaded = False
         base._weight_conversions = None  # these may come from the adapter's file
     vars(base).pop("peft_config", None)
@@ -53,12 +53,12 @@ def save_pretrained(base: Any, folder: Path) -> None:
     ties = getattr(base, "all_tied_weights_keys", {})
     tied = {name for name, source in ties.items() if state.get(name) is state.get(source)}
     generation = base.generation_config if base.can_generate() else None
-    if generation is not None:  # transformers refuses to save with an invalid one, such as an unused temperature
+    if generation is not None:  # transformers refuses an invalid one, so save a default and overwrite its file below
         base.generation_config = type(generation)()
     untied = {name: tensor for name, tensor in state.items() if name not in tied}
     with silence_transformers():
         base.save_pretrained(folder, state_dict={} if has_lazy(untied) else separate(untied), max_shard_size=2**62)
-        if has_lazy(untied):  # transformers would read all lazy tensors at once
+        if has_lazy(untied):  # transformers would read all lazy tensors at once, so they are written here instead
             (folder / FILE).unlink(missing_ok=True)
             left_out = base._keys_to_ignore_on_save or ()
             untied = {name: tensor.detach() for name, tensor in untied.items() if name not in left_out}
@@ -68,16 +68,17 @@ def save_pretrained(base: Any, folder: Path) -> None:
 
 
 def converted(base: Any, saved: Mapping[str, torch.Tensor]) -> dict[str, torch.Tensor]:
-    """Return a file's tensors under the names of `base.state_dict()`. Those that do not fit are meta tensors."""
+    """Return a file's tensors under the names of `base.state_dict()`, by loading them into a copy of the model."""
     loading = import_module("transformers.modeling_utils")
     copy = _copy_without_wrappers(base)
     config = loading.LoadStateDictConfig(weight_mapping=loading.get_model_conversion_mapping(copy))
     before = copy.state_dict(keep_vars=True)
     with silence_transformers():
         report = loading.convert_and_load_state_dict_in_model(copy, dict(saved), config)[0]
-    shapes = dict.fromkeys(report.unexpected_keys, ()) | {name: shape for name, shape, _ in report.mismatched_keys}
+    # Tensors with an unknown name or a wrong shape are returned on "meta", so that the caller can report them.
+    misfits = dict.fromkeys(report.unexpected_keys, ()) | {name: shape for name, shape, _ in report.mismatched_keys}
     loaded = {name: tensor for name, tensor in copy.state_dict(keep_vars=True).items() if tensor is not before[name]}
-    return loaded | {name: torch.empty(shape, device="meta") for name, shape in shapes.items()}
+    return loaded | {name: torch.empty(shape, device="meta") for name, shape in misfits.items()}
 
 
 def tokenizer_beside(model: nn.Module) -> Any:
@@ -111,6 +112,7 @@ def silence_transformers() -> Iterator[None]:
 
 
 def _unwrap_module(module: Any) -> Any:
+    """Return the module inside the wrappers of `torch.compile` and of peft, to which the three classes below belong."""
     module = uncompiled(module)
     if is_a(module, "PeftModel"):
         return _unwrap_module(module.get_base_model())
@@ -136,7 +138,7 @@ def _apply_added_parametrizations_(base: Any) -> None:
     """Replace parametrizations by their results, except those that the architecture has itself, as wav2vec 2.0 does."""
     try:
         with torch.device("meta"), silence_transformers():
-            expected = type(base)(base.config).state_dict().keys()
+            expected = type(base)(base.config).state_dict().keys()  # has "path.weight" only where the weight is plain
     except TypeError:  # the constructor needs further arguments
         return
     for path, module in list(base.named_modules()):

@@ -26,14 +26,13 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
     if not has_lazy(tensors):
         save_file(separate(tensors), path, {"format": "pt"})
         return
-    shards = [dict[str, torch.Tensor]()]
-    total = 0
+    shards: list[dict[str, torch.Tensor]] = [{}]
+    may_shard = path.name == FILE  # the names of the shards and of the index are those of a model's main file
     dense = {name: tensor for name, tensor in tensors.items() if is_dense(tensor)}
     for name, tensor in dense.items():
-        if shards[-1] and path.name == FILE and _count_bytes(shards[-1]) + tensor.nbytes > MAX_SHARD_BYTES:
+        if shards[-1] and may_shard and _count_bytes(shards[-1]) + tensor.nbytes > MAX_SHARD_BYTES:
             shards.append({})
         shards[-1][name] = tensor
-        total = total + tensor.nbytes
     if len(shards) == 1:
         write_one_by_one(shards[0], path)
         return
@@ -42,7 +41,7 @@ def write(tensors: Mapping[str, Any], path: Path) -> None:
     for file, shard in files.items():
         write_one_by_one(shard, path.with_name(file))
         weight_map |= dict.fromkeys(shard, file)
-    index = {"metadata": {"total_size": total}, "weight_map": weight_map}
+    index = {"metadata": {"total_size": _count_bytes(dense)}, "weight_map": weight_map}
     path.with_name(INDEX).write_text(json.dumps(index, indent=2))
 
 
@@ -85,19 +84,19 @@ def separate(state: Mapping[str, Any]) -> dict[str, torch.Tensor]:
     """Return contiguous tensors that do not overlap. Each name of a tied tensor gets a copy."""
     tensors = {name: tensor.detach().contiguous() for name, tensor in state.items() if is_dense(tensor)}
     end = 0  # the address at which the memory of the earlier tensors ends; a tensor that begins before it overlaps
-    storages = {}
+    separated = {}
     for name, tensor in sorted(tensors.items(), key=lambda item: item[1].data_ptr()):
         if tensor.data_ptr() < end:
             tensors[name] = tensor.clone()
         else:
             end = tensor.data_ptr() + tensor.nbytes
-        storages[name] = _detach_storage(tensors[name])
-    return storages
+        separated[name] = _detach_storage(tensors[name])
+    return separated
 
 
 def write_one_by_one(tensors: Mapping[str, torch.Tensor], path: Path) -> None:
     """Write a safetensors file one tensor at a time. The library's own writer needs all tensors at once."""
-    tensors = dict(sorted(tensors.items(), key=lambda item: -item[1].itemsize))  # keeps every tensor aligned
+    tensors = dict(sorted(tensors.items(), key=lambda item: -item[1].itemsize))  # wide dtypes first, so all are aligned
     header: dict[str, Any] = {"__metadata__": {"format": "pt"}}
     end = 0
     for name, tensor in tensors.items():
@@ -108,7 +107,7 @@ def write_one_by_one(tensors: Mapping[str, torch.Tensor], path: Path) -> None:
     text = json.dumps(header).encode()
     text += b" " * (-len(text) % 8)  # pad the header to a multiple of 8 bytes
     with path.open("wb") as file:
-        file.write(len(text).to_bytes(8, "little") + text)
+        file.write(len(text).to_bytes(8, "little") + text)  # the format: the header's length, the header, raw bytes
         for tensor in tensors.values():
             if tensor.numel():
                 file.write(values_of(tensor).detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().data)
@@ -122,5 +121,5 @@ def _detach_storage(tensor: torch.Tensor) -> torch.Tensor:
     """Return the same memory under a separate storage, since savers mistake views of one vector for tied weights."""
     if not tensor.numel():
         return tensor
-    raw = torch.from_numpy(tensor.reshape(-1).view(torch.uint8).numpy())
+    raw = torch.from_numpy(tensor.reshape(-1).view(torch.uint8).numpy())  # as bytes, since NumPy has no bfloat16
     return raw.view(tensor.dtype).view(tensor.shape)

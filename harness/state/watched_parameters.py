@@ -22,7 +22,7 @@ from harness.state.buffers import checksum
 
 Kind = Literal["trainable", "frozen"]
 
-_LATE = "after its dry run"
+_LATE = "after its dry run"  # the words with which messages say when the change happened
 _FIXES = {
     "trainable": "use torch.nn.utils.parametrize, or algorithm=ddp",
     "frozen": "make it a buffer, or use algorithm=ddp",
@@ -59,7 +59,7 @@ class WatchedParameters:
         self._models: list[WeakValueDictionary[str, nn.Module]] = []
         self._seen = WeakKeyDictionary[nn.Module, list[_Seen]]()  # the records that `begin` has made
         self._copies: list[_Seen] = []  # the records that `add_copies` has made
-        self._guarded: dict[int, _Seen] = {}  # the parameters that must not be written to, by id
+        self._guarded: dict[int, _Seen] = {}  # by id, the parameters to which a write would be lost, and is refused
         self._aliases: list[tuple[_Seen, torch.Tensor]] = []  # the results of `parameter.data` since the last check
         self._checksums: dict[int, int] = {}  # the initial checksums of the guarded frozen parameters, by id
 
@@ -141,7 +141,12 @@ class WatchedParameters:
             yield record
 
     def _is_rewritten(self, parameter: nn.Parameter) -> bool:
-        return any(_is_named(parameter, self._models, name) for name in self.rewritten())
+        """Return whether a parameter is one of the frozen ones that the dry run has changed."""
+        for name in self.rewritten():
+            path, _, attribute = name.rpartition(".")
+            if any(path in model and _get_parameter(model[path], attribute) is parameter for model in self._models):
+                return True
+        return False
 
 
 _of_this_rank: ContextVar[WatchedParameters | None] = ContextVar("watched parameters", default=None)
@@ -157,11 +162,6 @@ def _is_plain(parameter: nn.Parameter | None) -> bool:
     return type(parameter) is nn.Parameter and parameter.layout == torch.strided
 
 
-def _is_named(parameter: nn.Parameter, models: list[WeakValueDictionary[str, nn.Module]], name: str) -> bool:
-    path, _, attribute = name.rpartition(".")
-    return any(path in modules and _get_parameter(modules[path], attribute) is parameter for modules in models)
-
-
 def _get_parameter(module: nn.Module, attribute: str) -> nn.Parameter | None:
     table = module._parameters
     return table[attribute] if attribute in table else None  # noqa: SIM401 - TorchScript's table has no `get`
@@ -170,7 +170,7 @@ def _get_parameter(module: nn.Module, attribute: str) -> nn.Parameter | None:
 def _check_memory(record: _Seen) -> None:
     """Refuse a parameter that has been written to, given other memory or unfrozen since it was recorded."""
     parameter = record.parameter
-    if record.version is not None:
+    if record.version is not None:  # the algorithm would lose any write to this parameter
         if parameter._version != record.version or parameter.untyped_storage() is not record.storage:
             raise _make_change_error(record)
     elif record.kind == "trainable" and parameter.untyped_storage() is not record.storage:
@@ -206,6 +206,7 @@ def _wrap_data() -> None:
     def get(parameter: nn.Parameter) -> torch.Tensor:
         alias = original.__get__(parameter)
         watched = _of_this_rank.get()
+        # Only the model's writes count, so aliases are ignored if the caller is torch's distributed code, such as FSDP.
         if watched is not None and not sys._getframe(1).f_globals.get("__name__", "").startswith("torch.distributed"):
             watched.note_alias(parameter, alias)
         return alias

@@ -5,24 +5,24 @@ from typing import Any
 
 from harness.terminal.numbers import seconds, written
 
-CHEAPER_STEP = "speedup/cheaper_step"
+CHEAPER_STEP = "speedup/cheaper_step"  # the key under which a summary has the result of `has_cheaper_step`
 SHORT_S = 0.05  # the speed of a baseline with less wall time than this is mostly noise
 NOISE = 1.05  # a throughput may exceed the number of workers by this factor, as one worker often does
 WIDE = 2.0  # the median of repeated timings says little if the best is this many times the worst
 
 
 def explain_doubt(summary: Mapping[str, Any]) -> tuple[str, str]:
-    """Return why a speedup is doubtful, or "", and the fix. Virtual time is doubted only if a twin has measured a step.
+    """Return why a speedup is doubtful, or "", and the fix. A twin is the simulation of a run on real hardware.
 
     >>> run = {"speedup/throughput": 1.93, "run/num_workers": 2, "speedup/baseline_s": 0.012, "run/id": "1"}
     >>> explain_doubt(run | {"speedup/baseline_id": "0", "time/clock": "wall"})[0]
     'a baseline of 12 ms is too short to time'
     """
-    if "speedup/scaling" in summary:  # the launcher has judged the speedup of a script
+    if "speedup/scaling" in summary:  # only runs of users' scripts have this key, and their doubt is already worded
         return summary.get("speedup/advice", ""), ""
     if "speedup/throughput" not in summary or summary.get("speedup/baseline_id") == summary.get("run/id"):
         return "", ""
-    if summary.get("time/clock") != "wall":
+    if summary.get("time/clock") != "wall":  # virtual time has no noise, unless it is scaled by a really timed step
         excess = _describe_excess(summary) if "measured/step_s" in summary else ""
         return excess, "repeat the command on idle cores, so that the twin is timed again"
     excess = _describe_excess(summary)
@@ -43,7 +43,7 @@ def has_cheaper_step(config: Mapping[str, Any], baseline: Mapping[str, Any]) -> 
     algorithm = config.get("algorithm", {})
     if config.get("hardware", {}).get("intra_op_threads", 1) > 1 or algorithm.get("fused"):
         return True
-    if algorithm.get("inner", {}).get("fused") or algorithm.get("batch_size") == 0:
+    if algorithm.get("inner", {}).get("fused") or algorithm.get("batch_size") == 0:  # 0 means all samples in one batch
         return True
     samples = baseline.get("progress/sample", 0)
     full_batches = baseline.get("progress/update", 1) - 1  # the last batch may be smaller
@@ -51,6 +51,7 @@ def has_cheaper_step(config: Mapping[str, Any], baseline: Mapping[str, Any]) -> 
 
 
 def _describe_excess(summary: Mapping[str, Any]) -> str:
+    """Return a sentence if the throughput has grown by more than the number of workers can explain; else ""."""
     ratio = summary["speedup/throughput"]
     num_workers = summary["run/num_workers"]
     margin = max(NOISE, 1 + summary.get("speedup/timing_margin_frac", 0.0))

@@ -5,6 +5,8 @@ from typing import Any
 
 from harness.terminal.numbers import seconds, written
 
+_LEAST_FRAC = 0.0005  # a smaller fraction of a step is not shown
+
 
 def predicted(summary: dict[str, Any]) -> str:
     """Return the predicted time of a step, its efficiency and its memory.
@@ -27,18 +29,20 @@ def predicted(summary: dict[str, Any]) -> str:
         if "float8" in prediction:
             remark = f" of the {prediction['compute_dtype']} peak"
         parts.append(f"MFU {100 * prediction['mfu']:.3g}%{remark}")
-    waits = "idle" if "period" in prediction and "pipeline/bubble_frac" not in summary else "bubble"
-    for key, words in (("exposed_comm_frac", "exposed communication"), ("bubble_frac", waits)):
-        if prediction.get(key, 0) >= 0.0005:
-            parts.append(f"{words} {100 * prediction[key]:.3g}%")
-    if "pipeline/bubble_frac" in summary and prediction.get("bubble_frac", 0) >= 0.0005:
-        parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
+    if prediction.get("exposed_comm_frac", 0) >= _LEAST_FRAC:
+        parts.append(f"exposed communication {100 * prediction['exposed_comm_frac']:.3g}%")
+    if prediction.get("bubble_frac", 0) >= _LEAST_FRAC:  # the time in which a device waits for others
+        is_pipeline = "pipeline/bubble_frac" in summary
+        label = "idle" if "period" in prediction and not is_pipeline else "bubble"
+        parts.append(f"{label} {100 * prediction['bubble_frac']:.3g}%")
+        if is_pipeline:
+            parts[-1] += f" ({100 * summary['pipeline/bubble_frac']:.3g}% by the closed form of equal stages)"
     parts.append(f"peak memory {prediction['peak_memory_bytes_max'] / 2**30:.4g} GiB")
     return ", ".join(parts) + _describe_assumptions(prediction)
 
 
 def timed_as(summary: dict[str, Any]) -> str:
-    """Return the summary line of a run with `timed_as`: both models, the mean step time, and the peak memory."""
+    """Return the line of a run that trains one model but is timed as another: both models, a step, and the memory."""
     if "timed_as/step_s" not in summary:
         return summary.get("timed_as/note", "")
     step, predicted = (seconds(summary[f"timed_as/{key}"], summary) for key in ("step_s", "predicted_step_s"))
@@ -47,7 +51,7 @@ def timed_as(summary: dict[str, Any]) -> str:
 
 
 def period(summary: dict[str, Any]) -> str:
-    """Return the breakdown of a period or a federated round, and the workers' compute utilisation.
+    """Return how the time divides in a federated round, or in a period: the steps from one exchange to the next.
 
     >>> found = {"period": 100, "step_s": 3.0, "inner_step_s": 1.0, "exchange_s": 200.0, "compute_frac": 0.331}
     >>> period({f"predicted/{key}": value for key, value in found.items()} | {"time/clock": "virtual"})
@@ -106,11 +110,9 @@ def error_range(summary: Mapping[str, Any]) -> str:
     """
     if "predicted/step_error_frac_low" not in summary:
         return f"up to {summary['predicted/step_error_frac_max']:.0%} too fast or too slow"
-    low, high = (summary[f"predicted/step_error_frac_{end}"] for end in ("low", "high"))
-    ends = []
-    for error in (low, high):
-        ends.append(f"{abs(error):.0%} too {'fast' if error < 0 else 'slow'}")
-    return f"from {ends[0]} to {ends[1]}"
+    errors = [summary["predicted/step_error_frac_low"], summary["predicted/step_error_frac_high"]]
+    low, high = (f"{abs(error):.0%} too {'fast' if error < 0 else 'slow'}" for error in errors)
+    return f"from {low} to {high}"
 
 
 def pipeline(summary: dict[str, Any]) -> str:

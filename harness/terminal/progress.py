@@ -71,22 +71,20 @@ class Progress:
         """
         phase = self._phase = _Phase(name, total, self._clock, of, rate)
         terminal = self._screen or (self._console if self._console.is_interactive else None)
-        with self._show_bar(phase, terminal) if terminal else self._show_lines(phase) as draw:
+        display = self._show_bar(phase, terminal) if terminal else self._show_lines(phase)
+        with display as draw:
             try:
                 yield lambda done: phase.update(done, draw)
             finally:
                 phase.ended = True
                 draw()
-                if self._screen:
+                if self._screen:  # the bar was on a screen of its own, so the log still lacks the phase's result
                     self._print_line(phase)
 
     @contextmanager
     def _show_bar(self, phase: "_Phase", terminal: Console) -> Iterator[Callable[[], None]]:
-        columns = (
-            TextColumn("{task.description}", markup=False),
-            BarColumn(bar_width=20),
-            TextColumn("{task.fields[text]}", markup=False),
-        )
+        label_column = TextColumn("{task.description}", markup=False)
+        columns = (label_column, BarColumn(bar_width=20), TextColumn("{task.fields[text]}", markup=False))
         redirects = self._screen is None  # if the bar has a screen of its own, other output goes to the log
         options: dict[str, Any] = {"redirect_stdout": redirects, "redirect_stderr": redirects}
         with RichBar(*columns, console=terminal, auto_refresh=False, transient=not redirects, **options) as bar:
@@ -135,7 +133,8 @@ class _Phase:
         return self._clock() - self._start_s
 
     def update(self, done: int, draw: Callable[[], None]) -> None:
-        if done != self._last[1]:
+        _, done_before = self._last
+        if done != done_before:
             self._news_s = self.elapsed_s()
         self._last = (self.elapsed_s(), done)
         if done == 0 or self._first is None:
@@ -148,10 +147,10 @@ class _Phase:
         """Return the progress in words, such as `1,200 of 6,000 samples, 4,000 samples/s, 2 s left`."""
         of_total = f" of {self.total:,}" if self.total < math.inf else ""
         unit = _inflect(self._of, self.total if of_total else self.done)
-        done = f"{self.done} %" if self._of == "%" else f"{self.done:,}{of_total} {unit}"
-        parts = [done]
+        parts = [f"{self.done} %" if self._of == "%" else f"{self.done:,}{of_total} {unit}"]
         rate = self._measure_rate()
         stalled_s = self.elapsed_s() - self._news_s
+        repeats_last_lines = list(self.drawn) == [self.done, self.done]  # the last two lines showed this count too
         if self.loss is not None:
             parts.append(f"train/loss {self.loss:.4g}")
         if rate > 0 and self._rate_unit:
@@ -161,7 +160,7 @@ class _Phase:
             parts.append(f"{'done' if self.done >= self.total else 'ended'} in {duration(self.elapsed_s())}")
         elif stalled_s >= STALLS_S and self.done < self.total:
             parts.append(f"nothing new for {duration(stalled_s)}")
-        elif self.done >= self.total or list(self.drawn) == [self.done] * 2:  # nothing new since the line before
+        elif self.done >= self.total or repeats_last_lines:
             stage = "finishing" if self.done >= self.total else "working"
             parts.append(f"{duration(self.elapsed_s())} so far, {stage}")
         elif rate > 0 and of_total:

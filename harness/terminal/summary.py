@@ -103,7 +103,7 @@ def _list_details(summary: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def _has_sure_efficiency(summary: dict[str, Any]) -> bool:
-    """Return whether the speedup has a statistical efficiency that needs no warning about the epochs to the target."""
+    """Return whether a statistical efficiency exists, with close evaluations and a run that did not end too soon."""
     return "stat/efficiency_ratio" in summary and not is_rough(summary) and summary.get(DECIDED) is not False
 
 
@@ -118,7 +118,7 @@ def show_lines(console: Console, title: str, lines: Iterable[tuple[str, str]]) -
 def _describe_target(summary: dict[str, Any]) -> str:
     if "train/loss" not in summary:
         return ""
-    loss = f"train/loss {summary['train/loss']:.4g} at the end" if "train/loss" in summary else ""
+    loss = f"train/loss {summary['train/loss']:.4g} at the end"
     if "target/value" not in summary:
         return f"none set; {loss}"
     goal = Target.of(summary)
@@ -156,8 +156,8 @@ def _describe_hardware(summary: dict[str, Any]) -> str:
     if "perf/samples_per_s" not in summary:
         return ""
     if "predicted/period" in summary:  # show the fractions of whole periods, not of the whole run
-        sources = {"compute": "compute", "comm": "exposed_comm", "idle": "bubble", "other": "host"}
-        fractions = {f"perf/{name}_frac": summary[f"predicted/{source}_frac"] for name, source in sources.items()}
+        predicted_names = {"compute": "compute", "comm": "exposed_comm", "idle": "bubble", "other": "host"}
+        fractions = {f"perf/{name}_frac": summary[f"predicted/{key}_frac"] for name, key in predicted_names.items()}
         summary = {key: value for key, value in summary.items() if not key.endswith("_frac")} | fractions
     rate = f"{written(summary['perf/samples_per_s'])} samples/s"
     if "perf/time_per_epoch_s" in summary:  # a prediction may not know the size of its data
@@ -183,9 +183,8 @@ def time_fractions(summary: dict[str, Any], prefix: str = "perf/") -> str:
     >>> time_fractions({"perf/compute_frac": 0.87, "perf/comm_frac": 0.128, "perf/idle_frac": 0.002})
     '87% compute, 13% communication'
     """
-    rest = "waiting for the host to issue work" if summary.get("time/clock") == "virtual" else "other"
     names = {"compute": "compute", "comm": "communication", "idle": "idle", "data": "waiting for data"}
-    names["other"] = rest
+    names["other"] = "waiting for the host to issue work" if summary.get("time/clock") == "virtual" else "other"
     names["overlap"] = "of communication hidden behind computing"
     fractions = {name: summary.get(f"{prefix}{key}_frac", 0.0) for key, name in names.items()}
     return ", ".join(f"{fraction:.0%} {name}" for name, fraction in fractions.items() if fraction >= 0.005)
@@ -206,7 +205,7 @@ def _describe_deaths(summary: dict[str, Any]) -> str:
     return f"{died}; the others went on, and {lost} of the budget {verb} never reported as processed"
 
 
-LINKS = {  # patterns of link names, see hardware/simulated/network/topologies.py
+LINKS = {  # what each link of hardware/simulated/network/topologies.py carries; {0} is a verb from `DIRECTIONS`
     r"device\d+\.(out|in)": "what a device {0} within its host, such as over NVLink",
     r"card\d+\.(up|down)": "what the NIC of a device {0}",
     r"host\d+\.(up|down)": "what a host {0}",
@@ -225,8 +224,10 @@ def _describe_network(summary: dict[str, Any]) -> str:
     if "sim/busiest_link" not in summary:
         return ""
     name = summary["sim/busiest_link"]
-    matches = ((re.fullmatch(pattern, name), words) for pattern, words in LINKS.items())
-    meaning = next((f" ({words.format(DIRECTIONS[match[1]])})" for match, words in matches if match), "")
+    meaning = ""
+    for pattern, words in LINKS.items():
+        if match := re.fullmatch(pattern, name):
+            meaning = f" ({words.format(DIRECTIONS[match[1]])})"
     return f"busiest link {name}{meaning}, in use {100 * summary['sim/busiest_link_frac']:.0f}% of the time"
 
 
@@ -315,7 +316,7 @@ RESULT = ("trial", "samples", "validation_loss")  # the keys in search/results t
 
 
 def _describe_twin(summary: dict[str, Any]) -> str:
-    """Return the command that simulates a real run, after the settings that the simulator lacks."""
+    """Return the command that simulates this real run (its twin), after the settings that the simulator lacks."""
     ignored = f"without {summary['run/twin_ignores']}: " if "run/twin_ignores" in summary else ""
     parts = [summary.get("run/twin_advice"), ignored + summary.get("run/twin_command", "")]
     return ": ".join(filter(None, parts))

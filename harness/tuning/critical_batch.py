@@ -56,20 +56,21 @@ def fitted(steps: Mapping[int, Sequence[float]], quantile: Callable[[int], float
     """
     if len(steps) < FEWEST_BATCHES:
         return None
-    batches, logarithms = np.array([(batch, math.log(count)) for batch, runs in steps.items() for count in runs]).T
-    grid = np.geomspace(min(steps) / BEYOND, max(steps) * BEYOND, POINTS)
-    implied = logarithms - np.log1p(grid[:, None] / batches)  # log S_min, shape (candidates for B_crit, runs)
-    variances = implied.var(axis=1)  # the best S_min is the mean, so this is each candidate's mean squared residual
+    points = [(batch, math.log(count)) for batch, runs in steps.items() for count in runs]
+    batches, log_steps = np.array(points).T  # each of shape (runs,)
+    grid = np.geomspace(min(steps) / BEYOND, max(steps) * BEYOND, POINTS)  # the candidates for B_crit
+    log_s_min = log_steps - np.log1p(grid[:, None] / batches)  # the formula solved for S_min; shape (candidates, runs)
+    variances = log_s_min.var(axis=1)  # the best S_min is the mean, so this is each candidate's mean squared residual
     freedom = len(batches) - 2  # the degrees of freedom: the runs, less the two fitted constants
-    best = float(grid[variances.argmin()])
-    least = math.exp(implied[variances.argmin()].mean())
-    # The interval of an F test.
+    b_crit = float(grid[variances.argmin()])
+    s_min = math.exp(log_s_min[variances.argmin()].mean())
+    # The interval has the candidates that an F test cannot tell from the best. For one constant, F is t squared.
     inside = grid[variances <= variances.min() * (1 + quantile(freedom) ** 2 / freedom)].tolist()
     low = inside[0] if inside[0] > grid[0] else 0.0
     high = inside[-1] if inside[-1] < grid[-1] else math.inf
-    errors = {batch: abs(least * (1 + best / batch) / geometric_mean(runs) - 1) for batch, runs in steps.items()}
+    errors = {batch: abs(s_min * (1 + b_crit / batch) / geometric_mean(runs) - 1) for batch, runs in steps.items()}
     holds = all(error <= max(TOLERANCE, _compute_standard_error(steps[batch])) for batch, error in errors.items())
-    return CriticalBatch(least, best, low, high, max(errors.values()), holds)
+    return CriticalBatch(s_min, b_crit, low, high, max(errors.values()), holds)
 
 
 def _compute_standard_error(runs: Sequence[float]) -> float:

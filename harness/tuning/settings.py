@@ -69,7 +69,7 @@ def tuned(question: Question, near: Tuned | None = None) -> Search[Tuned]:
         near: the result of a similar question, as for fewer workers. Its learning rate is tried first.
     """
     start = _Candidate(question, question.others)
-    search = start.locate if question.others else start.run
+    search = start.locate if question.others else start.run  # with other settings to tune, `_walk` adds the seeds later
     if near is not None and near.time_s < math.inf:
         yield from search(near.best.rate, 1.5 * near.steps * question.step_epochs, is_near=True)
     else:
@@ -146,9 +146,10 @@ class _Candidate:
     def _time_rate(self, best: BestRate) -> Search[None]:
         """Set `found` to a learning rate and its time. If the trials ran on the cheap case, one more run times it."""
         case = self.question.case
+        has_timed_trials = case == self.question.cheap_case  # otherwise the trials have only counted epochs
         timed = best.first
-        if best.epochs < math.inf and (self._epoch_s is None or case == self.question.cheap_case):
-            if case != self.question.cheap_case:
+        if best.epochs < math.inf and (self._epoch_s is None or has_timed_trials):
+            if not has_timed_trials:
                 (timed,) = yield [Trial(case, (*self.others, (RATE, best.rate)), SEEDS[0], UNLUCKY * best.epochs)]
             self._epoch_s = timed.time_s / timed.epochs if timed.reached else None
         time_s = math.inf if self._epoch_s is None or best.epochs == math.inf else self._epoch_s * best.epochs
@@ -169,7 +170,7 @@ def _walk(tried: list[_Candidate]) -> Search[Tuned]:
         while best.found.time_s == math.inf and (unconfirmed := _list_unconfirmed(tried)):
             best = unconfirmed[0]
             yield from best.confirm()
-        if not any(_list_untried(best, key, tried) for key, _ in best.others):
+        if not any(_list_untried(best, key, tried) for key, _ in best.others):  # more seeds may have moved the best
             break
     return best.found
 
@@ -190,9 +191,10 @@ def _descend_along(key: str, best: _Candidate, tried: list[_Candidate]) -> Searc
         candidates = []
         searches = []
         for others in _list_untried(best, key, tried):
-            growth = dict(others)[key] / dict(best.others)[key] if key == BATCH else 1.0
-            epochs = best.found.best.epochs * max(1.0, growth)
-            rate = best.found.best.rate * math.sqrt(growth)  # a larger batch usually allows a larger rate
+            batch_growth = dict(others)[key] / dict(best.others)[key] if key == BATCH else 1.0
+            best_rate = best.found.best
+            epochs = best_rate.epochs * max(1.0, batch_growth)  # a larger batch may need as many steps, so more epochs
+            rate = best_rate.rate * math.sqrt(batch_growth)  # a larger batch usually allows a larger rate
             candidates.append(_Candidate(best.question, others, SLOWER * epochs))
             searches.append(candidates[-1].locate(rate, 1.5 * epochs, is_near=True))
         yield from together(searches)
@@ -211,6 +213,7 @@ def _list_untried(centre: _Candidate, key: str, tried: Sequence[_Candidate]) -> 
 
 
 def _are_alike(first: Settings, second: Settings) -> bool:
+    """Return whether two settings differ only by rounding. Decays such as 0.99 and 0.995 are compared as 1 - value."""
     pairs = ((1 - a, 1 - b) if _is_decay(key) else (a, b) for (key, a), (_, b) in zip(first, second, strict=True))
     return all(math.isclose(a, b, rel_tol=0.02) for a, b in pairs)
 
@@ -218,9 +221,11 @@ def _are_alike(first: Settings, second: Settings) -> bool:
 def _list_finalists(leader: _Candidate, tried: Sequence[_Candidate]) -> list[_Candidate]:
     """Return the candidates that deserve more seeds: the leader, and its fastest unconfirmed rival if close."""
     rivals = [candidate for candidate in _list_unconfirmed(tried) if candidate is not leader]
-    return [leader, *(rival for rival in rivals[:1] if rival.first_s <= CLOSE * leader.first_s)]
+    is_close = bool(rivals) and rivals[0].first_s <= CLOSE * leader.first_s
+    return [leader, rivals[0]] if is_close else [leader]
 
 
 def _list_unconfirmed(tried: Sequence[_Candidate]) -> list[_Candidate]:
+    """Return the candidates that have reached the target but have had only one seed, the fastest first."""
     unconfirmed = (candidate for candidate in tried if candidate.first_s < math.inf and not candidate.is_confirmed)
     return sorted(unconfirmed, key=lambda candidate: candidate.first_s)

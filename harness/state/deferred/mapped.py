@@ -17,7 +17,7 @@ class OpenFile:
         weakref.finalize(self, os.close, self._descriptor)
 
     def read_(self, offset: int, part: torch.Tensor, first: int) -> None:
-        """Fill a byte vector from the file, starting at `offset + first`."""
+        """Fill `part` with a storage's bytes from index `first` on. The storage begins at `offset` in the file."""
         unfilled, position = memoryview(part.numpy()), offset + first  # type: ignore[arg-type]
         while unfilled:
             if not (count := os.preadv(self._descriptor, [unfilled], position)):
@@ -36,14 +36,15 @@ class MappedFiles:
         """Return the file that has a storage's bytes, and their offset in it; None if they are in ordinary memory."""
         address = storage.data_ptr()
         with suppress(OSError):  # only Linux has /proc/self/maps
-            for line in Path("/proc/self/maps").read_bytes().splitlines():
+            for line in Path("/proc/self/maps").read_bytes().splitlines():  # "start-stop rw-p offset device inode path"
                 start, stop = (int(digits, 16) for digits in line.partition(b" ")[0].split(b"-"))
                 if start <= address < stop:
-                    _, access, offset, *file = os.fsdecode(line).split(maxsplit=5)  # `file`: device, inode, any path
+                    _, access, offset, *file_id = os.fsdecode(line).split(maxsplit=5)
+                    path = file_id[-1]  # for memory without a file, this is the inode or a name such as "[heap]"
                     is_shared = "w" in access and "s" in access  # other processes may write to the mapping
-                    if is_shared or address + storage.nbytes() > stop or not file[-1].startswith("/"):
+                    if is_shared or address + storage.nbytes() > stop or not path.startswith("/"):
                         return None
-                    if (key := tuple(file)) not in self._opened:
-                        self._opened[key] = OpenFile(file[-1])
+                    if (key := tuple(file_id)) not in self._opened:
+                        self._opened[key] = OpenFile(path)
                     return self._opened[key], int(offset, 16) + address - start
         return None

@@ -21,14 +21,11 @@ _NO_THREADS = "HF_DEACTIVATE_ASYNC_LOAD"  # without it transformers loads weight
 
 
 class OnMeta:
-    """A new model whose parameters are on "meta". Its buffers and other tensors have their values.
+    """A new model whose parameters are on "meta", with their ties. Its buffers and other tensors have their values.
 
     Args:
         recording: the recording in which the model was built; None if it was built with values.
         is_reused: whether other code refers to the model's parameters. Its modules are then copied.
-
-    Attributes:
-        model: the model on "meta". Tied parameters stay tied.
     """
 
     def __init__(self, model: nn.Module, recording: Recording | None, is_reused: bool = False) -> None:
@@ -39,9 +36,9 @@ class OnMeta:
             values[id(weight)] = view or weight.data
         parameters = model.named_parameters(remove_duplicate=False)
         self._values = {name: values.get(id(weight), weight) for name, weight in parameters}
-        if is_reused:
+        if is_reused:  # `deepcopy` takes these new parameters from its memo, and so does not copy their values
             aliases = {id(weight): nn.Parameter(weight.data, weight.requires_grad) for weight in movable}
-            model = copy.deepcopy(model, aliases)
+            model = copy.deepcopy(model, memo=aliases)
         self.model = model
         replace_parameters_(model, lambda name, weight: _allocate_like(weight, "meta") if is_plain(weight) else None)
 
@@ -50,7 +47,7 @@ class OnMeta:
         whole = self._values[name]
         with _disable_current_modes(), torch.no_grad(), torch.autocast("cpu", enabled=False), torch.device("cpu"):
             if isinstance(whole, View):
-                return (whole.box(offsets, shape) if offsets else whole).value({})
+                return (whole.box(offsets, shape) if offsets else whole).value(recent={})  # replays the recorded writes
             for dim, (first, size) in enumerate(zip(offsets, shape, strict=True)):
                 whole = whole.narrow(dim, first, size)
             return whole.clone()
@@ -73,17 +70,18 @@ class OnMeta:
                 moved[id(value)] = value, value.to(device)
             return moved[id(value)][1]
 
-        for module in self.model.modules() if device.type != "cpu" else ():
-            tables = (module._buffers, vars(module)) if attributes_too else (module._buffers,)
-            for table in tables:
-                for name, value in list(table.items()):
-                    table[name] = move_to_device(value)
+        if device.type != "cpu":
+            for module in self.model.modules():
+                tables = (module._buffers, vars(module)) if attributes_too else (module._buffers,)
+                for table in tables:
+                    for name, value in list(table.items()):
+                        table[name] = move_to_device(value)
         replace_parameters_(self.model, lambda name, weight: None if weight.is_meta else weight.data.to(device))
 
 
 @contextmanager
 def recorded(min_bytes: int) -> Iterator[Recording]:
-    """Yield a `Recording` of tensors of at least `min_bytes`. Hollow ones that outlive the block get values."""
+    """Yield a `Recording`. Its hollow tensors, which have no values yet, are computed if they outlive the block."""
     recording = Recording(min_bytes)
     with _disable_current_modes(), ExitStack() as undo:
         if _NO_THREADS not in os.environ:
@@ -96,7 +94,8 @@ def recorded(min_bytes: int) -> Iterator[Recording]:
             traceback.clear_frames(error.__traceback__)  # the frames would keep hollow tensors in use
             raise
         finally:
-            if recording.hollow_bytes >= 2**26:  # gc.collect() takes as long as drawing 64 MB of random numbers
+            # Free unreachable hollow tensors, so that they are not computed. Below 64 MB, computing them is faster.
+            if recording.hollow_bytes >= 2**26:
                 gc.collect()
             recording.settle_all()
 
