@@ -66,7 +66,7 @@ class ADPSGD(OuterAlgorithm):
     tracks_state: ClassVar[bool] = True
     uses_standard_step: ClassVar[bool] = True
     updates_a_copy: ClassVar[bool] = True
-    saves_replica_as: ClassVar[str] = "known"  # the key of `current` in checkpoints; "weights" is that of the average
+    saves_replica_as: ClassVar[str] = "known"  # checkpoints hold `current` as "known", and `pair.weights` as "weights"
 
     mixing: Mixing
     optimizer: Optimizer
@@ -74,7 +74,7 @@ class ADPSGD(OuterAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        replica = self.replica(worker, problem, steps=False)
+        replica = self.replica(worker, problem, steps=False)  # `optimizer` below takes the steps, not the replica
         current = replica.gather(replica.weights.read())  # w_i after the last step, at which the gradient is taken
         pair = Averager(worker, current.clone(), self.mixing, self.leaders(worker.num_workers))
         optimizer = replica.optimizer_of(pair.weights, is_whole=True)
@@ -86,11 +86,12 @@ class ADPSGD(OuterAlgorithm):
             pair.wait()
             with worker.asynchronous.turn():  # a passive worker answers no neighbour during its own update
                 pair.move(current)  # w_i <- (w_i + w_j) / 2
-                optimizer.update_vector()  # w_i <- w_i - eta g, which a split model keeps in its shards too
-                current.copy_(pair.weights)  # a single worker's model is this vector
+                optimizer.update_vector()  # w_i <- w_i - eta g, in `pair.weights` and in the shards of a split model
+                current.copy_(pair.weights)  # in a replica of one worker, the model's parameters are views of `current`
             optimizer.finish_update()
             replica.observe(batch)
-            worker.timing.synchronize()  # or a passive worker's host would claim all batches, far ahead of its GPU
+            # A passive worker waits for no message, so its host would run ahead of its GPU and claim all batches.
+            worker.timing.synchronize()
         replica.observe_weights()  # a worker that got no batch has not reported its model yet
         pair.leave()
 
@@ -148,7 +149,8 @@ class Averager:
                 chances = self._chances if all(are_present) else self._chances * torch.tensor(are_present)
                 drawn = int(torch.multinomial(chances, 1, generator=self._worker.generator))
             peer = self._asked[drawn]
-            request = announce(torch.cat([known, known.new_ones(1)]), 1)  # a last value of 0 would say goodbye
+            request = torch.cat([known, known.new_ones(1)])  # the last value is a flag: 1 asks, and 0 says goodbye
+            announce(request, 1)  # a fake tensor has no values, so the flag is also attached to it as an attribute
             self._works = [dist.irecv(self._answer, peer, tag=ANSWER), dist.isend(request, peer, tag=REQUEST)]
 
     def wait(self) -> None:
@@ -193,7 +195,7 @@ class Averager:
     def _is_goodbye(self, request: torch.Tensor) -> bool:
         if self._worker.sees_values:
             return bool(request[-1] == 0)
-        return read_values(self._worker, request[-1:], request) == [0]
+        return read_values(self._worker, request[-1:], request) == [0]  # a fake tensor's flag, from `announce`
 
     def _average_with(self, source: int, received: torch.Tensor) -> None:
         with self._worker.asynchronous.turn():

@@ -82,42 +82,43 @@ class AsyncDiLoCo(OuterAlgorithm):
         sender = compressor.sender(worker.generator)
         worker.state.track(sender=sender)
 
-        def exchange_with_server(weights: torch.Tensor, samples: int, leaves: bool) -> None:
-            """Send x - w, and receive the new x into `common`. Without samples, only pull x, or announce leaving."""
+        def exchange_with_server(weights: torch.Tensor, samples: int, is_last: bool, pulls: bool) -> None:
+            """Send a header and the pseudogradient x - w. If `pulls`, receive the server's x into `common`."""
             server = worker.num_workers  # the server's rank follows those of the workers
             if samples:
                 payload = sender.encode(common - weights)
-            else:
+            else:  # there is no pseudogradient, but all messages must have the same size
                 payload = common.new_zeros(compressor.num_bytes(common), dtype=torch.uint8)
-            header = torch.tensor([samples, leaves], device=worker.device)
-            # Gloo sends only after the receiver has posted its receive.
-            answer = dist.irecv(common, server) if samples or not leaves else None
+            header = torch.tensor([samples, is_last], device=worker.device)
+            # Post the receive first, since gloo sends the server's answer only once it is posted.
+            answer = dist.irecv(common, server) if pulls else None
             message = buffers.attach(join_bytes(header, payload))
-            dist.send(announce(message, samples, leaves), server)
+            dist.send(announce(message, samples, is_last), server)  # `announce` lets fake tensors carry the header
             if answer is not None:
                 answer.wait()
 
-        def end_period(samples: int, leaves: bool) -> None:
-            """Let the leader exchange with the server, and set w <- x. `leaves` marks an interval's last message."""
+        def end_period(samples: int, is_last: bool) -> None:
+            """Let the leader exchange with the server, and set w <- x. `is_last` marks an interval's last message."""
+            pulls = samples > 0 or not is_last  # a last message without samples only says goodbye, and gets no answer
             weights = replica.gather(replica.weights.read())
             if replica.is_leader:
-                exchange_with_server(weights, samples, leaves)
-            if samples or not leaves:
+                exchange_with_server(weights, samples, is_last, pulls)
+            if pulls:
                 replica.weights.write(replica.scatter(common))
 
         for _ in worker.state.intervals():  # checkpoints lie between intervals, when no message is in flight
             steps = samples = 0
             for batch in replica.batches():
-                if worker.presence.has_returned:
-                    end_period(samples, leaves=False)
+                if worker.presence.has_returned:  # the replica was absent, so it pulls the current x before it trains
+                    end_period(samples, is_last=False)
                     steps = samples = 0
                 replica.train(batch)
                 steps += 1
                 samples += replica.samples(batch)
-                if steps == self.period or worker.presence.must_leave():
-                    end_period(samples, leaves=False)
+                if steps == self.period or worker.presence.must_leave():  # an absence ends the period early
+                    end_period(samples, is_last=False)
                     steps = samples = 0
-            end_period(samples, leaves=True)
+            end_period(samples, is_last=True)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -128,7 +129,7 @@ class AsyncDiLoCo(OuterAlgorithm):
         total = upcast_for_sum(common)  # x in float32 at least, since each replica's update is small
         momentum = torch.zeros_like(total)
         mean = torch.zeros_like(total)
-        size = self.buffer_size or len(leaders)
+        size = self.buffer_size or len(leaders)  # N
         compressor = require_compressor(self.compression, "async_diloco")
         done = {"updates": 0}  # a dict, so that a checkpoint can restore the count in place
         pulled = dict.fromkeys(leaders, 0)  # the number of updates in the x that each replica has
@@ -144,26 +145,26 @@ class AsyncDiLoCo(OuterAlgorithm):
                 momentum.mul_(self.outer_momentum).add_(mean)  # u <- beta u + the mean of the last N
                 total.sub_(momentum, alpha=self.outer_learning_rate * self.outer_momentum)
                 mean.zero_()
-            round_into_(common, total)
+            round_into_(common, total)  # `common` is `total` itself, unless the model has 16 bits
 
         for _ in worker.state.intervals():
             for _ in leaders:
                 replicas.expect()  # posts one receive, which any replica may fill
             while replicas.expected:
                 source, message = replicas.receive()
-                samples, leaves = replicas.read(message[:HEADER_BYTES].view(torch.int64))
+                samples, is_last = replicas.read(message[:HEADER_BYTES].view(torch.int64))
                 if samples:
                     worker.measure("async/staleness", done["updates"] - pulled[source])
-                    message = buffers.blend(message, 1 / len(leaders))
+                    message = buffers.blend(message, 1 / len(leaders))  # averages the model's buffers, and strips them
                     apply_pseudogradient(compressor.decode(message[HEADER_BYTES:], common))
                     pulled[source] = done["updates"]
                     replicas.send(source, common.clone())
-                    buffers.commit()
+                    buffers.commit()  # writes the averaged buffers into the model
                     worker.observe(common, int(samples))
-                elif not leaves:  # the replica has returned from an absence
+                elif not is_last:  # the replica has returned from an absence, and only pulls x
                     pulled[source] = done["updates"]
                     replicas.send(source, common.clone())
-                if not leaves:
+                if not is_last:
                     replicas.expect()
             replicas.close()
 

@@ -65,7 +65,7 @@ class DualCoordinateDescent(SharedModelAlgorithm):
     @override
     def warm_up(self, problem: Problem) -> None:
         linear = linear_kernel(problem)
-        weights, access = self.example(problem)
+        weights, access = self.example(problem)  # stand-ins with the types for which the kernel is compiled
         DualKernel(linear, torch.zeros_like(linear.labels)).warm_up(weights, access)
 
     @override
@@ -107,9 +107,10 @@ class CoordinateDescent(SharedModelAlgorithm):
         access = self.access(worker, kernel)  # how the kernel locks and writes shared values
         if worker.rank == 0:
             worker.state.track(weights=weights, margins=margins)
-        if can_compile_loop(kernel, worker, Alone(worker, weights), self.step):  # the loop below, in native code
+        # If possible, the loop at the end of this method runs in native code. `Alone` stands for "no replica to merge".
+        if can_compile_loop(kernel, worker, Alone(worker, weights), self.step):
             with worker.kernels.timing_only_kernels():
-                for _ in worker.state.intervals():
+                for _ in worker.state.intervals():  # a checkpoint may be saved between two intervals
                     worker.kernels.run_all(kernel, margins, self._draw_features(worker, problem), access, weights)
             return
         for chunk in self._draw_features(worker, problem):
@@ -133,12 +134,10 @@ class CoordinateDescent(SharedModelAlgorithm):
 
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
-        _check_settings(self, problem, svm="`problem=svm problem.squared=true`")
-        if linear_kernel(problem).loss_code not in CURVATURE:
-            raise UserError(
-                f"algorithm={PrimalKernel.name} needs a smooth loss, unlike the hinge loss: set problem.squared=true, "
-                f"or use algorithm={DualKernel.name}"
-            )
+        _check_settings(self, problem, svm_overrides="`problem=svm problem.squared=true`")
+        if linear_kernel(problem).loss_code not in CURVATURE:  # only smooth losses have a bound on their curvature
+            fix = f"set problem.squared=true, or use algorithm={DualKernel.name}"
+            raise UserError(f"algorithm={PrimalKernel.name} needs a smooth loss, unlike the hinge loss: {fix}")
         rule = "must be shared: workers share the margins, which cannot be replicated"
         require(self.sharing == "shared", "algorithm.sharing", rule, self.sharing)
         return super().preflight(problem, num_workers, epochs)
@@ -154,20 +153,17 @@ def features_of(samples: torch.Tensor, num_samples: int, num_features: int) -> t
     starts = numbers * num_features // num_samples  # the first feature of each sample
     counts = (numbers + 1) * num_features // num_samples - starts
     offsets = counts.cumsum() - counts  # where each sample's features begin in the result
-    features = np.repeat(starts - offsets, counts) + np.arange(counts.sum())
+    features = np.repeat(starts - offsets, counts) + np.arange(counts.sum())  # joins all range(start, start + count)
     return torch.from_numpy(features.astype(np.int32))
 
 
-def _check_settings(algorithm: SharedModelAlgorithm, problem: Problem, svm: str = "problem=svm") -> None:
-    """Refuse what neither dual nor primal coordinate descent supports. The message suggests `svm` for an SVM."""
+def _check_settings(algorithm: SharedModelAlgorithm, problem: Problem, svm_overrides: str = "problem=svm") -> None:
+    """Refuse what neither method supports. `svm_overrides` is what a user must type to train an SVM with this one."""
     if not isinstance(problem.kernel, SparseLinearKernel):
-        raise UserError(
-            "coordinate descent needs a linear model on rows: use problem=logistic_regression, problem=least_squares "
-            f"or {svm}, or algorithm=hogwild"
-        )
+        fix = f"use problem=logistic_regression, problem=least_squares or {svm_overrides}, or algorithm=hogwild"
+        raise UserError(f"coordinate descent needs a linear model on rows: {fix}")
     rule = "must be as_given: coordinate descent runs a kernel of its own"
-    layout = algorithm.layout
-    require(layout == "as_given", "algorithm.layout", rule, layout)
+    require(algorithm.layout == "as_given", "algorithm.layout", rule, algorithm.layout)
     step = algorithm.learning_rate
     size = algorithm.batch_size
     require(step <= 1, "algorithm.learning_rate", "must be in (0, 1]: it is a fraction of the exact step", step)

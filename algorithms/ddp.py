@@ -58,7 +58,8 @@ class DDP(DataParallel, Float8Settings):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         preflight = super().preflight(problem, num_workers, epochs)
         if num_workers > 1 or not self.compression.is_exact:  # otherwise torch's wrapper is not used
-            problem.traits.refuse_revisited(problem.traits.shapes.keys() - problem.traits.sparse, "DDP")
+            bucketed = problem.traits.shapes.keys() - problem.traits.sparse  # the names of the dense parameters
+            problem.traits.refuse_revisited(bucketed, "DDP")  # DDP needs each to get only one gradient in a pass
         notes = check_hook(self.compression, problem, self.bucket_bytes, num_workers)
         if isinstance(self.compression, PowerSGD):  # the first compressed step also allocates PowerSGD's state
             preflight = replace(preflight, period=1, startup_steps=WHOLE_STEPS + 1)
@@ -91,11 +92,12 @@ class DDP(DataParallel, Float8Settings):
                 from algorithms.parts.float8.layers import Float8Layers  # noqa: PLC0415 - it imports FSDP, slowly
 
                 Float8Layers(problem, self.float8_recipe, self.float8_skip).convert_(model)
-        module = WithLoss(model, self.loss_of(problem, model), choose_tables(worker))
+        module = WithLoss(model, self.loss_of(problem, model), tables=choose_tables(worker))  # sparse embedding tables
         is_alone = worker.num_workers == 1 and self.compression.is_exact  # buckets would only copy the gradient
-        if is_alone or not module.has_buckets:  # torch's wrapper needs a dense parameter
-            passes = passes_then_average(model, gradient, None, self, problem, first_forward)
-            return add_buffer_broadcast(passes, model) if module.saves_buffers and not is_alone else passes
+        if is_alone or not module.has_buckets:  # torch's wrapper refuses a model that has only sparse tables
+            passes = passes_then_average(model, gradient, None, self, problem, first_forward)  # None: no averaging
+            must_broadcast_buffers = module.saves_buffers and not is_alone  # the wrapper would have done that
+            return add_buffer_broadcast(passes, model) if must_broadcast_buffers else passes
         parallel = DistributedDataParallel(
             module, bucket_cap_mb=self.bucket_bytes / 2**20, init_sync=False, forward_sync_buffers=module.saves_buffers
         )
@@ -118,13 +120,18 @@ class DDPReplica(DataParallelReplica):
 
     @override
     def backward(self, batch: Samples) -> None:
-        self._model.marked = self._run_passes(batch) or ()  # the parameters that this worker's batch did not use
+        unused = self._run_passes(batch) or ()  # the names of the parameters that this worker's batch did not use
+        self._model.marked = unused  # the optimizer skips those of them that no other worker has used either
         if self._model.sparse is not None:  # the rows of sparse tables are in no bucket
             self._model.sparse.average_rows_()
 
 
 def _agree_on_buckets_again(parallel: DistributedDataParallel, worker: Worker) -> None:
-    """Keep DDP's broadcast of the bucket order, which precedes the second step, out of a resumed run's summary."""
+    """Keep a repeated broadcast out of the bytes that a resumed run reports.
+
+    Before its second step, DDP reorders its buckets and broadcasts the order. A resumed run has a new wrapper, which
+    does so again. A hook therefore rebuilds the buckets first, inside `repeating`, where bytes are not counted.
+    """
     torch_private.require("a resumed run of DistributedDataParallel")
 
     def rebuild(*_: object) -> None:

@@ -45,7 +45,10 @@ from twinclock import (
     announce,
 )
 
-ABSENT = 2  # a third value of a message's flag `leaves`: the worker is absent, and its old model must not pull c
+# A message's header has two numbers: the samples since the worker's last message, and one of these statuses.
+_STAYS = 0  # the worker trains on, and waits for the pull
+_LEAVES = 1  # this is its last message before a checkpoint or the end of the run
+ABSENT = 2  # this is its last message too, but the worker is absent, so its outdated model must not move the centre
 
 
 @dataclass(frozen=True)
@@ -96,30 +99,30 @@ class ElasticAveraging(OuterAlgorithm):
         centre = worker.num_workers  # the rank of the server
         weights = replica.weights
         buffers = replica.sent_buffers()
-        done = {"steps": 0}
+        done = {"steps": 0}  # a dict, so that a checkpoint can restore the count in place
         compressor = self.compression.require_contraction("elastic_averaging")
         sent = make_estimate(compressor, replica.gather(weights.read()))  # u_i, the server's estimate of x_i
         pull = torch.zeros_like(sent.vector)  # alpha (x - c), the server's answer
         worker.state.track(known=sent, done=done)
 
-        def send_weights(samples: int, leaves: int) -> None:
-            """Send x_i and the samples since the last message. The server answers with the pull, unless `leaves`."""
+        def send_weights(samples: int, status: int) -> None:
+            """Send a header and x_i. The server answers with the pull only if the worker stays."""
             whole = replica.gather(weights.read())
             if replica.is_leader:
                 payload = sent.encode(whole, worker.generator)
                 header_dtype = find_sum_dtype(whole.dtype)  # 16 bits would round `samples`
-                header = whole.new_tensor([samples, leaves], dtype=header_dtype)
-                message = buffers.attach(join_bytes(header, payload))
-                dist.send(announce(message, samples, leaves), centre)
+                header = whole.new_tensor([samples, status], dtype=header_dtype)
+                message = buffers.attach(join_bytes(header, payload))  # appends buffers such as BatchNorm's
+                dist.send(announce(message, samples, status), centre)  # `announce` lets fake tensors carry the header
 
         for _ in worker.state.intervals():
             samples = 0
             for batch in replica.batches():
-                if done["steps"] % self.period:
+                if done["steps"] % self.period != 0:
                     replica.train(batch)
                 else:  # the exchange is in flight while the gradient at x is computed
                     answer = dist.irecv(pull, centre) if replica.is_leader else None
-                    send_weights(samples, leaves=False)
+                    send_weights(samples, _STAYS)
                     replica.backward(batch)
                     if answer is not None:
                         answer.wait()
@@ -129,7 +132,7 @@ class ElasticAveraging(OuterAlgorithm):
                     samples = 0
                 done["steps"] += 1
                 samples += replica.samples(batch)
-            send_weights(samples, leaves=ABSENT if worker.presence.must_leave() else True)
+            send_weights(samples, ABSENT if worker.presence.must_leave() else _LEAVES)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -140,31 +143,33 @@ class ElasticAveraging(OuterAlgorithm):
         compressor = self.compression.require_contraction("elastic_averaging")
         alpha = self.elasticity / len(leaders)
         received = {rank: make_estimate(compressor, centre) for rank in leaders}  # u_i of each worker
-        header_bytes = 2 * find_sum_dtype(centre.dtype).itemsize
+        header_dtype = find_sum_dtype(centre.dtype)
+        header_bytes = 2 * header_dtype.itemsize
         message_bytes = header_bytes + compressor.num_bytes(centre) + buffers.nbytes
         workers = Correspondence(worker, centre.new_empty(message_bytes, dtype=torch.uint8))
         total = upcast_for_sum(centre)  # c in float32 at least, since each worker's update is small
         estimates = {f"known{rank}": estimate for rank, estimate in received.items()}
         worker.state.track(center=total, buffers=buffers, **estimates)
-        for _ in worker.state.intervals():
-            round_into_(centre, total)
-            for _ in received:
-                workers.expect()
+        for _ in worker.state.intervals():  # checkpoints lie between intervals, when no message is in flight
+            round_into_(centre, total)  # a checkpoint restores only `total`
+            for _ in leaders:
+                workers.expect()  # posts one receive, which any worker may fill
             while workers.expected:
                 source, message = workers.receive()
                 strength = alpha
-                if worker.program.timetable is not None:  # workers can be absent; an early read makes a GPU wait
-                    header = message[:header_bytes].view(find_sum_dtype(centre.dtype))  # (samples, leaves)
-                    strength = 0.0 if workers.read(header)[1] == ABSENT else alpha
-                message = buffers.blend(message, strength)
+                # Reading the header waits for the GPU. So it is read this early only if workers can be absent.
+                if worker.program.timetable is not None:
+                    _, status = workers.read(message[:header_bytes].view(header_dtype))
+                    strength = 0.0 if status == ABSENT else alpha
+                message = buffers.blend(message, strength)  # pulls the model's buffers too, and strips them
                 buffers.commit()
                 received[source].decode(message[header_bytes:])
                 pull = (received[source].vector - centre) * strength
                 total += pull  # c <- c + alpha (x - c)
                 round_into_(centre, total)
-                samples, leaves = workers.read(message[:header_bytes].view(find_sum_dtype(centre.dtype)))
+                samples, status = workers.read(message[:header_bytes].view(header_dtype))
                 worker.observe(centre, int(samples))
-                if not leaves:
+                if status == _STAYS:
                     received[source].pulled(pull)
                     workers.send(source, pull)
                     workers.expect()

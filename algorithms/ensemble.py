@@ -70,8 +70,7 @@ class Ensemble(GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         member_numbers = range(worker.rank, self.members, worker.num_workers)
         members = [Member(self, worker, problem, number) for number in member_numbers]
-        # Shape (this worker's members, parameters).
-        weights = torch.stack([flat_parameters(member.model) for member in members])
+        weights = torch.stack([flat_parameters(member.model) for member in members])  # (len(members), parameters)
         for member, row in zip(members, weights, strict=True):
             member.bind_weights(row)
         worker.state.track(weights=weights, **{f"member{index}": member for index, member in enumerate(members)})

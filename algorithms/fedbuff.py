@@ -77,7 +77,8 @@ class FedBuff(WithClients):
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
         trainer = ClientTrainer(self, worker, problem, Clients(self, worker, problem))
-        trainer.serve_tasks(trainer.weights.clone(), lambda common, task: trainer.train(common, task)[0])
+        template = trainer.weights.clone()  # has the shape and dtype of the model x that the server sends
+        trainer.serve_tasks(template, lambda common, task: trainer.train(common, task)[0])  # answers with x - y_k
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -115,9 +116,8 @@ class Server(Stateful):
         self._buffered = 0  # the number of changes in that sum
         self._model_buffers = SentBuffers(nn.Module() if module is None else module)  # torch's, such as BatchNorm's
         layout = None if module is None else layout_of(module)
-        self._flat_optimizer = FlatOptimizer(
-            algorithm.server, weights, self._mean, algorithm.server_learning_rate, layout
-        )
+        learning_rate = algorithm.server_learning_rate
+        self._flat_optimizer = FlatOptimizer(algorithm.server, weights, self._mean, learning_rate, layout)
         change_bytes = algorithm.compressor.num_bytes(weights) + self._model_buffers.nbytes
         change = torch.empty(change_bytes, dtype=torch.uint8, device=weights.device)
         self._workers = Correspondence(worker, change)
@@ -133,16 +133,17 @@ class Server(Stateful):
 
     @override
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        super().load_state_dict(state)  # the resumed run may have another budget, which the next line accounts for
-        self._left += self._worker.sampler.budget - state.get("budget", self._worker.sampler.budget)
+        super().load_state_dict(state)
+        saved_budget = state.get("budget", self._worker.sampler.budget)
+        self._left += self._worker.sampler.budget - saved_budget  # the resumed run may have another budget
 
     def run(self) -> None:
         """Serve until all workers have been told to stop."""
         waiting = list(range(self._worker.num_workers))
         while waiting or self._training:
-            waiting = [rank for rank in waiting if not self._assign_client(rank)]
+            waiting = [rank for rank in waiting if not self._assign_client(rank)]  # serves each rank, if it can
             if self._training:
-                dead = self._workers.wait_for_death()
+                dead = self._workers.wait_for_death()  # None, unless a worker dies before the next change arrives
                 if dead is not None:
                     lost_task, _ = self._training.pop(dead)
                     self._left += lost_task.samples  # another client is trained in its place
@@ -151,18 +152,19 @@ class Server(Stateful):
                 task, version = self._training.pop(source)
                 self._add_change(change, task, version)
                 waiting.append(source)
-            elif waiting:
+            elif waiting:  # no client is training and none is available, so wait until one is
                 assert self._clients.timetable is not None  # without a timetable, clients are always available
                 self._clients.timetable.wait(self._worker, self._clients.owners)
         self._workers.close()
 
     def _assign_client(self, rank: int) -> bool:
         """Send a worker a client and the model, or tell it to stop. Return False if it has to wait."""
-        # Count the clients in training as if their changes had arrived. A `surplus` is a buffer that must be filled up.
-        full_buffers, surplus = divmod(self._buffered + len(self._training), self._algorithm.buffer_size)
+        # Count the clients in training as if their changes had arrived.
+        full_buffers, in_open_buffer = divmod(self._buffered + len(self._training), self._algorithm.buffer_size)
         handed_out = self._worker.sampler.budget - self._left
-        left = self._worker.program.count_samples_left(handed_out, self._version + full_buffers)
-        if not (left or surplus) or self._worker.state.is_due():
+        samples_left = self._worker.program.count_samples_left(handed_out, rounds=self._version + full_buffers)
+        is_finished = samples_left == 0 and in_open_buffer == 0  # an open buffer is filled even beyond the budget
+        if is_finished or self._worker.state.is_due():  # workers also stop when a checkpoint is due
             if any(map(self._workers.may_die, self._training)):  # this worker may have to replace a dead one
                 return False
             self._workers.send(rank, make_message(self._model_buffers.attach(self._weights), GOODBYE))
@@ -172,7 +174,7 @@ class Server(Stateful):
             return False
         random = np.random.default_rng([self._worker.seed, _SAMPLING, self._number])
         client = int(random.choice(clients))
-        task = Task(self._number, client, self._clients.work(client), left)
+        task = Task(self._number, client, self._clients.work(client), samples_left)
         self._left -= task.samples
         self._number += 1
         self._training[rank] = task, self._version
@@ -183,7 +185,7 @@ class Server(Stateful):
     def _find_free_clients(self) -> np.ndarray:
         """Return the clients that are available and not being trained."""
         busy = [task.client for task, _ in self._training.values()]
-        clients = self._clients.owners
+        clients = self._clients.owners  # the clients that have samples
         timetable = self._clients.timetable
         clients = clients[~find_contained(clients, busy)]
         return clients if timetable is None else timetable.among(clients, self._worker.timing.read_clock())

@@ -108,10 +108,10 @@ class Federated(WithClients):
         rule = "must be false unless algorithm/combining=mean, since the control variate is a mean over all clients"
         require(self.combining.is_mean or not self.control_variates, "algorithm.control_variates", rule, True)
         notes = self.combining.check(self.sampled) if self.sampled > 1 else []
-        staying = self.sampled * (1 - self.dropout)
-        taking_part = min(self.sampled, self.count_owners(problem)) * (1 - self.dropout)
-        rounds = Rounds(max(1.0, taking_part) * self.mean_work(problem))
-        if staying >= 0.99:
+        staying = self.sampled * (1 - self.dropout)  # the mean number of a round's clients that do not drop out
+        training = min(self.sampled, self.count_owners(problem)) * (1 - self.dropout)  # only clients with samples train
+        rounds = Rounds(report_samples=max(1.0, training) * self.mean_work(problem))  # the mean samples of a round
+        if staying >= 0.99:  # at least one client, up to rounding
             return Preflight(notes=notes, period=1, rounds=rounds)
         note = f"algorithm.dropout={self.dropout:g} leaves {staying:.2g} of {self.sampled} sampled clients on average"
         return Preflight(notes=[*notes, f"{note}: each round keeps at least one client"], period=1, rounds=rounds)
@@ -129,14 +129,15 @@ class Federated(WithClients):
             client_control = controls.get(task.client)  # c_k; None until the client has taken part
             if client_control is None:
                 client_control = torch.zeros_like(control)
-            change, rate_sum = trainer.train(common, task, drift=control - client_control)
+            change, rate_sum = trainer.train(common, task, drift=control - client_control)  # rate_sum is K eta_l
             # with a learning rate of 0 a client has not moved, so its gradient cannot be estimated
             correction = (common - trainer.weights) / rate_sum - control if rate_sum else torch.zeros_like(control)
             controls.put(task.client, client_control + correction)
             return join_bytes(change, correction)
 
         worker.state.track(controls=controls)
-        trainer.serve_tasks(trainer.weights.repeat(1 + self.control_variates), train_client)  # room for x, and for c
+        num_vectors = 2 if self.control_variates else 1  # the server sends x, and with SCAFFOLD also c
+        trainer.serve_tasks(like=trainer.weights.repeat(num_vectors), play=train_client)
 
     @override
     def serve(self, worker: Worker, problem: Problem) -> None:
@@ -146,7 +147,7 @@ class Federated(WithClients):
         for _ in worker.state.intervals():
             while True:
                 left = worker.program.count_samples_left(done["samples"], done["rounds"])
-                if not left or worker.state.is_due():
+                if not left or worker.state.is_due():  # the budget is spent, or a checkpoint is due
                     break
                 tasks = server.create_tasks(done["rounds"], left)
                 server.run_round(tasks)
@@ -172,14 +173,13 @@ class Server(Stateful):
         weights = flat_parameters(module)
         layout = layout_of(module)
         self._buffers = SentBuffers(module)
-        self.model = weights.new_zeros(1 + algorithm.control_variates, len(weights))
+        self.model = weights.new_zeros(2 if algorithm.control_variates else 1, len(weights))
         self.model[0] = weights
         self._means = torch.zeros_like(self.model)  # row 0 has the mean of x - y_k, row 1 that of the corrections d_k
         self._sums = upcast_for_sum(self._means)  # accumulates `_means` in float32 at least
         self._control = upcast_for_sum(self.model[1:])  # c; without SCAFFOLD, each slice `[1:]` is empty
-        self._flat_optimizer = FlatOptimizer(
-            algorithm.server, self.model[0], self._means[0], algorithm.server_learning_rate, layout
-        )
+        learning_rate = algorithm.server_learning_rate
+        self._flat_optimizer = FlatOptimizer(algorithm.server, self.model[0], self._means[0], learning_rate, layout)
         self._combiner = Combiner(algorithm.combining, worker)
         if not algorithm.combining.is_mean:  # the mean needs no combiner, and earlier checkpoints have none
             self.stateful = (*self.stateful, "_combiner")
@@ -234,15 +234,15 @@ class Server(Stateful):
         self._worker.observe(self.model[0], sum(task.samples for task in tasks))
 
     def _collect_changes(self, tasks: Sequence[Task]) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield the change and the correction of each client, in the order of tasks, and average their buffers."""
+        """Yield the change and the correction of each client, in the order of tasks; `blend` averages the buffers."""
         compressor = self._algorithm.compressor
         weights = self.model[0]
         corrections = self.model[1:]
         change_bytes = compressor.num_bytes(weights)
         sizes = self._clients.sizes[[task.client for task in tasks]]
         received = self._send_tasks(tasks, change_bytes + corrections.nbytes + self._buffers.nbytes)
-        running_mean_weights = (sizes / sizes.cumsum()).tolist()
-        for answer, weight in zip(received, running_mean_weights, strict=True):
+        blend_weights = (sizes / sizes.cumsum()).tolist()  # blending by these in turn gives the mean weighted by size
+        for answer, weight in zip(received, blend_weights, strict=True):
             change, correction = split_bytes(self._buffers.blend(answer, weight), change_bytes)
             yield compressor.decode(change, weights), correction.view(weights.dtype).view_as(corrections)
 
@@ -251,11 +251,10 @@ class Server(Stateful):
         costs = [task.samples * self._algorithm.devices.slowdown(task.client, self._worker.seed) for task in tasks]
         num_workers = min(self._worker.num_workers, self._algorithm.sampled)
         # The longest task goes to another worker in each round, so that no rank's speed or link matters more.
-        ranks = assign_tasks(costs, num_workers, first_rank=tasks[0].number)  # by the index of each task
-        if not self._worker.memory.shares_values:  # on such hardware a client's state cannot follow it
-            ranks = {index: task.client % self._worker.num_workers for index, task in enumerate(tasks)}
-        received = collect_answers(
-            self.message(), [tasks[index] for index in ranks], list(ranks.values()), answer_bytes
-        )
-        by_index = dict(zip(ranks, received, strict=True))
-        return [by_index[index] for index in range(len(tasks))]
+        rank_of_task = assign_tasks(costs, num_workers, first_rank=tasks[0].number)  # by index, the longest task first
+        if not self._worker.memory.shares_values:  # a client's state cannot move, so each client keeps its worker
+            rank_of_task = {index: task.client % self._worker.num_workers for index, task in enumerate(tasks)}
+        queued_tasks = [tasks[index] for index in rank_of_task]
+        answers = collect_answers(self.message(), queued_tasks, list(rank_of_task.values()), answer_bytes)
+        answer_of_task = dict(zip(rank_of_task, answers, strict=True))
+        return [answer_of_task[index] for index in range(len(tasks))]

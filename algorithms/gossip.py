@@ -150,12 +150,10 @@ class StochasticGradientPush(OuterAlgorithm):
         if self.compression.is_exact:
             worker.state.track(rows=neighbours)
             return partial(neighbours.begin_average, pushed)
+        compressor = self.compression.require_contraction("stochastic_gradient_push")
+        gamma = self.consensus_step
         averaging = neighbours.average_by_differences(
-            pushed[:-1],
-            self.compression.require_contraction("stochastic_gradient_push"),
-            consensus_step=self.consensus_step,
-            generator=worker.generator,
-            uncompressed=pushed[-1:],
+            pushed[:-1], compressor, consensus_step=gamma, generator=worker.generator, uncompressed=pushed[-1:]
         )
         worker.state.track(averaging=averaging)
         return averaging.begin

@@ -57,7 +57,7 @@ class Group(Inner, SplitSettings):
 
     @override
     def size(self, num_workers: int) -> int:
-        size = self.num_workers if num_workers > 1 else 1
+        size = self.num_workers if num_workers > 1 else 1  # a run on a single worker has one replica of one worker
         rule = f"must divide hardware.num_workers={num_workers} into replicas"
         require(num_workers % size == 0, "algorithm.inner.num_workers", rule, size)
         return size
@@ -71,7 +71,8 @@ class Group(Inner, SplitSettings):
         settings = self.describe_split(size)
         preflight = check_parallelism(algorithm, problem, settings)
         check_composition(algorithm, problem, settings.axes, settings.cuts_flat_weights)
-        return preflight if self.has_stages(algorithm, size) else replace(preflight, metrics={})
+        is_pipeline = self.has_stages(algorithm, size)  # only a pipeline reports metrics, such as its bubble fraction
+        return preflight if is_pipeline else replace(preflight, metrics={})
 
     @override
     def replica(
@@ -84,18 +85,22 @@ class Group(Inner, SplitSettings):
         """Return settings of this inner step that save memory, given the number of all workers."""
         size = self.size(num_workers)
         split_savings = find_split_savings(self, problem, size, batch_size, use)
-        savings = [saving for saving in split_savings if self.setting_names.num_workers not in saving.typed]
+        size_setting = self.setting_names.num_workers  # leave out the savings that change the size of a replica
+        savings = [saving for saving in split_savings if size_setting not in saving.typed]
         settings = self.describe_split(size)
-        if settings.uses_axis("shard") and not settings.shard_size:
+        if settings.uses_axis("shard") and not settings.shard_size:  # more workers in a replica mean smaller shards
             savings += suggest_larger_replicas(num_workers, size, use)
         return savings
 
 
 def _require_settings(*names: str) -> Callable[[_Class], _Class]:
-    """Return a decorator that makes inherited optional settings required, so that every run's `pair_id` hashes them."""
+    """Return a class decorator that makes these inherited `optional` settings required.
+
+    An optional setting at its default is left out of `pair_id`, the hash that identifies a run. A required one is not.
+    """
 
     def remove_defaults(cls: _Class) -> _Class:
-        cls.__annotations__ = {name: hints_of(cls)[name] for name in names}  # `dataclass` then declares them anew
+        cls.__annotations__ = {name: hints_of(cls)[name] for name in names}  # redeclares the fields, without defaults
         return cls
 
     return remove_defaults
@@ -111,7 +116,7 @@ class InnerAllReduce(Group):
     def replica(
         self, algorithm: GradientAlgorithm, mesh: WorkerMesh, worker: Worker, problem: Problem, steps: bool
     ) -> Replica:
-        if isinstance(algorithm, ServerAlgorithm) and algorithm.push_buckets > 1:
+        if isinstance(algorithm, ServerAlgorithm) and algorithm.push_buckets > 1:  # pushes begin during `backward`
             rule = "must be 1 with algorithm/inner=all_reduce, unless the algorithm builds its replica with steps=False"
             require(not steps, "algorithm.push_buckets", rule, algorithm.push_buckets)
             return ReducingReplica(algorithm, mesh, worker, problem)
@@ -125,7 +130,7 @@ class InnerAllReduce(Group):
 
     @override
     def suggest_savings(self, problem: Problem, num_workers: int, batch_size: int, use: MemoryUse) -> list[Saving]:
-        return suggest_larger_replicas(num_workers, 1, use, option="algorithm/inner=fsdp")
+        return suggest_larger_replicas(num_workers, shards=1, use=use, option="algorithm/inner=fsdp")
 
 
 @dataclass(frozen=True)

@@ -40,12 +40,8 @@ class ModelParallel(ParallelizedAlgorithm):
 
     @override
     def describe_split(self, num_workers: int) -> Parallelism:
-        return Parallelism(
-            axes=[Axis(num_workers, own_batches=False, name="pipeline")],
-            pipeline_schedule=GPipe(),
-            micro_batches=1,
-            balance=self.balance,
-        )
+        axes = [Axis(num_workers, own_batches=False, name="pipeline")]
+        return Parallelism(axes=axes, pipeline_schedule=GPipe(), micro_batches=1, balance=self.balance)
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:

@@ -92,8 +92,8 @@ class ParameterServer(ServerAlgorithm):
     @property
     @override
     def answers_buckets(self) -> bool:
-        are_independent = self.optimizer.is_elementwise and self.max_grad_norm is None
-        return self.synchronous and self.push_buckets > 1 and are_independent and self.combining.is_mean
+        updates_buckets_alone = self.optimizer.is_elementwise and self.max_grad_norm is None  # else it needs all of g
+        return self.synchronous and self.push_buckets > 1 and updates_buckets_alone and self.combining.is_mean
 
     @override
     def count_stale_updates(self, num_workers: int) -> int:
@@ -101,11 +101,11 @@ class ParameterServer(ServerAlgorithm):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        replica = self.replica(worker, problem, steps=self.pull_every > 1)
+        replica = self.replica(worker, problem, steps=self.pull_every > 1)  # only then does a worker take steps itself
         servers = self.connect(worker, replica, pull_every=self.pull_every)
         for _ in worker.state.intervals():
             for batch in replica.batches():
-                if worker.presence.has_returned:
+                if worker.presence.has_returned:  # from an absence, so its weights are out of date
                     replica.weights.write(replica.scatter(servers.pull_weights()))
                 servers.backward(batch)  # calls replica.backward, and pushes each of `push_buckets` once it is complete
                 gradient, unused = replica.gradient()  # `unused` names the parameters that got no gradient
@@ -117,9 +117,10 @@ class ParameterServer(ServerAlgorithm):
                 replica.zero_grad()
                 weights = servers.receive_weights()  # pull, if one is due
                 replica.weights.write(replica.scatter(weights))
-                if replica.is_leader:
-                    samples = len(batch) if self.synchronous else replica.samples(batch)
-                    worker.observe(weights, samples, updates=int(self.synchronous))
+                if replica.is_leader and self.synchronous:  # the harness counts this step once for every worker's batch
+                    worker.observe(weights, len(batch), updates=1)
+                elif replica.is_leader:  # the leader counts its replica's samples, and a server counts the updates
+                    worker.observe(weights, replica.samples(batch), updates=0)
             servers.disconnect()
 
     @override
@@ -136,7 +137,8 @@ class ParameterServer(ServerAlgorithm):
     def _serve_each_push(self, server: Server, pull_every: int = 1) -> None:
         """Take a step along every push, and answer the workers that are not too far ahead."""
         is_unbounded = self.consistency == "asynchronous"
-        most_lead = self.staleness - (pull_every - 1)  # an answer lets a worker push `pull_every` times
+        # A lead is the pushes by which a worker is ahead of the slowest. An answer allows `pull_every` more pushes.
+        most_lead = self.staleness - (pull_every - 1)
         for sender in server.receive_pushes():
             if sender is not None:  # None means that a worker has left, so those that waited for it may be answered
                 divisor = max(1, server.staleness(sender)) if self.staleness_aware else 1
@@ -148,7 +150,7 @@ class ParameterServer(ServerAlgorithm):
         has_backups = self.consistency == "backup_workers"
         enough = self._count_round_pushes(worker.num_workers)
         for sender in server.receive_pushes():
-            if sender is not None:
+            if sender is not None:  # None means that a worker has left, which may complete the round
                 is_late = server.staleness(sender) > 0
                 if has_backups:
                     worker.measure("async/dropped", int(is_late))
@@ -174,8 +176,8 @@ class ParameterServer(ServerAlgorithm):
         if self.consistency == "backup_workers":
             self._check_backups(num_workers)
         notes += self._check_combining(num_workers)
-        used = {"staleness": "bounded_staleness", "backups": "backup_workers"}
-        unused = [name for name, policy in used.items() if self.consistency != policy]
+        policy_that_uses = {"staleness": "bounded_staleness", "backups": "backup_workers"}
+        unused = [setting for setting, policy in policy_that_uses.items() if self.consistency != policy]
         if self.by_rounds:
             unused.append("staleness_aware")
         because = f"algorithm.consistency={self.consistency}"

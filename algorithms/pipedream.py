@@ -73,15 +73,15 @@ class PipeDream(SplitAlgorithm):
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         check_no_hooks(problem)
         problem = open_nested_layers(check_layered(problem), num_workers)
-        check_stages(problem, num_workers, 1, "hardware.num_workers")
-        rule = "must be {} with algorithm=pipedream, whose stages each take their own step after every batch{}"
-        fix = " (algorithm=pipeline has it)"
-        require(self.accumulate == 1, "algorithm.accumulate", rule.format(1, fix), self.accumulate)
+        check_stages(problem, num_workers, stages_per_worker=1, field="hardware.num_workers")
+        reason = "with algorithm=pipedream, whose stages each take their own step after every batch"
+        reason += " (algorithm=pipeline has it)"
+        require(self.accumulate == 1, "algorithm.accumulate", f"must be 1 {reason}", self.accumulate)
         unclipped = self.max_grad_norm is None or num_workers == 1
-        require(unclipped, "algorithm.max_grad_norm", rule.format("null", fix), self.max_grad_norm)
+        require(unclipped, "algorithm.max_grad_norm", f"must be null {reason}", self.max_grad_norm)
         check_chain(problem, self.optimizer, num_workers, self.autocast)
         no_ties = "which algorithm=pipedream updates at different times: untie or freeze it, or use algorithm=pipeline"
-        check_cuts(problem, self.balance, self.batch_size, num_workers, no_ties)
+        check_cuts(problem, self.balance, self.batch_size, num_workers, no_ties)  # refuses ties across stages
         metrics = {"pipeline/bubble_frac": 0.0}
         notes = notes_of_stages(self.optimizer, num_workers)
         return Preflight([Axis(num_workers, own_batches=False)], metrics, notes, direct_pairs=ring_pairs(num_workers))
@@ -91,19 +91,20 @@ class PipeDream(SplitAlgorithm):
         problem = check_layered(problem)
         own_stages = self._build_stage(worker, problem)
         mesh = WorkerMesh([Axis(worker.num_workers, own_batches=False, name="pipeline")], worker.rank)
-        local = FlatParameters(self, worker, mesh, own_stages.parameters)
+        local = FlatParameters(self, worker, mesh, own_stages.parameters)  # the stage's newest weights and optimizer
         stage = StashingStage(problem, own_stages, local.gradient, worker, partial(self.autocasting, worker.device))
         steps = 0
         dropped_sizes = list[int]()  # of batches too small to train on, which still count towards the budget
         worker.state.track_model(local.named, stage=local)
         for _ in worker.state.intervals():  # the pipeline drains before each checkpoint
-            for forward, batch in one_f_one_b(self._expect_batches(worker, problem, stage, dropped_sizes), stage.depth):
-                if forward:
+            batches = self._expect_batches(worker, problem, stage, dropped_sizes)
+            for is_forward, batch in one_f_one_b(batches, stage.depth):
+                if is_forward:
                     stage.forward(batch, local.weights, steps)  # uses the newest weights, and stashes them
                     continue
                 stage.backward(batch)  # uses the weights that were stashed for this batch
                 local.step(batch.learning_rate)  # updates the newest weights
-                stage.await_next()
+                stage.await_next()  # `observe` waits for the device, which must not still wait for the next inputs
                 worker.measure("async/staleness", steps - batch.version)  # the steps since the batch's forward pass
                 steps += 1
                 worker.observe(local.weights, samples=len(batch.samples), part=own_stages.part)
@@ -130,7 +131,7 @@ class PipeDream(SplitAlgorithm):
     ) -> Iterator[InFlight]:
         """Yield each batch once the stage has begun to receive its inputs. Add skipped ones to `dropped_sizes`."""
         for samples in worker.batches(problem, self.batch_size):
-            if self.micro_batches_of(problem, samples):
+            if self.micro_batches_of(problem, samples) > 0:
                 yield stage.expect(samples, self.learning_rate * self.schedule.at(worker))
             else:  # a final single sample, which BatchNorm refuses
                 dropped_sizes.append(len(samples))

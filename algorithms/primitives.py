@@ -33,16 +33,12 @@ Works = list[dist.Work | None]  # handles of operations in flight
 
 
 class Buffers:
-    """The tensors that primitives send and receive, float32.
-
-    Args:
-        size_bytes: the size of the message; for reduce_scatter it is rounded up to equal parts.
-    """
+    """The float32 tensors that primitives send and receive, for a message of `size_bytes`."""
 
     def __init__(self, worker: Worker, size_bytes: int) -> None:
         length = size_bytes // 4  # float32 has 4 bytes
         self.others = range(1, worker.num_workers)
-        part_length = (length + worker.num_workers - 1) // worker.num_workers
+        part_length = (length + worker.num_workers - 1) // worker.num_workers  # rounded up, so that parts are equal
         self.message = torch.zeros(length, device=worker.device)
         self.part = torch.zeros(part_length, device=worker.device)  # the output of reduce_scatter
         self.whole = torch.zeros(part_length * worker.num_workers, device=worker.device)  # its input

@@ -123,13 +123,10 @@ class StreamingDiLoCo(OuterAlgorithm):
         axes = [Axis(self.num_replicas(num_workers), alike=True)]
         queues = self.delay >= self.period // count  # overlapping averages need one period to reach a steady state
         startup_steps = 1 + self.period if queues else 1
+        parts = {"fragments": count}
+        first_average = self.period  # of the last fragment
         return Preflight(
-            axes,
-            notes=notes,
-            period=self.period,
-            startup_steps=startup_steps,
-            parts={"fragments": count},
-            first_average=self.period,  # of the last fragment
+            axes, notes=notes, period=self.period, startup_steps=startup_steps, parts=parts, first_average=first_average
         )
 
 
@@ -144,9 +141,8 @@ class _Fragment(Stateful):
         self.has_begun = False  # whether any average has begun; until then the fragment skips its outer step
         self._alpha = algorithm.mixing
         self._pseudogradient = torch.zeros_like(self.common)
-        self._outer = FlatOptimizer(
-            algorithm.outer, self.common, self._pseudogradient, algorithm.outer_learning_rate, weights.layout
-        )
+        learning_rate = algorithm.outer_learning_rate
+        self._outer = FlatOptimizer(algorithm.outer, self.common, self._pseudogradient, learning_rate, weights.layout)
         self._averaging = algorithm.compression.averaging_of(weights.shapes, worker, replica.group)
         self._finish: Callable[[], None] | None = None  # waits for the average in flight, if there is one
 

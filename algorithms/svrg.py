@@ -52,11 +52,13 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
     def train(self, worker: Worker, problem: Problem) -> None:
         start = flat_parameters(problem.build_model(worker.device, worker.seed))
         replica = self.replica(worker, problem, start)
-        if self.releases_gil(problem):
-            is_compiled = can_compile_loop(linear_kernel(problem), worker, replica, self.step)
-            is_compiled &= worker.program.attempt.folder is None  # a checkpoint has the rest of each worker's chunk
-            gradients: Gradients = (ByCompiledLoop if is_compiled else ByKernel)(worker, problem, replica, start)
-            chunk = chunk_of(worker, replica)
+        if self.releases_gil(problem):  # native kernels compute the gradients, and perhaps the loop over them is native
+            can_compile = can_compile_loop(linear_kernel(problem), worker, replica, self.step)
+            # A checkpoint must record the unused rest of each worker's chunk, so checkpoints rule out the native loop.
+            saves_checkpoints = worker.program.attempt.folder is not None
+            gradients_class = ByCompiledLoop if can_compile and not saves_checkpoints else ByKernel
+            gradients: Gradients = gradients_class(worker, problem, replica, start)
+            chunk = chunk_of(worker, replica)  # the samples for one call of a kernel
         else:
             gradients = _ByTorch(self, worker, problem, replica, start)
             chunk = self.batch_size
@@ -77,9 +79,9 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
     def warm_up(self, problem: Problem) -> None:
         if self.releases_gil(problem):
             linear = linear_kernel(problem)
-            model, access = self.example(problem)
+            model, access = self.example(problem)  # compiling needs only arguments of the right types
             gradient = linear.rows.values.new_zeros(linear.num_coordinates)
-            slopes = linear.rows.values.new_zeros(0)
+            slopes = linear.rows.values.new_zeros(0)  # in a run, the derivative of each sample's loss at the snapshot
             FullGradientKernel(linear, gradient, slopes).warm_up(gradient)
             VarianceReducedKernel(linear, gradient, slopes).warm_up(model, access)
 
@@ -93,10 +95,8 @@ class SVRG(SharedModelAlgorithm, GradientAlgorithm):
         period = (1 + self.inner_epochs) * epoch_steps
         preflight = replace(super().preflight(problem, num_workers, epochs), period=period)
         if isinstance(problem.kernel, SparseLinearKernel) and problem.kernel.loss_code == HINGE:
-            raise UserError(
-                "algorithm=svrg needs a smooth loss, unlike the hinge loss: set problem.squared=true, or use "
-                "algorithm=hogwild"
-            )
+            fix = "set problem.squared=true, or use algorithm=hogwild"
+            raise UserError(f"algorithm=svrg needs a smooth loss, unlike the hinge loss: {fix}")
         if epochs > 1:
             return preflight
         no_step = f"budget.epochs={epochs:g} is spent on the first full gradient, and no step is made: a round takes"
@@ -111,7 +111,7 @@ class _ByTorch(Gradients):
         self, svrg: SVRG, worker: Worker, problem: Problem, replica: SharedModelCopy, start: torch.Tensor
     ) -> None:
         super().__init__(worker, problem, replica, start)
-        self.weights = replica.vector(worker)
+        self.weights = replica.vector(worker)  # the shared w; `local` is w on this worker's device
         self._svrg = svrg
         self.model = FlatReplica(svrg, worker, problem, weights=self.weights.local)  # computes gradients at w
         self._statistics = SharedStatistics(worker, self.model.flat_model.module)
@@ -120,12 +120,12 @@ class _ByTorch(Gradients):
         self._snapshot_gradient, _ = self.snapshot.gradient()
         self._snapshot_weights = self.snapshot.weights.read()
         self._local_mean = self.mean.local  # mu on this worker's device, as an attribute that `stateful` can name
-        self.stateful = ("common", "_snapshot_weights", "_local_mean")
+        self.stateful = ("common", "_snapshot_weights", "_local_mean")  # for checkpoints; `common` is the shared mu
 
     @override
     def take_snapshot(self) -> None:
         super().take_snapshot()
-        host = self.worker.memory.host
+        host = self.worker.memory.host  # copies between shared memory and a GPU; None on the CPU
         if host is None:
             self._snapshot_weights.copy_(self.replica.whole())
         else:
@@ -141,7 +141,8 @@ class _ByTorch(Gradients):
     def descend(self, samples: torch.Tensor, step: float) -> int:
         with self.replica.locked(self.worker):
             self.weights.pull()
-            with forked_generators() if self.problem.traits.is_random else nullcontext(), self._statistics.tracking():
+            replay_draws = forked_generators() if self.problem.traits.is_random else nullcontext()
+            with replay_draws, self._statistics.tracking():  # only this pass updates BatchNorm's shared statistics
                 self.model.backward(samples)  # the generators are restored, so the snapshot draws the same numbers
             self.snapshot.backward(samples)
             self._gradient.sub_(self._snapshot_gradient).add_(self.mean.local)  # grad f_i(w) - grad f_i(w~) + mu

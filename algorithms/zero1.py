@@ -41,12 +41,13 @@ class Zero1(ShardedOptimizerState):
     @override
     def preflight(self, problem: Problem, num_workers: int, epochs: float) -> Preflight:
         notes = self.notes_of_optimizer(num_workers)
-        if not problem.is_fake and num_workers > 1 and not notes:
+        if notes or num_workers == 1:  # the optimizer's state is not sharded
+            return Preflight(notes=notes)
+        if not problem.is_fake:
+            changed = problem.traits.constrained  # the parameters that the forward pass writes to in place
             effect = "zero1 keeps only the change of the worker that owns it"
             fix = "if the change depends on the batch, use torch.nn.utils.parametrize"
-            names = problem.traits.constrained[:1]  # the first parameter that the forward pass writes to, if any
-            notes = [f"the forward pass changes the parameter {name}, and {effect}: {fix}" for name in names]
-        if not problem.is_fake or num_workers == 1 or notes:
+            notes = [f"the forward pass changes the parameter {changed[0]}, and {effect}: {fix}"] if changed else []
             return Preflight(notes=notes)
         slow = "this takes minutes for tens of ranks, and hours for hundreds"
         cause = f"zero1 is simulated rank by rank, {num_workers} of them, as torch assigns whole tensors"
@@ -55,7 +56,7 @@ class Zero1(ShardedOptimizerState):
 
     @override
     def train(self, worker: Worker, problem: Problem) -> None:
-        if takes_whole_model(self.optimizer, worker):
+        if takes_whole_model(self.optimizer, worker):  # it may combine several tensors, so its state cannot be sharded
             return self.train_unsharded(worker, problem)
         replica = _Zero1Replica(self, worker, problem)
         replica.track_model()
@@ -77,10 +78,11 @@ class _Zero1Replica(DataParallelReplica):
         learning_rate = self.base_learning_rate
 
         def bind_optimizer(groups: list[dict[str, Any]]) -> SimpleNamespace:
-            """Return this worker's optimizer, in the minimal form that `ZeroRedundancyOptimizer` needs."""
+            """Build the optimizer of this worker's tensors. Torch takes this function in place of a class."""
             assigned = {parameter for group in groups for parameter in group["params"]}
             shard = {name: parameter for name, parameter in parameters.items() if parameter in assigned}
             bound = algorithm.optimizer.bind(shard, learning_rate)
+            # Torch needs only `param_groups` and `step`. It keeps this object as `optim`, where we find `bound` again.
             return SimpleNamespace(param_groups=[{}], step=bound.step, bound=bound)
 
         self._sharded: Any = ZeroRedundancyOptimizer(list(parameters.values()), bind_optimizer)  # type: ignore[arg-type]

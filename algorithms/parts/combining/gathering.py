@@ -33,12 +33,13 @@ class CombinedMessages(CollectiveAveraging):
     ) -> None:
         super().__init__(group)
         self._combiner = combiner
-        self._is_plain = compression.is_off
+        self._is_plain = compression.is_off  # vectors are then gathered as they are, without `_sender`
         self._sender = compression.require_gathering().make_sender_for(shapes, worker.generator, group)
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
-        updates = vector.new_empty(dist.get_world_size(self._group), len(vector))
+        """Gather and combine the vectors. The caller waits for the collective that this yields, and then resumes it."""
+        updates = vector.new_empty(dist.get_world_size(self._group), len(vector))  # (workers, parameters)
         if self._is_plain:
             yield dist.all_gather(list(updates), vector, group=self._group, async_op=async_op)
         else:
@@ -64,11 +65,12 @@ def check_gathering(algorithm: object, num_replicas: int) -> list[str]:
 
 
 def _may_read_rule(cls: type) -> bool:
-    """Return False only if a class has its own `train`, and no method names the rule, `super` or `train`."""
-    if "train" not in vars(cls):
+    """Guess from its bytecode whether an algorithm's class uses `combining`, to warn a user whose class ignores it."""
+    if "train" not in vars(cls):  # an inherited `train` is taken to use the rule
         return True
-    names: set[str] = set()
+    names: set[str] = set()  # all attributes and globals that the class's methods mention
     for member in vars(cls).values():
         if inspect.isfunction(member) and not member.__name__.startswith("__"):  # `__init__` names every field
             names.update(inspect.unwrap(member).__code__.co_names)
-    return not names.isdisjoint({"combining", "find_combining", "super", "train"})
+    reads_rule = "combining" in names or "find_combining" in names
+    return reads_rule or "super" in names or "train" in names  # the last two may call a base class that reads it

@@ -16,6 +16,5 @@ were not checked against a GPU.
 Gradients and changes of models have error feedback. Models are sent as differences from what the receivers know, since
 averages of compressed models do not converge. Each receiver must then have received all earlier differences.
 
-A single worker compresses too, so that the mathematics does not depend on the number of receivers. An averaging is one
-generator that runs blocking or in the background, so that streaming and blocking methods share their arithmetic.
+A single worker compresses too, so that the mathematics does not depend on the number of receivers.
 """

@@ -28,11 +28,7 @@ class Averaging(ABC):
 
     @abstractmethod
     def average_(self, vector: torch.Tensor) -> None:
-        """Replace the vector by its mean over the workers. All workers of the group must call this.
-
-        Args:
-            vector: this worker's values, shape (parameters,).
-        """
+        """Replace the vector, shape (parameters,), by its mean over the workers. All of them must call this."""
 
     def begin(self, vector: torch.Tensor) -> Callable[[], None]:
         """Start `average_`, and return a function that waits for it and leaves the mean in the vector.
@@ -45,14 +41,10 @@ class Averaging(ABC):
 
 
 class CollectiveAveraging(Averaging, Stateful):
-    """An averaging that is written once, as a generator, and runs either blocking or in the background.
-
-    Args:
-        group: the workers that average; None for all.
-    """
+    """An averaging that is written once, as a generator, so that blocking and background calls compute the same."""
 
     def __init__(self, group: dist.ProcessGroup | None = None) -> None:
-        self._group = group
+        self._group = group  # the workers that average; None for all
 
     @abstractmethod
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
@@ -90,11 +82,7 @@ class WholeMean(CollectiveAveraging):
 
 
 class MeanInHalf(CollectiveAveraging):
-    """Averages vectors in half precision, which is also the precision of the sum.
-
-    Args:
-        dtype: the dtype of the messages and their sum.
-    """
+    """Averages vectors in half precision: both the messages and their sum have `dtype`."""
 
     stateful = ("_sender",)
 

@@ -61,10 +61,11 @@ def quantize_to_bins(values: torch.Tensor, bits: int) -> torch.Tensor:
     tensor([[-4.0000,  0.5000,  0.5000,  0.5000,  3.0000]])
     """
     num_bins = 2**bits
-    exact = values.to(find_sum_dtype(values.dtype))
-    deviation, mean = torch.std_mean(exact, correction=min(1, len(values) - 1))
-    step = (_DEVIATIONS / num_bins * deviation).clamp_min(torch.finfo(exact.dtype).tiny)
-    bins = (exact - mean).div_(step).add_(num_bins // 2).round_().nan_to_num_().clamp_(0, num_bins - 1).to(torch.uint8)
+    exact = values.to(find_sum_dtype(values.dtype))  # float32 at least
+    deviation, mean = torch.std_mean(exact, correction=min(1, len(values) - 1))  # 0 for one value, to avoid NaN
+    step = (_DEVIATIONS / num_bins * deviation).clamp_min(torch.finfo(exact.dtype).tiny)  # > 0 even for equal values
+    bins = (exact - mean).div_(step).add_(num_bins // 2).round_()
+    bins = bins.nan_to_num_().clamp_(0, num_bins - 1).to(torch.uint8)  # even NaN needs a valid bin
     return join_bytes(_average_bins(exact, bins, num_bins).to(values.dtype), pack_bits(bins, bits))
 
 
@@ -77,14 +78,15 @@ def dequantize_bins(messages: torch.Tensor, size: int, bits: int, dtype: torch.d
 
 
 def _average_bins(values: torch.Tensor, bins: torch.Tensor, num_bins: int) -> torch.Tensor:
-    """Return the mean of the values in each bin; 0 for an empty bin."""
+    """Return the mean of the values in each bin; 0 for an empty bin. For precision, rows of `_ROW` are summed first."""
     sums = values.new_zeros(num_bins)
     counts = values.new_zeros(num_bins)
-    sizes = [size for size in (len(values) // _ROW * _ROW, len(values) % _ROW) if size]  # full rows, and the rest
+    rest = len(values) % _ROW
+    sizes = [size for size in (len(values) - rest, rest) if size]  # two parts: all full rows, and one shorter row
     for part, part_bins in zip(values.split(sizes), bins.split(sizes), strict=True):
-        rows = part.view(-1, min(_ROW, len(part)))
+        rows = part.view(-1, min(_ROW, len(part)))  # (rows, values in a row)
         index = part_bins.view_as(rows).long()
         ones = rows.new_ones(()).expand_as(rows)
-        for total, terms in ((sums, rows), (counts, ones)):
-            total += rows.new_zeros(len(rows), num_bins).scatter_add_(1, index, terms).sum(dim=0)
+        sums += rows.new_zeros(len(rows), num_bins).scatter_add_(1, index, rows).sum(dim=0)  # by bin, then over rows
+        counts += rows.new_zeros(len(rows), num_bins).scatter_add_(1, index, ones).sum(dim=0)
     return sums / counts.clamp_min(1)

@@ -69,11 +69,8 @@ def join_bytes(first: torch.Tensor, second: torch.Tensor) -> torch.Tensor:
 
 
 def split_bytes(message: torch.Tensor, first_bytes: int) -> tuple[torch.Tensor, torch.Tensor]:
-    """Undo `join_bytes`, and return two uint8 vectors, whose `view(dtype)` gives the values.
+    """Undo `join_bytes`, given the size of its first tensor. Return two uint8 vectors; `view(dtype)` gives the values.
 
     They are copies, because values of several bytes must be aligned in memory.
-
-    Args:
-        first_bytes: the size of the first tensor in bytes.
     """
     return message[:first_bytes].clone(), message[first_bytes:].clone()

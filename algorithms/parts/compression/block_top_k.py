@@ -80,8 +80,10 @@ class BlockTopK(PerTensor):
             return shapes
         # A flat vector is cut into full blocks, then a block of the remaining rows, then the remaining elements.
         side = self.block_size
-        full = [torch.Size([shape[0] * side, side]) for shape in cut_shapes(size // side**2, PIECE // side**2)]
-        return [*full, torch.Size([size % side**2 // side, side]), torch.Size([size % side])]
+        num_blocks, rest = divmod(size, side**2)
+        stacks = cut_shapes(num_blocks, most=PIECE // side**2)  # the full blocks, in stacks of at most PIECE elements
+        full = [torch.Size([stack_blocks * side, side]) for (stack_blocks,) in stacks]
+        return [*full, torch.Size([rest // side, side]), torch.Size([rest % side])]
 
     @override
     def _num_bytes(self, piece: torch.Tensor) -> int:
@@ -94,7 +96,8 @@ class BlockTopK(PerTensor):
         if self.dct:
             blocks = _make_dct(blocks.shape[-2], piece) @ blocks @ _make_dct(blocks.shape[-1], piece).T
         rows = blocks.reshape(-1, blocks.shape[-2] * blocks.shape[-1])  # (blocks, entries)
-        indices = rows.abs().topk(self._count_sent(piece)[1], sorted=False).indices
+        _, k = self._count_sent(piece)
+        indices = rows.abs().topk(k, sorted=False).indices
         values = rows.gather(1, indices).view(-1)
         indices = indices.view(-1)
         sent = values.view(torch.uint8) if self.bits is None else quantize_to_bins(values, self.bits)
@@ -110,14 +113,14 @@ class BlockTopK(PerTensor):
         shape = self._view_blocks(template).shape
         values = values.to(find_sum_dtype(template.dtype))
         rows = template.new_zeros(len(values), shape[-2] * shape[-1])  # (blocks, entries)
-        if len(messages) > 1:
+        if len(messages) > 1:  # all values with the same index become their mean, so `scatter_` may keep any of them
             over_all = self.mean_over == "workers"
-            senders = len(messages) if over_all else _sum_by_index(torch.ones_like(values), indices, rows)
-            values = _sum_by_index(values, indices, rows) / senders
+            divisor = len(messages) if over_all else _sum_by_index(torch.ones_like(values), indices, rows)
+            values = _sum_by_index(values, indices, rows) / divisor
         blocks = rows.scatter_(1, indices, values.to(template.dtype)).view(shape)
         if self.dct:
             blocks = _make_dct(shape[-2], template).T @ blocks @ _make_dct(shape[-1], template)
-        return blocks.transpose(1, 2).reshape(template.shape)
+        return blocks.transpose(1, 2).reshape(template.shape)  # undoes `_view_blocks`
 
     def _read_entries(self, messages: torch.Tensor, template: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the values and the indices in messages, each of shape (blocks, senders * k)."""
@@ -128,7 +131,7 @@ class BlockTopK(PerTensor):
             values = viewed_rows(sent, template.dtype)
         else:
             values = dequantize_bins(sent, size, self.bits, template.dtype)
-        indices = unpacked_rows(high, 4, size).long() << 8 | low
+        indices = (unpacked_rows(high, bits=4, size=size).long() << 8) | low  # (senders, blocks * k), like `values`
 
         def group_by_block(entries: torch.Tensor) -> torch.Tensor:
             return entries.view(-1, num_blocks, k).transpose(0, 1).reshape(num_blocks, -1)
@@ -137,9 +140,10 @@ class BlockTopK(PerTensor):
 
     def _find_grid(self, piece: torch.Tensor) -> tuple[int, int, int, int]:
         """Return (blocks down the tensor, rows per block, blocks across the tensor, columns per block)."""
-        height = len(piece) if piece.shape[1:].numel() > 1 else 1  # a single column is a vector too
+        is_matrix = piece.shape[1:].numel() > 1  # a vector, or a single column, counts as one row
+        height = len(piece) if is_matrix else 1
         width = piece.numel() // height
-        has_long_blocks = height == 1 and not (self.dct or self.same_fraction)
+        has_long_blocks = height == 1 and not (self.dct or self.same_fraction)  # see the module's docstring
         rows = _find_block_side(height, self.block_size)
         columns = _find_block_side(width, self.block_size ** (2 if has_long_blocks else 1))
         return height // rows, rows, width // columns, columns
