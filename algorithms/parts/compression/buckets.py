@@ -3,8 +3,8 @@
 A vector is large if it has more than 2^31 elements, or is a replica's shard of more than 2^27. Pieces of 2^27 elements
 keep indices within int32.
 
-For smaller vectors `qsgd` and `random_k` draw on the host, so that every device gets the same values. A simulated GPU
-is charged as if it drew them itself, which is too little.
+For a vector that is not large, `qsgd` and `random_k` draw their random numbers on the host, so that every device gets
+the same ones. The simulator charges a GPU as if it drew them itself, and so underestimates their time.
 """
 
 from collections.abc import Callable, Sequence
@@ -24,8 +24,9 @@ BUCKET = 2**29  # the number of elements in a bucket that is all-reduced
 
 
 def is_large(size: int, group: dist.ProcessGroup | None = None) -> bool:
-    """Return whether a vector is too large to be compressed as a whole. In a group it is usually a shard of a model."""
-    return size > (MAX_WHOLE if group is None or group is dist.group.WORLD else PIECE)
+    """Return whether a vector of `size` elements, which `group` averages, is too large to be compressed as a whole."""
+    is_subgroup = group is not None and group is not dist.group.WORLD  # its vector is usually a shard of a model
+    return size > (PIECE if is_subgroup else MAX_WHOLE)
 
 
 def cut_shapes(size: int, most: int = PIECE) -> list[torch.Size]:

@@ -34,7 +34,11 @@ from harness.state.parameters import trainable
 
 @dataclass(frozen=True)
 class Compression(Component, ABC):
-    """A way to send vectors in fewer bytes. A subclass overrides `averaging_of`, or is a `Compressor`."""
+    """A way to send vectors in fewer bytes. A subclass overrides `averaging_of`, or is a `Compressor`.
+
+    A user's subclass may override `averaging` instead, which takes a model. Algorithms may call either method, and the
+    call reaches the one that is overridden. Built-in classes override neither, and implement `_build_mean`.
+    """
 
     is_exact: ClassVar[bool] = False  # whether the compression is lossless
 
@@ -46,8 +50,7 @@ class Compression(Component, ABC):
         Args:
             shapes: the shapes of the tensors that a vector consists of, in order and equal on all workers of the group:
                 parameters, a fragment of them, or this rank's shards. Some may be empty.
-            group: the workers that average; None for all. A subclass that overrides only `averaging` then gets a
-                stand-in for the model, which has these shapes and torch's default dtype.
+            group: the workers that average; None for all.
 
         Raises:
             UserError: if a group is given, and the subclass overrides only `averaging`, which takes no group.
@@ -56,19 +59,17 @@ class Compression(Component, ABC):
             return self._build_mean(shapes, worker, group)
         rule = "must override averaging_of(shapes, worker, group), not averaging, to average over some of the workers"
         require(group is None or group is dist.group.WORLD, "algorithm/compression", rule, type(self).__name__)
+        # The subclass's `averaging` needs a model. This one has the shapes and torch's default dtype, and no weights.
         stand_in = nn.ParameterList(torch.zeros((), device=worker.device).expand(shape) for shape in shapes)
         return self.averaging(stand_in, worker)
 
     def averaging(self, model: nn.Module, worker: Worker) -> Averaging:
-        """Return an object that averages vectors such as the model's gradient over all workers.
-
-        Args:
-            model: the model whose flattened parameters are shaped like the vectors.
-        """
+        """Return an object that averages vectors, shaped like the model's flattened parameters, over all workers."""
         shapes = [parameter.shape for parameter in trainable(model).values()]
         if type(self).averaging is Compression.averaging:
             return self.averaging_of(shapes, worker)
-        return self._build_mean(shapes, worker, None)  # an override has called `super()`
+        # An override of this method has called `super()`. `averaging_of` would call that override again, without end.
+        return self._build_mean(shapes, worker, group=None)
 
     def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         """Implement `averaging` and `averaging_of`, so that a subclass of a built-in class may override either."""
@@ -86,10 +87,7 @@ class Compression(Component, ABC):
         return type(self) is Uncompressed
 
     def require_contraction(self, algorithm: str) -> "Compressor":
-        """Return this compression as a `Compressor`, for an algorithm that sends differences.
-
-        Args:
-            algorithm: the name of that algorithm, for messages.
+        """Return this compression as a `Compressor`, for the algorithm of this name, which sends differences.
 
         Raises:
             UserError: if the compression can only average over all workers, or if its errors would grow.
@@ -147,11 +145,7 @@ class Compressor(Compression):
         """Return the vector in a message, shaped like `like`. It may be a view of the message."""
 
     def _encode_as_declared(self, vector: torch.Tensor, generator: torch.Generator) -> torch.Tensor:
-        """Call `encode`, and check its result against `num_bytes`. Every message that is sent is made here.
-
-        Raises:
-            UserError: unless the message consists of `num_bytes` bytes.
-        """
+        """Call `encode`, and refuse a result that is not `num_bytes` bytes. Every message that is sent is made here."""
         message = self.encode(vector, generator)
         size = self.num_bytes(vector)
         if isinstance(message, torch.Tensor) and message.dtype == torch.uint8 and message.shape == (size,):
@@ -169,11 +163,7 @@ class Compressor(Compression):
         """Refuse settings that work only in an all-reduce, for an algorithm that uses send/recv."""
 
     def sender(self, generator: torch.Generator) -> Sender:
-        """Return an encoder for a sequence of vectors that go to the same receivers.
-
-        Args:
-            generator: the sender's random number generator.
-        """
+        """Return an encoder for a sequence of vectors that go to the same receivers, using the sender's `generator`."""
         return Sender(self, generator, error_feedback=False)
 
     def make_sender_for(
@@ -232,11 +222,7 @@ class LossyCompressor(Compressor):
 
 
 def require_compressor(compression: Compression, algorithm: str) -> Compressor:
-    """Return the compression as a `Compressor`, for an algorithm that uses send/recv.
-
-    Raises:
-        UserError: if the compression can only average over all workers.
-    """
+    """Return the compression as a `Compressor`, for an algorithm that uses send/recv. Refuse any other kind."""
     if isinstance(compression, Compressor):
         compression.check_send_recv(algorithm)
         return compression

@@ -40,11 +40,7 @@ class Known(Stateful, ABC):
 
 
 class KnownByDifferences(Known):
-    """A vector that is sent by compressed differences.
-
-    Args:
-        vector: the initial value, which all ranks have.
-    """
+    """A vector that is sent by compressed differences. All ranks must begin with the same `vector`."""
 
     stateful = ("vector",)
 
@@ -70,11 +66,7 @@ class KnownByDifferences(Known):
 
 
 class KnownWhole(Known):
-    """A vector that is sent uncompressed, so that nothing has to be remembered.
-
-    Args:
-        vector: the initial value.
-    """
+    """A vector that is sent uncompressed, so that nothing has to be remembered."""
 
     def __init__(self, compressor: Compressor, vector: torch.Tensor) -> None:
         self._compressor = compressor

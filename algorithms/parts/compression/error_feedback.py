@@ -92,11 +92,7 @@ class Sender(Stateful):
 
 
 def require_contraction(unbiased: bool, error_feedback: bool) -> None:
-    """Refuse to feed back the errors of an unbiased compressor, which would grow.
-
-    Raises:
-        UserError: if the compressor is unbiased and error feedback is on.
-    """
+    """Refuse to feed back the errors of an unbiased compressor, which would grow."""
     rule = (
         "must be false with error feedback, whose errors would grow: set algorithm.compression.unbiased=false, or "
         "algorithm.compression.error_feedback=false (except in choco_sgd, elastic_averaging, stochastic_gradient_push)"

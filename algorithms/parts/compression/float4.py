@@ -48,7 +48,7 @@ class Float4(Piecewise):
 
     @override
     def _is_whole(self, size: int, group: dist.ProcessGroup | None = None) -> bool:
-        return False
+        return False  # even a small vector is encoded and averaged by the code for pieces
 
     @override
     def _num_bytes(self, piece: torch.Tensor) -> int:
@@ -60,9 +60,10 @@ class Float4(Piecewise):
         blocks = self._reshape_to_blocks(piece)
         levels = _make_levels(piece)
         largest = blocks.abs().amax(dim=1).float()
-        # Rounds to the nearest power of two: 1.5 is midway between 1 and 2.
+        # Find the exponent of the nearest power of two. Rounding up begins midway, at 1.5 * 2^k. The factor 4/3 moves
+        # that point to 2^(k + 1), where `floor` steps up.
         nearest = (largest * (4 / 3)).log2().floor()
-        exponents = (nearest + _BIAS).nan_to_num(255).clamp(1, 255).to(torch.uint8)
+        exponents = (nearest + _BIAS).nan_to_num(255).clamp(1, 255).to(torch.uint8)  # a NaN gets an infinite scale
         codes = torch.bucketize(  # the boundaries lie midway between the levels
             blocks / _decode_scales(exponents, piece), (levels[1:] + levels[:-1]) / 2, out_int32=True
         )
@@ -78,9 +79,9 @@ class Float4(Piecewise):
     def _build_mean(self, shapes: Sequence[torch.Size], worker: Worker, group: dist.ProcessGroup | None) -> Averaging:
         if self.collective == "all_gather":
             return super()._build_mean(shapes, worker, group)
-        pieces = cut_shapes(count_elements(shapes), 2**29)
-        bucket_size = 1  # so each bucket is one flat piece, whose length is `bucket[0][0]`
-        return InBuckets(pieces, bucket_size, lambda bucket: MeanOfSlices(self, bucket[0][0], worker, group))
+        pieces = cut_shapes(count_elements(shapes), most=2**29)
+        bucket_size = 1  # a bucket is then full after one piece, so each piece is averaged by itself
+        return InBuckets(pieces, bucket_size, lambda bucket: MeanOfSlices(self, count_elements(bucket), worker, group))
 
     @override
     def require_gathering(self) -> Compressor:
@@ -98,11 +99,7 @@ class Float4(Piecewise):
 
 
 class MeanOfSlices(CollectiveAveraging):
-    """Reduce-scatters by an all-to-all of compressed slices, then all-gathers the compressed mean of each slice.
-
-    Args:
-        size: the number of elements of a vector.
-    """
+    """Averages vectors of `size` elements by an all-to-all of compressed slices, and an all-gather of their means."""
 
     stateful = ("_sender", "_mean_sender")
 
@@ -116,12 +113,13 @@ class MeanOfSlices(CollectiveAveraging):
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
-        template = vector[: self._slice[0]]
+        template = vector[: self._slice[0]]  # shows the decoder the length, dtype and device of one slice
         sent = self._sender.encode(_pad_to(vector, self._num_workers * len(template)))
         received = torch.empty_like(sent)
         yield dist.all_to_all_single(received, sent, group=self._group, async_op=async_op)
-        messages = received.view(self._num_workers, -1)
+        messages = received.view(self._num_workers, -1)  # each worker's message for the slice that this one averages
         mean = self._compressor._decode_mean(messages, template).to(vector.dtype)
+        # The all-gather reuses `messages`: row i then holds the compressed mean of slice i.
         dist.all_gather(list(messages), self._mean_sender.encode(mean), group=self._group)
         # The last slice may be only padding, so the vector may have fewer parts than there are messages.
         for part, message in zip(vector.split(len(template)), messages, strict=False):

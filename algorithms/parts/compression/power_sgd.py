@@ -62,11 +62,7 @@ class PowerSGD(Compression):
 
 
 class MeanOfMatrices(CollectiveAveraging):
-    """Averages flat vectors across workers by low-rank factors of each parameter's matrix.
-
-    Args:
-        shapes: the shapes of the parameters, in their order in the vector.
-    """
+    """Averages flat vectors of parameters with these `shapes` across workers, by low-rank factors of each matrix."""
 
     stateful = ("_generator", "feedback", "_q")
 
@@ -82,19 +78,21 @@ class MeanOfMatrices(CollectiveAveraging):
         self._generator = torch.Generator().manual_seed(worker.seed)  # all workers draw the same Q
         self.feedback = ErrorFeedback() if compression.error_feedback else None
         self._shapes = [_find_matrix_shape(shape) for shape in shapes]
-        self._in_factors = [compression.is_smaller(shape) for shape in shapes]
-        self._q: list[torch.Tensor] = []
+        self._in_factors = [compression.is_smaller(shape) for shape in shapes]  # whether each is sent as P and Q
+        self._q: list[torch.Tensor] = []  # the last step's mean Q of each factorized matrix, shape (columns, r)
 
     @override
     def _run(self, vector: torch.Tensor, async_op: bool) -> Iterator[dist.Work | None]:
         corrected = vector if self.feedback is None else self.feedback.corrected(vector)
-        wholes, matrices = self._split_vector(corrected)
+        wholes, matrices = self._split_vector(corrected)  # `wholes` are the tensors that are sent uncompressed
         # The first message has the uncompressed tensors, and P = M_i Q of each matrix.
         first_parts = [*wholes, *map(torch.mm, matrices, self._choose_initial_q(matrices))]
         total = _concatenate(first_parts)
         yield dist.all_reduce(total, group=self._group, async_op=async_op)
         means = self._split_into_means(total, first_parts)
-        p = [torch.linalg.qr(mean.to(find_sum_dtype(mean.dtype))).Q.to(mean.dtype) for mean in means[len(wholes) :]]
+        mean_wholes = means[: len(wholes)]
+        mean_p = means[len(wholes) :]  # each has the shape (rows, r); QR makes it orthonormal, in at least float32
+        p = [torch.linalg.qr(mean.to(find_sum_dtype(mean.dtype))).Q.to(mean.dtype) for mean in mean_p]
         # The second message has Q = M_i' P of each matrix.
         local_q = [matrix.T @ left for matrix, left in zip(matrices, p, strict=True)]
         if self.feedback is not None:
@@ -103,7 +101,7 @@ class MeanOfMatrices(CollectiveAveraging):
             total = _concatenate(local_q)
             dist.all_reduce(total, group=self._group)
             self._q = self._split_into_means(total, local_q)
-        vector.copy_(self._reconstruct(means[: len(wholes)], p, self._q))
+        vector.copy_(self._reconstruct(mean_wholes, p, self._q))
 
     def _choose_initial_q(self, matrices: list[torch.Tensor]) -> list[torch.Tensor]:
         """Return the Q that the power iteration starts from: the previous step's, or a random one."""
@@ -122,9 +120,9 @@ class MeanOfMatrices(CollectiveAveraging):
         return wholes, matrices
 
     def _reconstruct(self, wholes: list[torch.Tensor], p: list[torch.Tensor], q: list[torch.Tensor]) -> torch.Tensor:
-        """Reconstruct the flat vector from the uncompressed tensors and the factors."""
+        """Return the flat vector, in which each parameter is the next of `wholes`, or else the next product P Q'."""
         uncompressed = iter(wholes)
-        products = map(torch.mm, p, (right.T for right in q))
+        products = (torch.mm(left, right.T) for left, right in zip(p, q, strict=False))
         parts = (next(products if is_factorized else uncompressed) for is_factorized in self._in_factors)
         return torch.cat([part.reshape(-1) for part in parts])
 

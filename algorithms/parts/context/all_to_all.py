@@ -26,7 +26,8 @@ def all_to_all_attention(group: dist.ProcessGroup, call: Call) -> Tensor:
     """Compute the attention of this rank's queries, which are one chunk, to the keys of all ranks."""
     call = call.prepared()
     size = group.size()
-    query, key, value = (_Exchange.apply(_repeat_heads(tensor, size), group, _HEADS, _POSITIONS) for tensor in call[:3])
+    inputs = call.query, call.key, call.value
+    query, key, value = (_Exchange.apply(_repeat_heads(tensor, size), group, _HEADS, _POSITIONS) for tensor in inputs)
     mask = call.attn_mask
     if mask is not None and mask.shape[_HEADS] > 1:  # each head has its own mask
         mask = mask.chunk(size, _HEADS)[group.rank()]
@@ -45,12 +46,15 @@ def _exchange(tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -
 
     In memory the result has positions before heads, like the inputs and outputs of a linear layer.
     """
-    cut = _HEADS + _POSITIONS - cut  # the transpose below swaps these two dimensions
-    joined = _HEADS + _POSITIONS - joined
-    sent = tensor.transpose(_HEADS, _POSITIONS).unflatten(cut, (group.size(), -1)).movedim(cut, 0).contiguous()
+    by_position = tensor.transpose(_HEADS, _POSITIONS)  # (batch, positions, heads, head size)
+    after_transpose = {_HEADS: _POSITIONS, _POSITIONS: _HEADS}
+    cut = after_transpose[cut]
+    joined = after_transpose[joined]
+    sent = by_position.unflatten(cut, (group.size(), -1)).movedim(cut, 0).contiguous()  # (ranks, *the shape of a part)
     received = torch.empty_like(sent)
     dist.all_to_all_single(received, sent, group=group)
-    return received.movedim(0, joined).flatten(joined, joined + 1).transpose(_HEADS, _POSITIONS)
+    concatenated = received.movedim(0, joined).flatten(joined, joined + 1)  # merges the ranks into dimension `joined`
+    return concatenated.transpose(_HEADS, _POSITIONS)
 
 
 class _Exchange(torch.autograd.Function):
@@ -58,7 +62,7 @@ class _Exchange(torch.autograd.Function):
     @override
     def forward(ctx: Any, tensor: Tensor, group: dist.ProcessGroup, cut: int, joined: int) -> Tensor:
         ctx.back = group, joined, cut  # the backward pass is the same exchange with the two dimensions swapped
-        # Autograd forbids in-place writes to a view that is created here.
+        # Autograd forbids in-place writes to a view that a custom function returns. `detach` hides that this is one.
         return _exchange(tensor, group, cut, joined).detach()
 
     @staticmethod

@@ -35,12 +35,14 @@ def cut_arguments(arguments: Arguments, chunks: Chunks, length: int) -> Argument
     """Slice a block's extra arguments that have `length` positions to this rank's chunks. Masks are not sliced."""
 
     def cut(tensor: Tensor) -> Tensor:
-        is_mask = tensor.dtype == torch.bool or (tensor.dim() == 4 and tensor.shape[2:] in ((1, length), (length,) * 2))
-        is_table = tensor.dim() == 2 and (tensor.is_floating_point() or tensor.is_complex())  # such as rotary angles
-        dims = [dim for dim, size in enumerate(tensor.shape) if size == length]
-        if is_mask or not dims:
+        has_mask_shape = tensor.dim() == 4 and tensor.shape[2:] in ((1, length), (length, length))
+        dims_of_length = [dim for dim, size in enumerate(tensor.shape) if size == length]
+        if tensor.dtype == torch.bool or has_mask_shape or not dims_of_length:
             return tensor
-        return chunks.cut(tensor, 1 if 1 in dims and not is_table else dims[0])  # a table has no batch dimension
+        # Another dimension may have that size by chance. Positions usually follow the batch, in dimension 1. A table of
+        # shape (positions, features), such as that of rotary angles, has no batch, so its positions come first.
+        is_table = tensor.dim() == 2 and (tensor.is_floating_point() or tensor.is_complex())
+        return chunks.cut(tensor, dim=1 if 1 in dims_of_length and not is_table else dims_of_length[0])
 
     def cut_keyword(name: str, value: Any) -> Any:
         return value if "mask" in name else tree_map_only(Tensor, cut, value)

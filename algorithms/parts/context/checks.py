@@ -1,7 +1,7 @@
 """Checks that context parallelism can split a model and its sequences.
 
-A prediction has no values for `dry_run.py` to compare. It only checks that a decoder's blocks call
-`scaled_dot_product_attention`.
+A real run compares split and unsplit blocks (`dry_run.py`). A prediction has fake tensors, with no values to compare,
+so it only checks that a decoder's blocks call `scaled_dot_product_attention`.
 """
 
 from typing import Any
@@ -35,7 +35,8 @@ def is_worth_doubling(problem: Problem, shape: MeshSizes) -> bool:
     """Return whether the sequences are long enough, and divisible, for twice the workers along the context axis."""
     length = problem.tokens_per_sample or 0
     ranks = 2 * shape.context
-    if length < ranks * _LONG or length % (2 * ranks * shape.tensor):
+    parts = 2 * ranks * shape.tensor  # a ring has two chunks per rank, and sequence parallelism shards them further
+    if length < ranks * _LONG or length % parts != 0:
         return False
     try:
         return context_plan(problem).cuts_tokens
@@ -65,8 +66,8 @@ def check_context(
         needs = ranks if plan.cuts_tokens else f"a built-in model or a decoder, and its plain loss, with {field}"
         raise UserError(f"{names.prefix}.sequence_parallel=true needs {needs}: set it to false")
     notes = [f"{field} was not tried on this model, since a whole sequence does not fit"] if sizes is None else []
-    note = f"{field} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
-    if not plan.cuts_tokens:
+    if not plan.cuts_tokens:  # only the blocks are split, and not the model's inputs and targets; see `plan.py`
+        note = f"{field} splits {plan.blocks[0]} to {plan.blocks[-1]}; other modules and the loss get full sequences"
         notes.append(f"{note} (docs/guides/splitting.md)")
     return notes
 
@@ -89,7 +90,7 @@ def _check_sizes(sizes: Sizes, shape: MeshSizes, chunks: Chunks, names: SettingN
         split = f"{field}={shape.context} cuts a sequence into {chunks.count} chunks"
         fix = f"use a length that is a multiple of {chunks.count}, or set {field}={fewer}"
         raise UserError(f"{split}, which must divide its {sizes.length} positions: {fix}")
-    if chunks.is_balanced:  # a ring does not divide the heads
+    if chunks.is_balanced:  # only ring attention has balanced chunks, and it does not divide the heads
         return
     for heads in sorted(sizes.heads):
         ranks = shape.context * shape.tensor
@@ -102,7 +103,7 @@ def _check_sizes(sizes: Sizes, shape: MeshSizes, chunks: Chunks, names: SettingN
 def _check_trace(problem: Problem, field: str) -> None:
     """Refuse a model whose traced pass shows faults that comparing the blocks' outputs would miss."""
     blocks = context_plan(problem).blocks
-    trace = trace_of(problem)
+    trace = trace_of(problem)  # a stack in a trace lists the names of the running modules, outermost first
     faults = {name: "is called more than once" for name in blocks if trace.called.count(name) > 1}
     faults |= {name: "keeps a result for later, such as an auxiliary loss" for name in blocks if name in trace.leaky}
     faults |= {stack[-1]: "trains the mask of its attention" for stack in trace.trains_masks}
@@ -115,9 +116,10 @@ def _check_trace(problem: Problem, field: str) -> None:
     owner = blocks[0].rpartition(".")[0]  # the module whose `forward` calls the blocks; "" for the model itself
     if isinstance(model.get_submodule(owner), nn.ModuleList):
         owner = owner.rpartition(".")[0]
-    # in torch's own modules, the only values that Python reads are those of masks
-    is_torchs = type(model.get_submodule(owner)).__module__.startswith("torch.nn.")
-    if not is_torchs and any(stack[-1:] == (owner,) for stack in trace.branches):
+    # Python code in the owner that reads values may skip a block. Torch's own modules read only masks, so they pass.
+    is_from_torch = type(model.get_submodule(owner)).__module__.startswith("torch.nn.")
+    if not is_from_torch and any(stack and stack[-1] == owner for stack in trace.branches):
         faults[owner or "the model's `forward`"] = "reads values or random numbers in Python, and may skip a block"
-    for name, fault in faults.items():  # only the first fault is reported
+    if faults:
+        name, fault = next(iter(faults.items()))
         raise UserError(f"{field} cannot split the sequences of this model, since {name} {fault}: set {field}=1")

@@ -34,7 +34,7 @@ class Kernel(NamedTuple):
 
 
 def kernel_for(call: Call) -> Kernel:
-    """Return the fastest kernel for the chunks of a call."""
+    """Return the fastest of torch's kernels that supports a call's device, dtype, head size and mask."""
     query = call.query
     head_size = call.query.shape[-1]
     if query.device.type == "cpu" and (not call.dropout_p or isinstance(query, FakeTensor)):
@@ -63,8 +63,10 @@ def _run_cpu_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor
 
 
 def _run_flash(call: Call) -> Sequence[Tensor]:
-    outputs = _aten._scaled_dot_product_flash_attention(*call[:3], call.dropout_p, call.is_causal, scale=call.scale)
-    return *outputs[:2], *outputs[6:8]  # the output and the log-sum-exp, and the seeds for the backward pass
+    results = _aten._scaled_dot_product_flash_attention(*call[:3], call.dropout_p, call.is_causal, scale=call.scale)
+    output, sums = results[:2]
+    seeds = results[6:8]  # the random state by which the backward pass repeats dropout; results 2 to 5 are lengths
+    return output, sums, *seeds
 
 
 def _run_flash_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tensor, *seeds: Tensor) -> Sequence[Tensor]:
@@ -76,7 +78,7 @@ def _run_flash_backward(call: Call, gradient: Tensor, output: Tensor, sums: Tens
 def _run_efficient(call: Call) -> Sequence[Tensor]:
     arguments = *_expand_to_query_heads(call), True, call.dropout_p, call.is_causal  # True asks for the log-sum-exp
     output, sums, *seeds = _aten._scaled_dot_product_efficient_attention(*arguments, scale=call.scale)
-    return output, sums[..., : output.shape[2]], *seeds
+    return output, sums[..., : output.shape[2]], *seeds  # drops the padding, which the backward pass puts back
 
 
 def _run_efficient_backward(
@@ -101,10 +103,12 @@ def _run_formula(call: Call) -> Sequence[Tensor]:
 def _run_formula_backward(
     call: Call, gradient: Tensor, output: Tensor, sums: Tensor, keep_mask: Tensor
 ) -> Sequence[Tensor]:
+    """Return the gradients of query, key and value, by the formulas of FlashAttention-2."""
     scores, query, key, value = _compute_scores(call)
-    weights = (scores - sums[..., None]).exp()
+    weights = (scores - sums[..., None]).exp()  # this chunk's columns of the softmax over all keys
     gradient = gradient.to(scores.dtype)
     weights_gradient = _apply_dropout(gradient @ value.mT, keep_mask, call)
+    # The softmax's backward pass is dS = P (dP - D), with P = `weights` and D = rowsum(dO O). A scale is always set.
     scores_gradient = weights * (weights_gradient - (gradient * output).sum(-1, keepdim=True)) * (call.scale or 0.0)
     return _sum_head_groups(
         call, scores_gradient @ key, scores_gradient.mT @ query, _apply_dropout(weights, keep_mask, call).mT @ gradient
@@ -122,7 +126,8 @@ def _compute_scores(call: Call) -> tuple[Tensor, Tensor, Tensor, Tensor]:
 
 
 def _apply_dropout(weights: Tensor, keep_mask: Tensor, call: Call) -> Tensor:
-    return weights * keep_mask / ((1 - call.dropout_p) or 1.0) if call.dropout_p else weights  # never divides by 0
+    keep_probability = (1 - call.dropout_p) or 1.0  # if all is dropped, divide the zeros by 1 and not by 0
+    return weights * keep_mask / keep_probability if call.dropout_p else weights
 
 
 def _expand_to_query_heads(call: Call) -> tuple[Any, ...]:

@@ -40,7 +40,7 @@ class ContextRefused(UserError):
 
 
 def refuse_context(needs: str, fix: str = "", field: str = "algorithm.mesh.context") -> NoReturn:
-    """Raise `ContextRefused`. Dry runs are cached for all settings, so `check_context` raises it anew with `field`."""
+    """Raise `ContextRefused`. Cached dry runs do not know the setting's name, so `check_context` adds `field` later."""
     ways = f"{fix}, or set {field}=1" if fix else f"set {field}=1"
     error = ContextRefused(f"{field} needs {needs}: {ways}")
     error.needs = needs
@@ -72,11 +72,7 @@ def is_built_in(problem: Problem) -> bool:
 
 @cached_on_problem
 def context_plan(problem: Problem) -> ContextPlan:
-    """Return the plan of a problem's model.
-
-    Raises:
-        UserError: if the model has no blocks that call `scaled_dot_product_attention`.
-    """
+    """Return the plan of a problem's model. Refuse a model without blocks that call `scaled_dot_product_attention`."""
     model = shapes_of(problem)
     if is_built_in(problem):
         names = tuple(name for name, layer in model.named_children() if isinstance(layer, Block))
@@ -85,18 +81,19 @@ def context_plan(problem: Problem) -> ContextPlan:
     if not trace.called:  # a fake `nn.Sequential` is not traced
         with dry_run_model(problem) as dry_model:
             trace = record_trace(problem, dry_model)
-    attending = {stack[-1] for stack in trace.attends if stack[-1:] not in ((), ("",))}
+    attending = {stack[-1] for stack in trace.attends if stack and stack[-1] != ""}  # submodules that call attention
     if not attending:
         needs = "blocks that call torch's scaled_dot_product_attention"
         refuse_context(f"{needs}, and this model has none")
     decoder = decoder_names(model) if decoder_of(model) else None
     names = tuple(decoder.blocks) if decoder else _find_attending_blocks(attending, model, trace)
-    if problem.is_fake and hasattr(model, "base_model"):
-        for name in names:  # a block without attention needs a dry run, which fake tensors do not allow
+    if problem.is_fake and hasattr(model, "base_model"):  # Hugging Face models have this attribute
+        for name in names:  # a block without attention may mix positions, and only a dry run with values can tell
             if not any(name in stack for stack in trace.attends):
                 needs = "scaled_dot_product_attention in every block of a prediction"
                 refuse_context(f"{needs}, and {name} does not call it")
-    return ContextPlan(names, bool(decoder) and _is_mean_of_tokens(problem) and not why_no_chain(problem))
+    cuts_tokens = bool(decoder) and _is_mean_of_tokens(problem) and not why_no_chain(problem)
+    return ContextPlan(names, cuts_tokens)
 
 
 def _is_mean_of_tokens(problem: Problem) -> bool:
@@ -107,13 +104,17 @@ def _is_mean_of_tokens(problem: Problem) -> bool:
 
 
 def _find_attending_blocks(attending: set[str], model: nn.Module, trace: Trace) -> tuple[str, ...]:
-    """Return the blocks from the first to the last with attention, in the innermost list that holds all attention."""
-    path = min(attending).split(".")  # `attending` names the modules that call attention; any of them would do here
+    """Return the blocks from the first to the last with attention, in the innermost module that holds all attention.
+
+    If the modules in `attending` are "layers.1.attn" and "layers.3.attn", the blocks are "layers.1" to "layers.3".
+    """
+    path = min(attending).split(".")  # any of them would do, since only their common ancestors count
     ancestors = [".".join(path[:depth]) for depth in reversed(range(len(path)))]  # innermost first, and "" last
-    parents = [name for name in ancestors if not name or all(attender.startswith(f"{name}.") for attender in attending)]
-    lists = [name for name in parents if isinstance(model.get_submodule(name), nn.ModuleList | nn.Sequential)]
-    parent = lists[0] if lists and len(attending) == 1 else parents[0]
-    called = [name for name in trace.called if name and name.rpartition(".")[0] == parent]
+    common = [name for name in ancestors if not name or all(attender.startswith(f"{name}.") for attender in attending)]
+    lists = [name for name in common if isinstance(model.get_submodule(name), nn.ModuleList | nn.Sequential)]
+    # The parent of a single attending module may be its block, and not the list of blocks. So prefer a list then.
+    parent = lists[0] if lists and len(attending) == 1 else common[0]
+    called = [name for name in trace.called if name and name.rpartition(".")[0] == parent]  # its children, as they ran
     indices = []  # of the called blocks that hold attention
     for index, name in enumerate(called):
         if any(f"{attender}.".startswith(f"{name}.") for attender in attending):

@@ -25,11 +25,7 @@ from harness.problems.structure.chain import Arguments, LearnedPositions, block_
 
 
 class ContextSplit:
-    """Splits the sequences of a problem among the ranks along the context axis.
-
-    Args:
-        is_ring: whether attention uses a ring instead of all-to-alls.
-    """
+    """Splits sequences among the ranks along the context axis. Attention uses a ring if `is_ring`, else all-to-alls."""
 
     def __init__(self, problem: Problem, mesh: WorkerMesh, is_ring: bool, device: torch.device) -> None:
         self._problem = problem
@@ -41,10 +37,13 @@ class ContextSplit:
         exchange = partial(all_to_all_attention, self._group)
         self._attend: Attend = ring if is_ring else exchange
         self._arguments: dict[nn.Module, Arguments] = {}  # each block's arguments for a whole sequence; see `record_`
-        self._cut_layers: set[int] | None = None  # the layers whose output is cut; stays None if all outputs are
+        self._cut_layers: set[int] | None = None  # the layers whose output is cut; `local_output` finds them once
 
     def record_(self, built: MetaModel) -> None:
-        """Record the positions and masks that an unsplit decoder has for whole sequences, unless it runs as a chain."""
+        """Record the positions and masks that an unsplit decoder has for whole sequences, unless it runs as a chain.
+
+        A decoder that gets only a rank's tokens would compute them as if those tokens were a whole sequence.
+        """
         if self._plan.cuts_tokens and (decoder := decoder_of(built.model)):
             with built.with_zeros():
                 self._arguments = block_arguments(built.model, decoder.blocks, (self._problem.tokens_per_sample or 0,))
@@ -76,13 +75,18 @@ class ContextSplit:
 
     def local_output(self, layer: int, output: Tensor) -> Tensor:
         """Return a tensor shaped like this rank's part of a layer's output. Layer -1 stands for the inputs."""
-        if self._cut_layers is None and not self._plan.cuts_tokens:
+        if self._plan.cuts_tokens:  # all layers see only this rank's positions
+            return self._chunks.cut(output)
+        if self._cut_layers is None:
             model = shapes_of(self._problem)
             *blocks, last = map(model.get_submodule, self._plan.blocks)
-            layers = enumerate(set(module.modules()) for module in chain_of(model))
-            # The output of a layer is cut if the layer holds a block, but not the last one, whose output is gathered.
-            self._cut_layers = {index for index, inner in layers if last not in inner and not inner.isdisjoint(blocks)}
-        return self._chunks.cut(output) if self._cut_layers is None or layer in self._cut_layers else output
+            self._cut_layers = set()
+            for index, module in enumerate(chain_of(model)):
+                submodules = set(module.modules())
+                # A layer that holds a block returns a rank's positions, but the last block's output is gathered.
+                if last not in submodules and submodules.intersection(blocks):
+                    self._cut_layers.add(index)
+        return self._chunks.cut(output) if layer in self._cut_layers else output
 
     def _separate_streams_(self, model: nn.Module, inside: set[nn.Module]) -> None:
         """Give each rank its own dropout masks for its positions. A mask for whole samples stays equal on all ranks."""
@@ -107,8 +111,9 @@ def _forward(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    """Run a block on a rank's positions. `recorded` holds the block's arguments for the full sequence, if known."""
-    args, kwargs = cut_arguments(recorded or (args, kwargs), chunks, length or hidden.shape[1] * chunks.size)
+    """Run a block on a rank's positions. `length` and the `recorded` arguments are a whole sequence's, if known."""
+    whole_length = length or hidden.shape[1] * chunks.size
+    args, kwargs = cut_arguments(recorded or (args, kwargs), chunks, whole_length)
     return with_attention(attend, forward, hidden, *args, **kwargs)
 
 
@@ -121,4 +126,5 @@ def _join_output(chunks: Chunks, group: Any, _: nn.Module, args: tuple, output: 
 
 
 def _replace_positions(chunks: Chunks, _: nn.Module, args: tuple) -> Tensor:
+    """Give GPT-2's position embedding this rank's positions in the whole sequence, instead of 0, 1, 2 and so on."""
     return chunks.positions(args[0].shape[-1], args[0].device).expand_as(args[0])

@@ -35,7 +35,7 @@ class Load(NamedTuple):
         >>> Load(8).choices(4, 2), Load(8, skew=1.5).choices(4, 2), Load(8, skew=9).choices(4, 2)
         (1.0, 1.5, 2)
         """
-        return min(self.skew * per_token * span / self.experts, per_token, span)
+        return min(self.skew * per_token * span / self.experts, per_token, span)  # a token chooses no expert twice
 
     def reached(self, span: int, per_token: int) -> float:
         """Return the probability that a token chooses any of `span` neighbouring experts.
@@ -44,11 +44,14 @@ class Load(NamedTuple):
         (0.833, 0.5)
         """
         group_size = self.experts // self.groups
-        span_groups = (span + group_size - 1) // group_size
+        span_groups = (span + group_size - 1) // group_size  # the number of groups that the span covers
         allowed = max(self.chosen_groups * group_size, per_token)  # the number of experts that a token chooses from
-        missed = 0.0  # the probability of no choice in the span, summed over all ways to choose the groups
-        # `count` of the token's chosen groups lie in the span.
+        # A token first chooses its groups, and then experts in them. Sum, over all choices of groups, the
+        # probability that the chosen experts miss the span. `count` of the chosen groups lie in the span.
+        missed = 0.0
         for count in range(min(span_groups, self.chosen_groups) + 1):
             ways = comb(span_groups, count) * comb(self.groups - span_groups, self.chosen_groups - count)
-            missed += ways * comb(allowed - count * span // span_groups, per_token) / comb(allowed, per_token)
-        return min(self.skew * (1 - missed / comb(self.groups, self.chosen_groups)), 1.0)
+            allowed_outside = allowed - count * span // span_groups  # the allowed experts that are not in the span
+            missed += ways * comb(allowed_outside, per_token) / comb(allowed, per_token)
+        miss_probability = missed / comb(self.groups, self.chosen_groups)
+        return min(self.skew * (1 - miss_probability), 1.0)

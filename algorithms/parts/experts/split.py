@@ -48,17 +48,20 @@ class ExpertSplit:
         tensor = mesh.group_or_none("tensor")
         mesh = mesh.of_experts(size)
         self._sequence_layers = sequence_layers
-        self._sharing = TensorGroup(tensor, False) if tensor else None
+        self._sharing = TensorGroup(tensor, by_position=False) if tensor else None  # workers that have the same tokens
         self._once = dispatch == "per_token"
         self._skew = skew
         self._group = mesh.group("expert")
         self.replicas = mesh.group("expert_data")
         self._hops = [self._group]  # the groups in which tokens are exchanged, one after the other
-        in_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))  # neighbours that always share a host
-        if self._once and 1 < in_host < size:  # a token goes across hosts first, and then within its new host
+        # Cut the group into the longest equal runs of ranks that never span two hosts, and treat each run as a host.
+        per_host = gcd(size, *(len(list(ranks)) for _, ranks in groupby(hosts)))
+        if self._once and 1 < per_host < size:  # a token goes across hosts first, and then within its new host
             ranks = mesh.ranks("expert")
-            host, place = divmod(mesh.index("expert"), in_host)
-            self._hops = [mesh.group_of(ranks[place::in_host]), mesh.group_of(ranks[host * in_host :][:in_host])]
+            host, local_rank = divmod(mesh.index("expert"), per_host)
+            across_hosts = mesh.group_of(ranks[local_rank::per_host])
+            within_host = mesh.group_of(ranks[host * per_host : (host + 1) * per_host])
+            self._hops = [across_hosts, within_host]
 
     def split_(self, model: nn.Module, parameters: Sequence[LocalParameter], held: nn.Module | None = None) -> None:
         """Drop other ranks' experts from `held`, the modules this rank runs, and record the shards in `parameters`."""
@@ -68,7 +71,7 @@ class ExpertSplit:
             if module not in local_modules:
                 continue
             sharing = None if is_within(path, self._sequence_layers) else self._sharing
-            shard = shards[module] = DimShard(self._group, 0, module.num_experts)
+            shard = shards[module] = DimShard(self._group, 0, module.num_experts)  # dimension 0 indexes the experts
             route = Route(self._hops, self._once, Load.of(module, self._skew), sharing)
             module.forward = partial(through_split_experts, module, route)
             for name, full in list(module.named_parameters()):

@@ -99,10 +99,10 @@ class Trace(Availability):
     def timetable(self, num_clients: int, seed: int) -> "Timetable":
         rule = "must be false unless algorithm/partition=by_user gives each user a client"
         require(not self.names_users, "algorithm.availability.names_users", rule, self.names_users)
-        rows = self.intervals
-        last = int(rows[:, 0].max())
+        clients = self.intervals[:, 0]
+        last = int(clients.max())
         require(last < num_clients, "algorithm.num_clients", f"must be above client {last} of {self.path}", num_clients)
-        return self._make_timetable(rows[:, 0], rows[:, 1:])
+        return self._make_timetable(clients, times_s=self.intervals[:, 1:])
 
     def make_users_timetable(self, client_of_user: Mapping[str, int]) -> "Timetable":
         """Return when each client is available, if the file names users.
@@ -113,7 +113,7 @@ class Trace(Availability):
         Raises:
             UserError: if the file cannot be read, or names a user that the data lack.
         """
-        for comment in self._file.table.comments:
+        for comment in self._file.table.comments:  # a row such as "#7,0.5,2.0" is ambiguous if a user has the id "#7"
             if comment.cells[0] in client_of_user and len(comment.cells) >= 3:
                 raise self._file.table.make_error(comment, "may be a comment or a user: put the user's id in quotes")
         examples = ", ".join(islice(client_of_user, 3))
@@ -126,7 +126,8 @@ class Trace(Availability):
     def may_name_users(self, users: Sequence[str]) -> bool:
         """Return whether the file may name users with these ids. Otherwise it numbers the clients.
 
-        A file of numbers that are no user's id names clients, unless its header says "user" and some id is a number.
+        It may if a row begins with a user's id, or with no number. It also may if the header calls the first column
+        "user" and some user's id is a number, although none of the file's numbers is such an id.
 
         Raises:
             UserError: if the file cannot be read.
@@ -189,15 +190,17 @@ class Timetable:
     def opening_s(self, clients: np.ndarray, time_s: float) -> float:
         """Return when the first of `clients`, which are all unavailable at `time_s`, returns; infinity for never."""
         now_us = round(time_s * _US)
-        ahead_us = -self._since_us(now_us)[find_contained(self.clients, clients)]  # until each of their intervals
-        ahead_us = ahead_us[ahead_us > 0] if self.repeat_us is None else ahead_us + self.repeat_us
-        return (now_us + int(ahead_us.min())) / _US if len(ahead_us) else inf
+        since_us = self._since_us(now_us)[find_contained(self.clients, clients)]  # for each interval of these clients
+        # An interval that does not repeat opens only if it has not begun yet. One that repeats opens in every period.
+        until_us = -since_us[since_us < 0] if self.repeat_us is None else self.repeat_us - since_us
+        return (now_us + int(until_us.min())) / _US if len(until_us) else inf
 
     def find_leaving_s(self, client: int, time_s: float) -> float:
         """Return the latest end of the client's intervals that contain `time_s`; `time_s` if none contains it."""
         now_us = round(time_s * _US)
         elapsed_us = self._since_us(now_us)
-        left_us = (self.ends_us - self.begins_us - elapsed_us)[(self.clients == client) & (elapsed_us >= 0)]
+        has_begun = (self.clients == client) & (elapsed_us >= 0)
+        left_us = (self.ends_us - self.begins_us - elapsed_us)[has_begun]  # negative for an interval that has ended
         most_us = int(left_us.max(initial=0))
         return (now_us + most_us) / _US if most_us else time_s
 

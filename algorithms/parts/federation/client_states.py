@@ -11,16 +11,12 @@ from harness.core.worker import Worker
 
 
 class ClientStates:
-    """One kind of state of all clients. It never leaves a device, so it costs no run time and no bytes.
-
-    Args:
-        name: the kind of state.
-    """
+    """One kind of state of all clients, called `name`. It never leaves a device, so it costs no run time or bytes."""
 
     def __init__(self, worker: Worker, name: str, num_clients: int) -> None:
         self._memory = worker.memory
         self._name = name
-        self._saved_here = range(worker.rank, num_clients, worker.num_workers)
+        self._saved_here = range(worker.rank, num_clients, worker.num_workers)  # the clients in its `state_dict`
 
     def get(self, client: int) -> Any:
         """Return a client's state; None if it has none yet."""

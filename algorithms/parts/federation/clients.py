@@ -119,11 +119,7 @@ class WithClients(GradientAlgorithm, ABC):
 
     @property
     def compressor(self) -> Compressor:
-        """The compressor of clients' messages.
-
-        Raises:
-            UserError: if the compression can only average over all workers.
-        """
+        """The compressor of clients' messages. A compression that can only average over all workers is refused."""
         return require_compressor(self.compression, type(self).__name__.lower())
 
     def mean_work(self, problem: Problem) -> float:

@@ -17,7 +17,7 @@ from harness.data_files.cells import folded
 from harness.data_files.known_columns import KnownColumns, read_known_columns
 from harness.errors import UserError
 
-_UNIT = r"( ?time)?( ?[(\[]?(s|sec|seconds)[)\]]?)?"
+_UNIT = r"( ?time)?( ?[(\[]?(s|sec|seconds)[)\]]?)?"  # what may follow "begin" or "end", such as " time (s)"
 _CLIENT = "(client|worker|rank|user)"
 _COLUMNS = (f"{_CLIENT} ?(id)?", f"(begin|start|from){_UNIT}", f"(end|stop|to|until){_UNIT}")  # names in a header
 _NO_SECONDS = re.compile(  # finds the name of a column that holds a duration, or a time in another unit than seconds
@@ -49,14 +49,11 @@ class TraceFile:
     times_s: np.ndarray
 
     def find_clients(self, find_client: Callable[[str], int | None], rule: str) -> np.ndarray:
-        """Return the client of each interval, shape (intervals,).
+        """Return the client of each interval, shape (intervals,). Refuse a cell that names no client.
 
         Args:
             find_client: returns the client that the first cell of a row names; None if the cell names no client.
             rule: the text of the error for such a row, such as "must begin with the number of a client".
-
-        Raises:
-            UserError: if a cell names no client.
         """
         clients = []
         for row in self.table.rows:
@@ -79,34 +76,36 @@ def read_trace(path: str, field: str) -> TraceFile:
     table = read_known_columns(path, field, _COLUMNS)
     if not table.rows:
         raise UserError(f"{field}={path} has no interval: add lines client,begin_s,end_s", field)
-    if table.names and not all(map(str.isdecimal, table.names)):  # pandas numbers columns that have no names
+    if table.names and not all(map(str.isdecimal, table.names)):  # pandas writes "0,1,2" if columns have no names
         _check_header(table)
     times_s = table.parse_numbers(slice(1, 3))
     for row, (begin_s, end_s) in zip(table.rows, times_s.tolist(), strict=True):
-        if len(row.cells) > 3 and not table.is_named:
+        if len(row.cells) > 3 and not table.is_named:  # only a header can show which three cells are meant
             fix = "add a header such as index,client,begin_s,end_s"
             raise table.make_error(row, f"has {len(row.cells)} cells, but a trace needs 3: {fix}")
         if not (begin_s >= 0 and begin_s + _SHORTEST_S <= end_s <= _LATEST_S):
             rule = "must be client,begin_s,end_s with 0 <= begin_s <= end_s - 1e-6, such as 7,0.5,2.0"
             raise table.make_error(row, rule)
-    # Keep the first row of each client. The second `unique` restores the file's order, so errors name the first line.
-    _, firsts, inverse = np.unique([row.cells[0] for row in table.rows], return_index=True, return_inverse=True)
-    firsts, owners = np.unique(firsts[inverse], return_inverse=True)
-    return TraceFile(replace(table, rows=[table.rows[first] for first in firsts]), owners, times_s)
+    # Keep only the first row of each client. Sort these rows as in the file, so that an error names the first bad line.
+    client_cells = [row.cells[0] for row in table.rows]
+    _, first_row_of_client, client_of_row = np.unique(client_cells, return_index=True, return_inverse=True)
+    first_rows, owners = np.unique(first_row_of_client[client_of_row], return_inverse=True)
+    return TraceFile(replace(table, rows=[table.rows[index] for index in first_rows]), owners, times_s)
 
 
 def _check_header(table: KnownColumns) -> None:
     """Refuse a header that does not show which column has the clients, or whose times are not in seconds."""
     where = f"the header of {table.field}={table.path}"
     client, begin, end = map(_separate_words, table.names)
-    if re.search(r"\bmax\b", end):
-        begin = re.sub(r"\bmin\b", "", begin, count=1)  # this is a minimum, and not minutes
+    if re.search(r"\bmax\b", end):  # as in "t_min,t_max", where "min" means a minimum, and not minutes
+        begin = re.sub(r"\bmin\b", "", begin, count=1)
     for name, words in zip(table.names[1:], (begin, end), strict=True):
         if _NO_SECONDS.search(words):
             fix = "convert the times to a begin and an end in seconds, and name them begin_s and end_s"
             raise UserError(f"{where} has the column {name!r}: {fix}", table.field)
-    names_times = re.fullmatch(_COLUMNS[1], begin) and re.fullmatch(_COLUMNS[2], end)
-    if not (names_times or re.match(_CLIENT, client)):
+    _, begin_pattern, end_pattern = _COLUMNS
+    has_time_names = re.fullmatch(begin_pattern, begin) and re.fullmatch(end_pattern, end)
+    if not (has_time_names or re.match(_CLIENT, client)):  # if two columns are times, the third has the clients
         rule = "must show which column has the clients: name the columns client, begin_s and end_s"
         raise UserError(f"{where} {rule}, got {','.join(table.names)[:60]!r}", table.field)
 

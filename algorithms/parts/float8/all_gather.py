@@ -42,7 +42,9 @@ class Float8Shards:
                 sharded: Any = state.sharded_param
                 weight = by_parameter.get(id(sharded))
                 mesh = sharded.device_mesh
-                if weight and sharded.dim() == 2 and mesh.size(-1) > 1 and len(sharded) % mesh.size(-1) == 0:
+                num_shards = mesh.size(-1)
+                # A stack of experts has three dimensions, and stays in its dtype, as does a matrix with unequal shards.
+                if weight and sharded.dim() == 2 and num_shards > 1 and len(sharded) % num_shards == 0:
                     self._group = mesh.get_all_groups()[-1]  # FSDP shards along the last dimension of its mesh
                     shard = _Shard(weight, sharded._local_tensor)
                     self._shards.append(shard)
@@ -53,6 +55,7 @@ class Float8Shards:
         """Compute the scales of the current weights, which all ranks share."""
         if not self._shards:
             return
+        # The infinity norm of each shard is its largest magnitude. The all-reduce makes it that of the whole weight.
         largest = torch.stack(torch._foreach_norm([shard.values for shard in self._shards], inf)).double()
         dist.all_reduce(largest, dist.ReduceOp.MAX, group=self._group)
         factors = self._recipe.factors(largest, E4M3).view(-1, 1, 1)
@@ -73,16 +76,18 @@ class _Shard:
         local.fsdp_post_all_gather = self._view_after_gather
 
     def allow_gradient(self, state: Any, *_: Any) -> None:
-        """Let the gathered parameter have a gradient of the dtype in which the model computes."""
+        """Let the gathered parameter's gradient have the dtype in which the model computes, and not its own float8."""
         parameter = self.weight.parameter
         if parameter.grad_dtype == E4M3:
             parameter.grad_dtype = state.param_dtype or state.orig_dtype
 
     def _cast_before_gather(self, _: Any) -> tuple[tuple[Tensor], None]:
+        """Return what FSDP is to all-gather: the shard in float8, and no metadata."""
         data = self.weight.recipe.cast_by(self.values, self.factor, E4M3).data
         return (data.view(torch.uint8),), None  # gloo does not support float8
 
     def _view_after_gather(
         self, gathered: tuple[Tensor], *_: Any, out: Tensor | None = None
     ) -> tuple[Tensor, tuple] | None:
-        return (gathered[0].view(E4M3), ()) if out is None else None  # later all-gathers fill the same storage
+        """Return the gathered weight in float8, and no inner tensors. FSDP passes `out` from the second time on."""
+        return (gathered[0].view(E4M3), ()) if out is None else None  # `out` views the storage that was just filled

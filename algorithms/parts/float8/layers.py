@@ -56,8 +56,9 @@ def check_layers(
     """Refuse a pattern that names no module, and return a warning if no layer computes in float8."""
     model = shapes_of(problem)
     layers = chosen_layers(model, ())
+    example = f", such as {layers[0]}" if layers else ""
     for pattern in skipped:
-        rule = "must be patterns of modules with float8 layers" + "".join(f", such as {name}" for name in layers[:1])
+        rule = f"must be patterns of modules with float8 layers{example}"
         require(any(_is_in(name, pattern) for name in layers), f"{names.prefix}.float8_skip", rule, pattern)
     if chosen_layers(model, skipped):
         return []
@@ -101,11 +102,13 @@ class Float8Layers:
                 module.forward = _forward_of(weight)
 
     def _convert_experts_(self, name: str, module: Any, recipe: Recipe, last: LastInput) -> None:
+        """Give a module of experts a float8 matmul for each of its two stacks of weights, in `grouped_matmuls`."""
         module.grouped_matmuls = {}
         for key in ("gate_up_proj" if module.has_gate else "up_proj", "down_proj"):
             weight = self._weights[f"{name}.{key}"] = Float8Weight(module, key, module.is_transposed, recipe, last)
             module.grouped_matmuls[key] = weight.times
-        if "forward" not in vars(module):  # the module's own `forward` does not call `grouped_matmuls`
+        # The `forward` of the module's class ignores `grouped_matmuls`. Replace it, unless that has been done already.
+        if "forward" not in vars(module):
             load_evenly_(module)
 
     def keeping_casts(self, passes: Passes) -> Passes:
@@ -116,16 +119,12 @@ class Float8Layers:
                 weight.keep_casts()
             passes(batch)
             for weight in self._weights.values():
-                weight.kept = None
+                weight.kept = None  # frees the casts, which the optimizer's step is about to make stale
 
         return run if self._weights else passes
 
     def gathering(self, root: nn.Module, passes: Passes) -> Passes:
-        """Wrap `passes`, so that FSDP all-gathers in float8 each weight that has one scale and only one reader.
-
-        Args:
-            root: a module that contains all sharded ones.
-        """
+        """Wrap `passes`, so that FSDP all-gathers in float8 each weight in `root` with one scale and one reader."""
         if not (self._weights and self._recipe and self._recipe.is_tensorwise) or paths_differ(self._problem):
             return passes
         readers = trace_of(self._problem).readers  # for each parameter, the stacks of running modules that read it
@@ -133,7 +132,8 @@ class Float8Layers:
         unshared = []
         for name, weight in self._weights.items():
             owner = name.rpartition(".")[0]
-            if uses[id(weight.parameter)] == 1 and all(stack[-1:] == (owner,) for stack in readers.get(name, ())):
+            is_untied = uses[id(weight.parameter)] == 1  # any other reader would get float8 values without their scale
+            if is_untied and all(stack and stack[-1] == owner for stack in readers.get(name, ())):
                 unshared.append(weight)
         shards = Float8Shards(root, unshared, self._recipe)
 
@@ -157,8 +157,9 @@ def _is_in(name: str, pattern: str) -> bool:
 
 def _forward_of(weight: Float8Weight) -> Callable[..., Any]:
     """Return the float8 form of a layer's `forward`, which tensor parallelism may have replaced."""
-    split = vars(weight.module).get("forward")  # a `partial` of tensor parallelism, whose second argument is the group
+    split = vars(weight.module).get("forward")  # tensor parallelism sets it to `partial(function, module, group, ...)`
     if split is None:
         return weight.linear
     in_float8 = {column_parallel_linear: weight.column, row_parallel_linear: weight.row}
-    return partial(in_float8[split.func], split.args[1])
+    group = split.args[1]
+    return partial(in_float8[split.func], group)

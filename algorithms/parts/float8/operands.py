@@ -22,9 +22,6 @@ class Operand:
     Args:
         matrix: the values, or their tensorwise cast.
         arriving: the all-gathers in flight, one for each equal range of rows.
-
-    Attributes:
-        num_pieces: the number of ranges of rows.
     """
 
     def __init__(self, recipe: Recipe, dtype: torch.dtype, matrix: Tensor | Cast, arriving: Sequence[Any] = ()) -> None:
@@ -32,13 +29,13 @@ class Operand:
         self._dtype = dtype
         self._arriving = list(arriving)
         self._matrix = recipe.cast(matrix, dtype) if recipe.is_tensorwise and isinstance(matrix, Tensor) else matrix
-        self.num_pieces = max(1, len(arriving))
+        self.num_pieces = max(1, len(arriving))  # the number of ranges of rows
         self._pieces = list[Cast]()  # the casts of the ranges that have been requested so far
         self._transposed: Cast | None = None
 
     def piece(self, number: int) -> Cast:
         """Wait for a range of rows, and return it cast for a matmul over features. Request the ranges in order."""
-        if number == len(self._pieces):
+        if number == len(self._pieces):  # this is the first request for the range
             self._wait(number + 1)
             if isinstance(self._matrix, Cast):
                 self._pieces.append(self._matrix.piece(number, self.num_pieces))
@@ -62,7 +59,8 @@ class Operand:
 
     def _wait(self, count: int) -> None:
         """Wait until the first `count` ranges have arrived."""
-        while len(self._arriving) > self.num_pieces - count:
+        may_remain = self.num_pieces - count  # `_arriving` holds the all-gathers that nobody has waited for, in order
+        while len(self._arriving) > may_remain:
             self._arriving.pop(0).wait()
 
 
@@ -85,8 +83,8 @@ class Exchange:
         self.whole = self.own
         self.num_pieces = 1
         if group.sequence_parallel:
-            self.whole = own[0], own[1] * group.size, *own[2:-1]
-            self.num_pieces = gcd(group.pieces or 1, own[0] * own[1])
+            self.whole = own[0], own[1] * group.size, *own[2:-1]  # (samples, the positions of all ranks, ...)
+            self.num_pieces = gcd(group.pieces or 1, own[0] * own[1])  # the pieces must divide a rank's tokens evenly
 
     def packed(self, own: Tensor, dtype: torch.dtype) -> Sequence[Tensor]:
         """Return a rank's input to an all-gather: its matrix, or a cast with a scale that all ranks share."""
@@ -94,7 +92,8 @@ class Exchange:
         recipe = self._recipe
         if not recipe.is_tensorwise:
             return (matrix.contiguous(),)
-        return recipe.cast_by(matrix, recipe.factors(self._group.largest(largest_of(matrix, (0, 1))), dtype), dtype)
+        factor = recipe.factors(self._group.largest(largest_of(matrix, (0, 1))), dtype)  # from the largest of all ranks
+        return recipe.cast_by(matrix, factor, dtype)
 
     def gathered(self, packed: Sequence[Tensor], dtype: torch.dtype) -> Operand:
         """Start an all-gather of the result of `packed`."""
@@ -113,16 +112,17 @@ class Exchange:
     def begin_sum(self, terms: Iterator[Tensor]) -> Tensor:
         """Begin to sum `terms`, the pieces of a matrix, over ranks. Return the tensor for this rank's result."""
         group = self._group
-        first = next(terms).contiguous()
-        if not group.pieces:  # nothing overlaps, so one blocking collective does it
-            return (group.scatter if group.sequence_parallel else group.sum)(first.view(*self.whole, -1))
-        if not group.sequence_parallel:
-            self._sums.append(dist.all_reduce(first, group=group.group, async_op=True))
-            return first.view(*self.whole, -1)
-        local = first.new_empty((*self.own, first.shape[-1]))
+        term = next(terms).contiguous()  # `terms` may be lazy, so a piece is computed while the one before it is summed
+        if not group.pieces:  # nothing overlaps, so there is one term, and one blocking collective
+            return (group.scatter if group.sequence_parallel else group.sum)(term.view(*self.whole, -1))
+        if not group.sequence_parallel:  # there is one term, and every rank needs all of its sum
+            self._sums.append(dist.all_reduce(term, group=group.group, async_op=True))
+            return term.view(*self.whole, -1)
+        local = term.new_empty((*self.own, term.shape[-1]))  # this rank's positions of the sum, filled piece by piece
         for number, part in enumerate(local.view(-1, local.shape[-1]).chunk(self.num_pieces)):
-            first = next(terms).contiguous() if number else first
-            self._sums.append(dist.reduce_scatter_single(part, first, group=group.group, async_op=True))
+            if number > 0:
+                term = next(terms).contiguous()
+            self._sums.append(dist.reduce_scatter_single(part, term, group=group.group, async_op=True))
         return local
 
     def finish_sum(self, own: Tensor) -> Tensor:

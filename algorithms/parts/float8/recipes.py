@@ -127,11 +127,7 @@ RECIPES = {
 
 
 def recipe_of(setting: bool | str, field: str = "algorithm.float8") -> Recipe | None:
-    """Return the recipe that a setting names; true means tensorwise, and false none.
-
-    Raises:
-        UserError: if there is no such recipe.
-    """
+    """Return the recipe that a setting names; true means tensorwise, and false none. Refuse an unknown name."""
     require(setting in (False, True, *RECIPES), field, f"must be false, true or one of {', '.join(RECIPES)}", setting)
     if not setting:
         return None

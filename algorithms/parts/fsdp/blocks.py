@@ -31,7 +31,7 @@ _CONTAINERS = (nn.ModuleList, nn.Sequential)
 
 def find_blocks(model: nn.Module, problem: Problem) -> tuple[nn.Module, list[nn.Module]]:
     """Return the module to call in place of the model, and its blocks in the order in which they run."""
-    mark_head_(problem, model)
+    mark_head_(problem, model)  # marks the output layer if it computes a chunked loss, which is not checkpointed
     only_called = isinstance(problem, Layered) and not problem.has_own_loss  # the loss does nothing else with the model
     if only_called and type(model) is nn.Sequential and not why_no_chain(problem):
         grouped = nn.Sequential(*find_units(model))
@@ -50,10 +50,11 @@ def notes_of_blocks(problem: Problem) -> list[str]:
         return []
     trace = trace_of(problem)
     model = model_to_look_at(problem)
-    if find_blocks(model, problem)[1] or not trace.branches or not list(model.children()):
+    _, blocks = find_blocks(model, problem)
+    if blocks or not trace.branches or not list(model.children()):
         return []
     outermost = min(trace.branches, key=len)  # a stack of module names, which may be empty
-    branching = "".join(outermost[-1:]) or "the loss or the model's `forward`"
+    branching = outermost[-1] if outermost and outermost[-1] else "the loss or the model's `forward`"
     effect = "ranks may call different modules: the model is gathered all at once, and nothing is checkpointed"
     return [f"{branching} reads tensor values or random numbers in Python, so {effect}"]
 
@@ -68,7 +69,7 @@ def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:
     model = model_to_look_at(problem)
     root, blocks = find_blocks(model, problem)
     sharded = find_untied_blocks(blocks, root)
-    for name in sorted(trace_of(problem).repeated):
+    for name in sorted(trace_of(problem).repeated):  # the modules that ran without autograd, and then again
         module = model.get_submodule(name)
         parameters = dict(module.named_parameters(name))
         if module in sharded and sum(map(torch.numel, parameters.values())) >= min_block_parameters:
@@ -77,8 +78,8 @@ def check_repeated_blocks(problem: Problem, min_block_parameters: int) -> None:
 
 def find_untied_blocks(blocks: Sequence[nn.Module], root: nn.Module) -> list[nn.Module]:
     """Return the blocks that share no parameter with the rest of the root."""
-    everywhere = _count_registrations(root)  # a block is untied if each of its parameters has the same count here
-    return [block for block in blocks if _count_registrations(block).items() <= everywhere.items()]
+    in_root = _count_registrations(root)  # a tied parameter is registered more often in the root than in its block
+    return [block for block in blocks if all(in_root[key] == n for key, n in _count_registrations(block).items())]
 
 
 def _count_registrations(module: nn.Module) -> Counter[int]:
@@ -91,9 +92,11 @@ def _find_block_names(module: nn.Module, prefix: str, trace: Trace) -> Iterator[
         name = prefix + key
         if next(child.parameters(), None) is None:
             continue
+        # Descend into a child that holds a list of blocks, unless the child is an element of a list itself. If its own
+        # code may choose a path, keep it whole, since ranks might call different modules inside of it.
         has_list = not isinstance(module, _CONTAINERS) and any(isinstance(sub, _CONTAINERS) for sub in child.modules())
-        branches = any(stack[-1:] == (name,) for stack in trace.branches)  # the child's own code may choose a path
-        if (branches or not has_list) and _is_self_contained(child, name, trace):
+        chooses_path = any(stack and stack[-1] == name for stack in trace.branches)
+        if (chooses_path or not has_list) and _is_self_contained(child, name, trace):
             yield name
         else:
             yield from _find_block_names(child, f"{name}.", trace)

@@ -66,7 +66,6 @@ def checkpoint_blocks_(
         trace: a dry run of the model, which shows whether buffers and random states must be saved for a recomputation.
         kind: True to recompute all activations, or the name of a policy of `selective.py`.
         early_stop: whether a recomputation stops once the backward pass has all that it needs.
-        is_compiled: whether the blocks are compiled.
     """
     options: dict[str, Any] = {"context_fn": partial(selective_contexts, is_compiled)} if kind == "selective" else {}
     run = partial(checkpoint, use_reentrant=False, early_stop=early_stop, **options)

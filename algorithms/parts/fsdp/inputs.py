@@ -25,7 +25,7 @@ from harness.problems.base import Problem
 from harness.problems.dry_runs import cached_on_problem, dry_run_model, first_samples
 from harness.problems.tokens.next_token import NextToken
 
-# An input is one tensor: the name of the `forward`, the position or keyword of the argument, and its index in that.
+# An `Input` names one tensor: (a `forward`, an argument's position or keyword, the tensor's index within the argument).
 Input = tuple[str, int | str, int]
 _MODEL = "the model"
 _NO_LAYERS = (nn.Module.__module__, nn.Sequential.__module__)  # torch's Python modules with base classes and containers
@@ -52,9 +52,10 @@ class InputCasts:
 
     def attach_(self, model: nn.Module, blocks: Sequence[nn.Module]) -> ExitStack:
         """Register the casts ahead of all present hooks, and return a context whose end removes them."""
+        # Name the `forward` of each module to hook. Torch's layers get None, which means that every input is cast.
         functions: dict[nn.Module, str | None] = {block: _name_forward(block) for block in blocks}
         functions[model] = _MODEL
-        functions |= dict.fromkeys(filter(_is_torch_layer, model.modules()))  # None: these always get cast inputs
+        functions |= dict.fromkeys(filter(_is_torch_layer, model.modules()), None)
         hooks = ExitStack()
         for module, function in functions.items():
             cast = partial(self._cast_arguments, function)
@@ -85,7 +86,8 @@ class InputCasts:
 
 @cached_on_problem
 def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None) -> InputPlan:
-    """Find the inputs that can keep their dtype. Built-in models begin with a layer, and decoders take integers."""
+    """Find the inputs that can keep their dtype, by trying whether a pass completes without their casts."""
+    # No plan is needed for a built-in model, which begins with a layer, or for a decoder, which takes integers.
     if param_dtype in (None, problem.dtype) or not problem.runs_user_code or isinstance(problem, NextToken):
         return InputPlan()
     dtype = getattr(torch, str(param_dtype))
@@ -100,7 +102,8 @@ def plan_inputs(problem: Problem, param_dtype: str | None, autocast: str | None)
         with casts.attach_(model, blocks):
             if not _completes_pass(problem, model, autocast):
                 return InputPlan()  # the run reports the error
-            # Leave all new inputs uncast, or else try them one by one. An uncast input may reach further blocks.
+            # Try to leave all undecided inputs uncast at once. If that fails, undo it, and try them one by one. Repeat,
+            # since an uncast input may reach further blocks, and the pass then adds their inputs to `casts.seen`.
             while undecided := [key for key in casts.seen if key not in uncast and key not in rounded]:
                 uncast += undecided
                 if _completes_pass(problem, model, autocast):
@@ -127,16 +130,18 @@ def _name_forward(module: nn.Module) -> str:
 
 
 def _is_torch_layer(module: nn.Module) -> bool:
+    """Return whether a module has parameters, and derives from a layer of torch that is not a mere container."""
     module_names = {kind.__module__ for kind in type(module).__mro__}.difference(_NO_LAYERS)
     is_from_torch = any(name.startswith("torch.nn.modules.") for name in module_names)
     return is_from_torch and next(module.parameters(), None) is not None
 
 
 def _cast_parameters_(model: nn.Module, dtype: torch.dtype) -> None:
-    """Give a model the dtypes that FSDP gathers. Parameters of one shape share memory, as in a large model."""
+    """Give a dry run's model the dtypes that FSDP gathers. Parameters of one shape share a tensor, to save memory."""
     by_shape: dict[torch.Size, torch.Tensor] = {}
     for parameter in model.parameters():
-        if parameter.is_floating_point() and (parameter.ndim or not parameter.requires_grad):
+        is_trainable_scalar = parameter.ndim == 0 and parameter.requires_grad  # FSDP neither shards nor casts these
+        if parameter.is_floating_point() and not is_trainable_scalar:
             parameter.data = by_shape.setdefault(parameter.shape, parameter.data.to(dtype))
 
 
