@@ -40,11 +40,10 @@ class OptimizerShard:
 
     def named(self) -> ModelAndOptimizer:
         """Return the whole model and this shard of its optimizer, for checkpoints."""
-        whole = self._model.weights
         layout = self._model.layout
-        return ModelAndOptimizer(
-            self._settings, self.optimizer, held_in(whole, layout), held_in(self.weights, layout, self._start)
-        )
+        whole = held_in(self._model.weights, layout)
+        shard = held_in(self.weights, layout, self._start)
+        return ModelAndOptimizer(self._settings, self.optimizer, whole, shard)
 
     def step(self, learning_rate: float) -> None:
         """Clip the gradient by the norm of all shards, and update the weights."""

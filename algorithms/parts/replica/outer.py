@@ -82,7 +82,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     @property
     @override
     def loses_writes_to(self) -> tuple[Kind, ...]:
-        if not isinstance(self.inner, SingleWorker):
+        if not isinstance(self.inner, SingleWorker):  # a forward pass's write would reach only one worker of a replica
             return "trainable", "frozen"
         return ("trainable",) if self.updates_a_copy else super().loses_writes_to
 
@@ -108,7 +108,7 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
     def step_samples(self, num_workers: int) -> int:
         """Return the number of samples in one step of one replica."""
         size = self.inner.size(num_workers)
-        _, num_batches = Preflight(self.inner.axes(self, size)).batch_of(0, size)
+        _, num_batches = Preflight(self.inner.axes(self, size)).batch_of(rank=0, num_workers=size)  # distinct batches
         return self.batch_size * num_batches
 
     def steps_of_replica(self, problem: Problem, num_workers: int, epochs: float) -> int:
@@ -141,9 +141,10 @@ class OuterAlgorithm(GradientAlgorithm, ABC):
             problem.traits.refuse_constraints("this algorithm")
         inner = self.inner.preflight(self, problem, size, epochs)
         combining_notes = [] if self.servers() else check_gathering(self, num_workers // size)
-        if self._inherits_preflight():  # the subclass may exchange at other steps than its base class
+        if self._inherits_preflight():  # drop the base class's claims about its exchanges, which a subclass may change
             outer = replace(outer, axes=(), period=None, first_average=0)
         outer_axes = [replace(axis, name="replica") for axis in outer.axes or [Axis(num_workers // size)]]
+        # One simulated worker stands for all that are `alike`. With servers none are, as only a replica's leader sends.
         inner_axes = [replace(axis, alike=axis.alike and not self.servers()) for axis in inner.axes]
         return replace(
             outer,

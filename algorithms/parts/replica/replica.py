@@ -62,7 +62,7 @@ class Replica(ABC):
         self.count = mesh.size("replica")
         self.size = worker.num_workers // self.count
         self.is_leader = worker.rank % self.size == 0
-        worker.watch.switch_on()
+        worker.watch.switch_on()  # checks after each batch that the forward pass has not written to parameters
 
     def batches(self) -> Iterator[Samples]:
         """Yield this worker's batches until the budget is spent. All workers of a replica get equally many."""
@@ -71,7 +71,8 @@ class Replica(ABC):
     @inner_work
     def train(self, batch: Samples) -> None:
         """Take a step of the inner optimizer along the replica's gradient: `backward`, then `step`."""
-        equal_step((self, len(batch)), lambda: (self.backward(batch), self.step()))  # may be skipped with fake tensors
+        # With fake tensors, a step may be skipped if this replica has already taken some with the same batch size.
+        equal_step(owner=(self, len(batch)), take=lambda: (self.backward(batch), self.step()))
 
     @abstractmethod
     def backward(self, batch: Samples) -> None:
@@ -100,8 +101,7 @@ class Replica(ABC):
         """Report a step, as `worker.observe` does. The mean of all replicas is evaluated.
 
         Args:
-            weights: a vector shaped like `weights.read()` to evaluate instead of the replica's weights, such as the
-                outer weights.
+            weights: a vector like `weights.read()`, such as the outer weights, to evaluate instead of the replica's.
         """
         if self.size == 1 or self._algorithm.synchronous:
             self._report(weights, samples=len(batch), updates=1)
@@ -140,7 +140,8 @@ class Replica(ABC):
                 checked before the run, and track the result for checkpoints.
         """
         if combining is not None and not combining.is_mean:
-            keeps_marks = compression.is_exact and not self._algorithm.decentralised  # see `Combiner`
+            # In exact gradients, -0.0 marks an unused parameter (`step/unused.py`). The rule must not erase that mark.
+            keeps_marks = compression.is_exact and not self._algorithm.decentralised
             combiner = Combiner(combining, self._worker, keeps_marks)
             return CombinedMessages(combiner, compression, self.weights.shapes, self._worker, self.group)
         if self.size == 1:  # a user's compression may look at the model's names and dtypes
@@ -214,7 +215,7 @@ class _ThroughModel(VectorOptimizer):
 
     def _scatter_vector(self) -> torch.Tensor:
         shard = self._replica.scatter(self._vector)
-        if shard.dtype != self._vector.dtype:  # master weights keep the digits that `gather` has rounded off
+        if shard.dtype != self._vector.dtype:  # the replica has master weights, which are more precise than the vector
             master = self._replica.weights.read()
-            shard += master - master.to(self._vector.dtype)
+            shard += master - master.to(self._vector.dtype)  # add back the digits that `gather` has rounded off
         return shard

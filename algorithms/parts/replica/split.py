@@ -51,8 +51,8 @@ class SplitReplica(Replica):
     @cached_property
     def module(self) -> nn.Module:  # type: ignore[override]
         """This worker's part of the model."""
-        if not self._algorithm.uses_standard_step:  # the watch would blame the model for the algorithm's writes
-            self._worker.watch.switch_off()
+        if not self._algorithm.uses_standard_step:  # such an algorithm may write to the parameters of this module
+            self._worker.watch.switch_off()  # the watch would report these writes as the forward pass's
         return self._step.model
 
     @override
@@ -64,9 +64,9 @@ class SplitReplica(Replica):
         worker = self._worker
         worker.state.track(shards=self._local)
         with worker.clock.paused():
-            # These are computed on their first use, which must not fall into a step.
+            # Evaluate the cached properties now, so that building them is not timed as part of the first step.
             _ = self.group, self._inside, self.whole_layout, self._dtype, self._part
-        # These ranks share one random stream, which keeps their copies equal.
+        # Ranks that compute on the same batch must draw the same random numbers, or their copies would differ.
         same_batch = self.mesh.ranks("context", "tensor")
         if len(same_batch) > 1:
             self._stream = RandomStream.of_rank(worker.seed, same_batch[0])
@@ -147,19 +147,21 @@ class SplitReplica(Replica):
     @override
     @inner_work
     def gather(self, vector: torch.Tensor) -> torch.Tensor:
-        """Gather the parameters one by one within each stage. A stage's first worker passes them on to the leader."""
-        stages = self.mesh.ranks("pipeline")  # the ranks at this worker's position in each stage
-        passes_on = stages[0] == self.index * self.size  # whether this is the first worker of its stage
-        length = self.whole_layout[-1].stop if passes_on else 0
+        """Gather each stage's parameters at its first worker, and sum the vectors of all stages at the leader."""
+        stage_peers = self.mesh.ranks("pipeline")  # the ranks at this worker's position in each stage
+        leader = self.index * self.size
+        is_first_of_stage = stage_peers[0] == leader
+        length = self.whole_layout[-1].stop if is_first_of_stage else 0
+        # Other stages' parameters stay -0.0. Adding that changes no value, not even the -0.0 of an unused gradient.
         whole = torch.full((length,), -0.0, dtype=getattr(torch, self._problem.dtype), device=self._worker.device)
         for piece, rows in zip(self.weights.pieces, self.weights.split(vector), strict=True):
             parameter = piece.parameter
-            full = piece.parameter.gather(piece.gather(rows))
-            is_first_holder = parameter.tied_ranks[:1] in ((), (self._worker.rank,))  # one stage adds a tied parameter
-            if passes_on and is_first_holder:
+            full = parameter.gather(piece.gather(rows))  # all workers of the stage take part in these collectives
+            is_first_holder = not parameter.tied_ranks or parameter.tied_ranks[0] == self._worker.rank
+            if is_first_of_stage and is_first_holder:  # a parameter that is tied across stages enters the sum once
                 whole[parameter.offset : parameter.offset + full.numel()] = full.flatten()
-        if passes_on and len(stages) > 1:  # adding -0.0 changes no value
-            dist.reduce(whole, stages[0], group=self.mesh.group("pipeline"))
+        if is_first_of_stage and len(stage_peers) > 1:
+            dist.reduce(whole, leader, group=self.mesh.group("pipeline"))
         return whole if self.is_leader else whole.new_empty(0)
 
     @override
@@ -188,7 +190,7 @@ class SoleReplica(SplitReplica):
         worker = self._worker
         self._local_part = observed_part(self._step.parameters, worker)
         worker.state.track_model(self._local.named, shards=self._local)
-        # These ranks draw the same random numbers from here on, which keeps their copies equal.
+        # The context and tensor parallel ranks of one batch draw the same random numbers from here on, to stay equal.
         group_size = self.mesh.size("context") * self.mesh.size("tensor")
         if group_size > 1 and self._problem.traits.is_random:
             RandomStream.of_rank(worker.seed, worker.rank // group_size).resume()

@@ -13,7 +13,7 @@ The vector may be a copy, since FSDP owns the memory of its shards. A single wor
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from itertools import accumulate
+from itertools import accumulate, pairwise
 
 import torch
 import torch.distributed as dist
@@ -41,13 +41,15 @@ class Piece:
     def of(cls, parameter: LocalParameter, held: torch.Tensor, groups: Sequence[dist.ProcessGroup]) -> "Piece":
         """Return this worker's piece of a tensor, divided further over each group that does not shard it yet."""
         piece = cls(parameter, held)
-        if any(isinstance(shard, FlatShard) for shard in parameter.shards):  # its length differs among workers
-            return piece
-        if (replicas := parameter.expert_replicas) is not None:  # only the experts' replicas hold the same experts
+        if any(isinstance(shard, FlatShard) for shard in parameter.shards):
+            return piece  # a distributed optimizer's shards differ in length among workers, so they are not cut again
+        if (replicas := parameter.expert_replicas) is not None:  # an expert is divided only among workers that hold it
             groups = [replicas] if replicas.size() > 1 else []
         for group in groups:
-            if all(shard.group is not group for shard in parameter.shards) and held.numel():
-                piece = replace(piece, cuts=[*piece.cuts, DimShard(group, 0, len(piece.take(torch.atleast_1d(held))))])
+            is_sharded_by_group = any(shard.group is group for shard in parameter.shards)
+            if not is_sharded_by_group and held.numel():
+                num_rows = len(piece.take(torch.atleast_1d(held)))  # the rows that earlier cuts have left this worker
+                piece = replace(piece, cuts=[*piece.cuts, DimShard(group, dim=0, length=num_rows)])
         return piece
 
     def take(self, held: torch.Tensor) -> torch.Tensor:
@@ -60,14 +62,15 @@ class Piece:
     def with_cuts(self) -> LocalParameter:
         """Return where this worker's rows lie in the unsplit model, as a `LocalParameter`."""
         cuts: Sequence[DimShard | FlatShard] = self.cuts
-        if cuts and not self.held.dim():  # a scalar is assigned to one of the workers
-            cuts = [FlatShard(cuts[0].group, self.held.shape, slice(len(self.take(self.held))))]
+        if cuts and self.held.dim() == 0:  # a scalar has no rows, so describe the cuts as a range of its one element
+            num_elements = len(self.take(self.held))  # 1 on the worker that is responsible for it, and 0 on the others
+            cuts = [FlatShard(cuts[0].group, self.held.shape, elements=slice(num_elements))]
         return replace(self.parameter, shards=[*self.parameter.shards, *cuts])
 
     def gather(self, rows: torch.Tensor) -> torch.Tensor:
         """Return a tensor like `held`, from the rows of all workers that hold it."""
         for cut in reversed(self.cuts):
-            rows = cut.gather(rows) if cut.length else rows
+            rows = cut.gather(rows) if cut.length else rows  # an earlier cut may have left this group no rows
         return rows.view(self.held.shape)
 
 
@@ -96,11 +99,9 @@ class Weights:
         self._reload = reload
         self._flat = flat
         self.shapes = [piece.take(piece.held).shape for piece in pieces]
-        ends = accumulate(shape.numel() for shape in self.shapes)
-        self.layout = [
-            Slot(piece.parameter.name, piece.parameter.shape, end - shape.numel(), end)
-            for piece, shape, end in zip(pieces, self.shapes, ends, strict=True)
-        ]
+        starts = accumulate((shape.numel() for shape in self.shapes), initial=0)
+        spans = zip(pieces, pairwise(starts), strict=True)
+        self.layout = [Slot(piece.parameter.name, piece.parameter.shape, start, stop) for piece, (start, stop) in spans]
 
     def read(self) -> torch.Tensor:
         """Return the weights, shape (elements,). The result may be the model's own vector: clone it to keep it."""

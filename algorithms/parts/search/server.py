@@ -50,13 +50,9 @@ class SearchServer(Stateful):
         self._losses: dict[int, float] = {}  # the latest validation loss of each trial
 
     def run(self, settings: Callable[[int], dict[str, float]]) -> None:
-        """Serve until all workers have left, then record the results.
-
-        Args:
-            settings: returns the searched settings of a trial, by name, given the trial's index.
-        """
+        """Serve until all workers have left, then record the results with each trial's searched `settings(trial)`."""
         self._worker.state.track(search=self)
-        for _ in self._worker.state.intervals():
+        for _ in self._worker.state.intervals():  # one interval lasts until the next checkpoint
             self._present = set(range(self._worker.num_workers))
             for rank in range(self._worker.num_workers):
                 self._workers.expect(rank)
@@ -67,7 +63,8 @@ class SearchServer(Stateful):
                 if dead is not None:
                     self._present.remove(dead)
                     if dead in self._running:
-                        self._lost.append(self._running.pop(dead)[0])
+                        job, _, _ = self._running.pop(dead)
+                        self._lost.append(job)
                 self._assign_jobs()
             self._workers.close()
         self._record_conclusions(settings)
@@ -76,8 +73,10 @@ class SearchServer(Stateful):
         """Receive and record the next result. Return None, or the worker's rank if it died before its model arrived."""
         source, result = self._workers.receive()
         if source in self._running:  # a worker's first message only asks for a job
+            job, weights, weights_receive = self._running[source]
             try:
-                self._record(*self._running[source], *result.tolist())
+                loss, steps = result.tolist()
+                self._record(job, weights, weights_receive, loss, steps)
             except PeersDied as error:
                 return self._workers.give_up_worker(error)
             del self._running[source]
@@ -100,18 +99,17 @@ class SearchServer(Stateful):
         self._worker.observe(self._load(self._best), job.end - job.begin, int(steps))
 
     def _assign_jobs(self) -> None:
-        """Send the available jobs to waiting workers, and tell the workers to stop when the search is over.
-
-        Workers are also told to stop before a checkpoint.
-        """
+        """Send jobs to the waiting workers, or tell them to stop if the search is over or a checkpoint is due."""
         while self._waiting:
-            stops = self._jobs.over or self._worker.state.is_due()
+            is_stopping = self._jobs.over or self._worker.state.is_due()
             if self._lost:
                 job: Job | None = self._lost.pop()
             else:
-                job = None if stops else self._jobs.next()
-            if job is None and (not stops or any(map(self._workers.may_die, self._running))):
-                return  # the workers wait: a running job may lead to new jobs, or be lost and need repeating
+                job = None if is_stopping else self._jobs.next()
+            if job is None and not is_stopping:
+                return  # the workers wait, since the result of a running job may lead to new jobs
+            if job is None and any(map(self._workers.may_die, self._running)):
+                return  # the workers wait, since one of them must repeat the job of a busy worker that dies
             worker = self._waiting.pop(0)
             if job is None:
                 self._workers.send(worker, torch.tensor(STOP))
@@ -126,7 +124,8 @@ class SearchServer(Stateful):
 
     def _publish(self, settings: Callable[[int], dict[str, float]]) -> None:
         """Publish all results so far. Each call writes every result, so calls become rarer as trials accumulate."""
-        if len(self._losses) % max(1, len(self._losses) // 16) == 0:
+        period = max(1, len(self._losses) // 16)  # every trial up to the 31st, every second up to the 47th, and so on
+        if len(self._losses) % period == 0:
             self._record_conclusions(settings)
             self._worker.progress.publish()
 

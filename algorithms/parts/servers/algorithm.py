@@ -103,8 +103,8 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         return connection
 
     def _keeps_statistics(self, worker: Worker) -> bool:
-        """Return whether the first server keeps BatchNorm's statistics. Synchronous workers all have recent ones."""
-        has_stages = self.inner.has_stages(self, self.inner.size(worker.num_workers))
+        """Return whether the first server keeps BatchNorm's statistics, which several asynchronous replicas need."""
+        has_stages = self.inner.has_stages(self, self.inner.size(worker.num_workers))  # a pipeline sends no buffers
         return not (self.synchronous or has_stages) and self.num_replicas(worker.num_workers) > 1
 
     def _open_connection(self, worker: Worker, replica: Replica, pull_every: int) -> ServerConnection:
@@ -175,14 +175,16 @@ class ServerAlgorithm(OuterAlgorithm, ABC):
         require(value == 1 or isinstance(self.inner, SingleWorker), f"algorithm.{name}", rule, value)
 
     def _cut_buckets(self, layout: Sequence[Slot], shards: Sequence[slice]) -> list[Pieces]:
-        """Return each server's piece of each bucket. If the optimizer needs whole parameters, servers keep `shards`."""
-        if self.answers_buckets:
+        """Return, for each server, its slice of the flat weights in each bucket. `buckets.py` has a picture."""
+        if self.answers_buckets:  # cut the weights into equal pieces, and deal these out to the servers in turn
             pieces = _cut_slice(slice(0, layout[-1].stop), self.push_buckets * len(shards))
             return [pieces[number :: len(shards)] for number in range(len(shards))]
         buckets = whole_parameter_shards(layout, self.push_buckets)
-        has_enough = max(bucket.stop - bucket.start for bucket in buckets) >= len(shards)  # one element for each server
-        if find_optimizer(self).is_elementwise and has_enough:
-            return list(zip(*(_cut_slice(bucket, len(shards)) for bucket in buckets), strict=True))
+        gives_all_a_piece = max(bucket.stop - bucket.start for bucket in buckets) >= len(shards)
+        if find_optimizer(self).is_elementwise and gives_all_a_piece:  # divide every bucket evenly among the servers
+            pieces_by_bucket = [_cut_slice(bucket, len(shards)) for bucket in buckets]
+            return list(zip(*pieces_by_bucket, strict=True))
+        # The optimizer needs whole parameters, or a server would get nothing. So each keeps its slice in `shards`.
         return [[_intersect_slices(shard, bucket) for bucket in buckets] for shard in shards]
 
     def _assign_shards(self, layout: Sequence[Slot], worker: Worker) -> list[slice]:

@@ -34,11 +34,12 @@ class BucketedConnection(ServerConnection):
     ) -> None:
         model = replica.flat_model
         super().__init__(worker, compressor, model.weights, model.layout, shards=[], pull_every=pull_every)
-        by_server = dict(enumerate(shards if replica.is_leader else [], worker.num_workers))  # keyed by rank
+        by_server = dict(enumerate(shards if replica.is_leader else [], start=worker.num_workers))  # by server's rank
         self._layouts = {server: lay_out_pieces(model.layout, pieces) for server, pieces in by_server.items()}
         self._weight_pieces = {server: _view_pieces(model.weights, pieces) for server, pieces in by_server.items()}
         self._gradient_pieces = {server: _view_pieces(model.gradient, pieces) for server, pieces in by_server.items()}
-        # Choose where answers arrive: a single server's in the model, and several in buffers (see `receive_weights`).
+        # `_weights` receives the answers. With several servers, an answer joins pieces that lie apart in the model, so
+        # it needs a buffer, from which `receive_weights` copies. A single server's answer is the whole vector.
         if len(shards) > 1:
             self._weights = {server: torch.cat(pieces) for server, pieces in self._weight_pieces.items()}
         else:
@@ -87,9 +88,10 @@ class BucketedConnection(ServerConnection):
             self._sends.setdefault(server, []).append(work)
 
     def _send_headers(self, code: int) -> Works:
-        """Send each header once its buckets have left, so that no server waits for a push while another is complete."""
+        """Send each server the header that ends a push, and return these sends."""
         works = []
         for server in self._weights:
+            # A server that gets a header blocks until its buckets arrive, even if another worker's push is complete.
             wait_for_messages(self._sends.pop(server))
             works.append(dist.isend(announce(self._headers[code].view(torch.uint8), code), server))
         return works

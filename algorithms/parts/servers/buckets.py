@@ -7,7 +7,7 @@ Every server has a piece of every bucket. With contiguous shards all workers wou
 the server of the first layers would get its whole shard after the pass. A push ends with its header, and a server
 still takes one step and sends one answer for it, except in the rounds of `pipelined.py`.
 
-Empty pieces are sent too, so that the number of messages does not depend on the model and `timed_as` can match them.
+Empty pieces are sent too: `timed_as` times a small model as a large one, so both must send equally many messages.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -55,7 +55,8 @@ class BucketedBackward:
         self._is_last_pass = False  # false during earlier micro-batches, whose gradients are incomplete
         self._has_pushed = False  # true from `backward` until `end_push`
         parameters = trainable(self._model.module)
-        for bucket, names in reversed(list(enumerate(self._names))):  # a cut parameter sends its last bucket first
+        # Hooks run in the order of registration, so a parameter that spans several buckets sends the last one first.
+        for bucket, names in reversed(list(enumerate(self._names))):
             for name in names:
                 parameters[name].register_post_accumulate_grad_hook(partial(self._note_gradient, bucket, name))
 
@@ -93,15 +94,17 @@ class BucketedBackward:
                 "adds to it again: set algorithm.push_buckets=1, or checkpoint with use_reentrant=False"
             )
         self._missing[bucket].discard(name)
-        candidates = list(reversed(self._missing)) if self._group else [bucket]  # a group's collectives need one order
+        # The workers of a group must reduce buckets in the same order, so there a bucket waits for all later ones.
+        candidates = list(reversed(self._missing)) if self._group else [bucket]
         for candidate in candidates:
             if self._missing[candidate]:
                 break
             self._release_bucket(candidate)
 
     def _release_bucket(self, bucket: int) -> None:
+        """Push a bucket. `call_outside` tells `timed_as` that this is communication, and not the work of the pass."""
         del self._missing[bucket]
-        call_outside(f"bucket {bucket}", partial(self._push_bucket, bucket))  # as communication between replicas
+        call_outside(f"bucket {bucket}", partial(self._push_bucket, bucket))
 
     def _push_bucket(self, bucket: int) -> None:
         if self._group:
@@ -110,12 +113,7 @@ class BucketedBackward:
 
 
 class BucketInbox:
-    """Receives one worker's buckets on a server.
-
-    Args:
-        weights: the server's shard.
-        pieces: where the shard lies in each bucket.
-    """
+    """Receives one worker's buckets on a server. `weights` is the server's shard, which consists of `pieces`."""
 
     def __init__(self, sender: int, compressor: Compressor, weights: torch.Tensor, pieces: Pieces) -> None:
         self._sender = sender

@@ -26,7 +26,6 @@ class ServerConnection:
 
     Args:
         weights: the vector into which the servers' answers are written.
-        shards: the shard of each server.
         replica: the replica whose passes `backward` runs.
         pull_every: the number of pushes for each pull.
     """
@@ -45,8 +44,8 @@ class ServerConnection:
         self._compressor = compressor
         self._replica = replica
         self._pull_every = pull_every
-        self._counts = {"pushes": 0}
-        self._shards = dict(enumerate(shards, worker.num_workers))  # keyed by the server's rank
+        self._counts = {"pushes": 0}  # a dict, so that checkpoints can restore it in place
+        self._shards = dict(enumerate(shards, start=worker.num_workers))  # keyed by the server's rank
         server_shards = self._shards.items()
         self._layouts = {server: layout_of_shard(layout, shard.start, shard.stop) for server, shard in server_shards}
         self._weights = {server: weights[shard] for server, shard in self._shards.items()}
@@ -73,7 +72,8 @@ class ServerConnection:
     def send_gradient(self, gradient: torch.Tensor, unused: Collection[str] = ()) -> None:
         """Begin to push a copy of what `Replica.gradient` has returned. Call `receive_weights` before the next pass."""
         self._counts["pushes"] += 1
-        pulls = self.pull() if self._pull_every == 1 else []  # otherwise a local step may still write the weights
+        # With `pull_every` > 1, a local step may still write the weights, so the pull begins in `receive_weights`.
+        pulls = self.pull() if self._pull_every == 1 else []
         statistics = [] if self.statistics is None else [self.statistics.push()]
         if self.statistics is not None and self._is_pull_due:
             statistics.append(self.statistics.pull())
@@ -117,10 +117,11 @@ class ServerConnection:
 
     def push(self, gradient: torch.Tensor, unused: Collection[str]) -> Works:
         """Begin to send each server a copy of its shard of a gradient."""
-        listed = self._sent.get("unused", [])  # the unused parameters that the servers know of
-        is_delayed = bool(self._sent) and not self._compressor.is_exact  # compression delays parts of earlier gradients
-        # A parameter that was used before may then still have a gradient in this push.
-        unused = [name for name in unused if name in listed] if is_delayed else list(unused)
+        listed = self._sent.get("unused", [])  # the last list of unused parameters that the servers were sent
+        unused = list(unused)
+        # Lossy compression sends parts of a gradient in later pushes. So list only the parameters that were never used.
+        if self._sent and not self._compressor.is_exact:  # `_sent` is empty before the first push
+            unused = [name for name in unused if name in listed]
         self._sent["unused"] = unused
         code = GOES_ON if unused == listed else LISTS_UNUSED
         works = self._send_shards(code if self._is_pull_due else code + SKIPS_PULL, gradient)
@@ -144,13 +145,14 @@ class ServerConnection:
 
     def _send_shards(self, code: int, gradient: torch.Tensor) -> Works:
         """Begin to send each server a header and its shard of the gradient."""
-        if gradient is not self._gradient:
+        if gradient is not self._gradient:  # usually it is the same vector, whose cached views are still valid
             self._gradient = gradient
             self._parts = {server: gradient[shard] for server, shard in self._shards.items()}
         parts = self._parts.items()
         return [self._send_push(code, self._senders[server].encode(part), server) for server, part in parts]
 
     def _send_push(self, code: int, payload: torch.Tensor, server: int) -> dist.Work | None:
+        """Begin to send a header and a payload as one message. With fake tensors, `announce` carries the code."""
         return dist.isend(announce(join_bytes(self._headers[code], payload), code), server)
 
     def _make_filler(self, part: torch.Tensor) -> torch.Tensor:

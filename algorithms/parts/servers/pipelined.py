@@ -65,9 +65,8 @@ class PipelinedConnection(ServerConnection):
             for server, pieces in self._servers.items():
                 self._pieces[server, bucket] = pieces[bucket]
         self._slots = {key: lay_out_pieces(model.layout, [piece]) for key, piece in self._pieces.items()}
-        self._answers = {
-            key: copy_in_background(_pad(model.weights[piece]).clone()) for key, piece in self._pieces.items()
-        }
+        pieces_of_weights = {key: _pad(model.weights[piece]) for key, piece in self._pieces.items()}
+        self._answers = {key: copy_in_background(weights.clone()) for key, weights in pieces_of_weights.items()}
         self._encoders = {key: compressor.sender(worker.generator) for key in self._pieces}
         senders = {f"sender{server}_{bucket}": encoder for (server, bucket), encoder in self._encoders.items()}
         worker.state.track(**senders)

@@ -23,7 +23,7 @@ from harness.state.parameters import Slot
 if TYPE_CHECKING:
     from algorithms.parts.servers.algorithm import ServerAlgorithm
 
-_MOST_LISTED = 64  # beyond this many, lists of changed rows are merged: a worker that never pulls takes bounded memory
+_MOST_LISTED = 64  # a longer list in `_changed` is merged into one tensor, or it would grow while a worker never pulls
 
 
 class SparseServer(Server):
@@ -44,7 +44,8 @@ class SparseServer(Server):
         self._rows: list[Rows] = []  # each table's rows in the latest push
         self._collected: list[list[Rows]] = []  # the same for each collected push
         self._no_rows = shard.weights.new_empty(0, dtype=torch.int64)
-        # `_changed[version][table]` lists the indices of the rows that have changed since a version that a worker has.
+        # A worker has the weights of the version (the count of steps) at its last pull. For each such version,
+        # `_changed[version][table]` lists tensors with the indices of the rows that have changed since.
         self._changed = {0: [[self._no_rows] for _ in tables]}
 
     @override
@@ -98,7 +99,8 @@ class SparseServer(Server):
             if len(message):
                 dist.recv(message, sender, tag=ROWS_TAG)
             self._rows = self._shard.row_format.unpack(message, counts)
-            self._note_changes(self._rows, [self._pulled[sender]])  # the sender may take a step of its own along them
+            # The sender may change these rows by a local step, so its next answer must overwrite them in any case.
+            self._note_changes(self._rows, versions=[self._pulled[sender]])
         return sender
 
     @override
@@ -108,7 +110,7 @@ class SparseServer(Server):
 
     @override
     def _take_step(self, learning_rate: float, pushes: int) -> None:
-        self._note_changes(self._sparse.read_rows(), list(self._changed))
+        self._note_changes(self._sparse.read_rows(), versions=list(self._changed))  # a step outdates every version
         super()._take_step(learning_rate, pushes)
 
     def _note_changes(self, gradients: Sequence[Rows], versions: Sequence[int]) -> None:

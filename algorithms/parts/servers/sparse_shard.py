@@ -51,9 +51,10 @@ class SparseShard:
         self._stretches = view_dense_stretches(weights, self.layout, tables) or [weights[:0]]  # all but the tables
         self._count_bytes = len(self.tables) * torch.int64.itemsize
         self.head_bytes = self._count_bytes + sum(stretch.nbytes for stretch in self._stretches)
-        # Locate the shard in each table, and in the dense gradient of the whole model.
-        earlier = layout_of_shard(whole_layout, 0, shard.start)
+        earlier = layout_of_shard(whole_layout, 0, shard.start)  # the part of the model that earlier shards hold
+        # If earlier shards hold n rows of a table, this shard's row 0 is the table's row n.
         self._first_rows = {slot.name: _shape_as_rows(slot).shape[0] for slot in earlier if slot.name in tables}
+        # `_dense` locates this shard in the model's dense gradient, which is a flat vector without the tables.
         dense_start = sum(slot.stop - slot.start for slot in earlier if slot.name not in tables)
         self._dense = slice(dense_start, dense_start + sum(map(len, self._stretches)))
 
@@ -63,10 +64,9 @@ class SparseShard:
 
     def pack_weights(self, indices: Sequence[torch.Tensor]) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the head and the rows of an answer, given the sorted indices of the rows of each table."""
-        pairs = zip(self.tables.values(), indices, strict=True)
-        rows = [
-            make_rows(index, table.index_select(0, index), table.shape, is_coalesced=True) for table, index in pairs
-        ]
+        rows = []
+        for table, index in zip(self.tables.values(), indices, strict=True):
+            rows.append(make_rows(index, table.index_select(0, index), table.shape, is_coalesced=True))
         return self._pack(torch.cat(self._stretches), rows)
 
     def unpack_head(self, head: torch.Tensor) -> tuple[list[int], torch.Tensor]:
@@ -89,9 +89,9 @@ class SparseShard:
     def _cut_rows(self, name: str, rows: Rows) -> Rows:
         """Return the rows of a table's gradient that lie in this shard."""
         shape = self.tables[name].shape
-        if rows is None or rows.shape == shape:
+        if rows is None or rows.shape == shape:  # the table has no gradient, or lies wholly in this shard
             return rows
-        indices = rows._indices()[0] - self._first_rows.get(name, 0)
+        indices = rows._indices()[0] - self._first_rows.get(name, 0)  # sorted; this shard has 0 .. shape[0] - 1
         begin, end = torch.searchsorted(indices, indices.new_tensor([0, shape[0]])).tolist()
         return make_rows(indices[begin:end], rows._values()[begin:end], shape, is_coalesced=True)
 

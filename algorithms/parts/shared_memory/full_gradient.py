@@ -96,6 +96,7 @@ class ByKernel(Gradients):
     def __init__(self, worker: Worker, problem: Problem, replica: SharedModelCopy, start: torch.Tensor) -> None:
         super().__init__(worker, problem, replica, start)
         self.linear = linear_kernel(problem)
+        # A linear model's gradient at a sample is its features times one number, the slope of its loss.
         self.slopes = worker.memory.shared("slopes at the snapshot", torch.zeros_like(self.linear.labels))
         self.steps = VarianceReducedKernel(self.linear, self.common, self.slopes)
         self.stateful = ("common", "slopes") if worker.rank == 0 else ()
@@ -137,9 +138,10 @@ class ByCompiledLoop(ByKernel):
 
     @override
     def share(self) -> None:
-        # A partial sum is added as the change of a replica that began at zero. That also pays for clearing it.
+        # A merge adds `own - known` to `common`, so with zeros as `known` it adds the partial sum. It also rewrites
+        # `own`, which stands in for the cost of clearing it in `take_snapshot`, since only kernels are timed.
         merge = Merge(self.own, torch.zeros_like(self.own), self.common, share=1.0, every=1, is_forced=True)
-        self.worker.kernels.run_all(self.full, self.own, iter(()), Access(), self.replica.whole, merge)
+        self.worker.kernels.run_all(self.full, self.own, iter(()), Access(), self.replica.whole, merge)  # no chunks
 
     @override
     def descend_epoch(self, batches: Iterator[torch.Tensor], step: Callable[[], float]) -> None:

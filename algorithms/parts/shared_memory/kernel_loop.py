@@ -27,7 +27,7 @@ def run_kernel(kernel: Kernel, worker: Worker, replica: SharedModelCopy, step: C
     """Take a native step per sample until the budget is spent. `step` is called for each chunk's learning rate."""
     chunk = chunk_of(worker, replica)
     if can_compile_loop(kernel, worker, replica, step):
-        current_kernel = kernel  # the kernel that comes with the latest batches; this one if there are none
+        current_kernel = kernel  # each group of batches brings its kernel, but the last merge needs one in any case
         with worker.kernels.timing_only_kernels():
             for current_kernel, batches in worker.kernels.group_batches(kernel, chunk):
                 run_compiled(current_kernel, worker, replica, make_chunks(batches, step))
@@ -42,7 +42,7 @@ def run_kernel(kernel: Kernel, worker: Worker, replica: SharedModelCopy, step: C
 def make_chunks(batches: Iterable[torch.Tensor], step: Callable[[], float]) -> Iterator[Chunk]:
     """Yield a chunk for each batch, with one update for each sample."""
     for samples in batches:
-        yield Chunk(samples, step(), len(samples), len(samples))
+        yield Chunk(samples, learning_rate=step(), samples=len(samples), updates=len(samples))
 
 
 def run_compiled(kernel: Kernel, worker: Worker, replica: SharedModelCopy, chunks: Iterator[Chunk]) -> None:
@@ -64,10 +64,12 @@ def can_compile_loop(kernel: Kernel, worker: Worker, replica: SharedModelCopy, s
 
     A user's own `step` or `Schedule.at` may depend on the worker or on the time. A user's `Schedule.shape` cannot.
     """
-    schedule = worker.program.algorithm.known_settings.schedule
+    algorithm = worker.program.algorithm
+    schedule = algorithm.known_settings.schedule
     step = getattr(step, "func", step)  # the function of a `partial`
-    if getattr(step, "__self__", worker.program.algorithm) is not worker.program.algorithm:
-        return False  # the worker has changed the algorithm's settings for itself
+    step_owner = getattr(step, "__self__", algorithm)  # only a method has a `__self__`
+    if step_owner is not algorithm:  # such as a copy of the algorithm, with settings that only this worker has
+        return False
     for code in (step, getattr(schedule, "at", None), type(replica), type(kernel).__call__):
         if not is_ours(getattr(code, "__module__", None) or ""):  # a user has written this code
             return False

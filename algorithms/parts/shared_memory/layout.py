@@ -60,7 +60,6 @@ def laid_out(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot:
     Args:
         kernel: a kernel that can be renumbered (`Kernel.row_data`).
         number_bytes: the size in bytes of one stored parameter.
-        seed: the seed of the random order.
         num_hot: the number of hottest coordinates that as_given moves to the front.
     """
     if layout == "as_given" and not num_hot:
@@ -83,23 +82,20 @@ def find_hot_coordinates(kernel: Kernel, count: int) -> torch.Tensor:
 @lru_cache(maxsize=1)
 def _build_layout(kernel: Kernel, layout: str, number_bytes: int, seed: int, num_hot: int) -> Layout:
     coordinates = kernel.num_coordinates
-    block = kernel.block
+    size = coordinates
     if layout == "padded":
         # the distance between coordinates that begin a cache line
-        stride = LINE_BYTES // gcd(LINE_BYTES, block * number_bytes)
+        stride = LINE_BYTES // gcd(LINE_BYTES, kernel.block * number_bytes)
         places = np.arange(coordinates) * stride
         size = coordinates * stride
         rule = "must not be padded where that takes 2^31 coordinates or more"
         require(size < 2**31, "algorithm.layout", rule, layout)
     elif layout == "by_heat":
         places = find_hot_coordinates(kernel, coordinates).argsort().numpy()  # inverts the order
-        size = coordinates
     elif layout == "as_given":
         order = find_hot_coordinates(kernel, coordinates)
         places = torch.cat([order[:num_hot], order[num_hot:].sort().values]).argsort().numpy()
-        size = coordinates
     else:
         places = np.random.default_rng(seed).permutation(coordinates)
-        size = coordinates
     moved = torch.from_numpy(places)  # (coordinates,)
     return Layout(kernel.renumbered(moved, size), parameters_of(kernel, moved))

@@ -201,7 +201,7 @@ class Merged(SharedModelCopy):
         if self._samples >= self._every:
             with self._worker.lock("merge"):
                 if self._rule == "ring" and int(self._turn) != self._member:
-                    return
+                    return  # another replica has the token, so try again after the next samples
                 self._merge()
             self._observe()
 
@@ -226,18 +226,10 @@ class Merged(SharedModelCopy):
     @contextmanager
     @override
     def delegating_merges(self) -> Iterator[Merge]:
-        rule = Merge(
-            self.model,
-            self._known,
-            self.common,
-            self._share,
-            self._every,
-            turn=self._turn if self._rule == "ring" else None,
-            member=self._member,
-            members=self._members,
-            samples=self._samples,
-            updates=self._updates,
-        )
+        turn = self._turn if self._rule == "ring" else None
+        rule = Merge(self.model, self._known, self.common, self._share, self._every, turn, self._member, self._members)
+        rule.samples = self._samples  # compiled code continues these two counts
+        rule.updates = self._updates
         yield rule
         self._samples = rule.samples
         self._updates = rule.updates
@@ -254,8 +246,9 @@ class Merged(SharedModelCopy):
     def _pass_token(self) -> None:
         """Give the token to the next replica that a worker still uses."""
         if self._rule == "ring" and int(self._turn) == self._member:
-            round_trip = [(self._member + step) % self._members for step in range(1, self._members + 1)]
-            self._turn.fill_(next((member for member in round_trip if self._workers[member] > 0), self._member))
+            ring_from_here = [(self._member + step) % self._members for step in range(1, self._members + 1)]
+            members_in_use = (member for member in ring_from_here if self._workers[member] > 0)
+            self._turn.fill_(next(members_in_use, self._member))
 
     def _observe(self) -> None:
         samples = self._samples
@@ -270,9 +263,8 @@ class HotReplica(SharedModelCopy):
     """A shared model whose most often updated coordinates are replicated on each worker.
 
     Args:
-        weights: the initial weights in their memory layout, shape (parameters,).
+        weights, restore: as in `Shared`.
         hot: the offsets in memory of the parameters to replicate, int64, shape (K,).
-        restore: converts the weights back to the problem's order.
     """
 
     def __init__(
@@ -286,14 +278,15 @@ class HotReplica(SharedModelCopy):
         restore: Callable[[torch.Tensor], torch.Tensor] = as_it_is,
     ) -> None:
         self._cold = worker.memory.shared("model", weights)
-        arguments = (worker, weights[hot], access, worker.rank, worker.num_workers, rule, every)
-        self._hot = Merged(*arguments, "hot coordinates", self._join_hot_and_cold, restore)
+        arguments = (worker, weights[hot], access, worker.rank, worker.num_workers, rule, every)  # a replica per worker
+        self._hot = Merged(*arguments, part="hot coordinates", whole=self._join_hot_and_cold, restore=restore)
         self._places = hot
         self.max_chunk = every
         self.stateful = ("_hot", "_cold") if worker.rank == 0 else ("_hot",)
         slots = torch.full((len(weights),), -1, dtype=torch.int32)  # each parameter's index in `hot`, or -1
         slots[hot] = torch.arange(len(hot), dtype=torch.int32)
-        prefix = len(hot) if torch.equal(hot, torch.arange(len(hot))) else 0  # see `SplitModel`
+        hot_come_first = torch.equal(hot, torch.arange(len(hot)))  # then kernels find them without reading `slots`
+        prefix = len(hot) if hot_come_first else 0
         self.model: SplitModel = SplitModel(self._cold, self._hot.model, slots, prefix)
         self.access = access
 
@@ -325,4 +318,5 @@ def _allocate_for_member(worker: Worker, name: str, weights: torch.Tensor, membe
     """Allocate a replica's tensor: private to a worker, or in a node's memory and shared by that node's workers."""
     if members == worker.num_workers:
         return weights.clone()
+    # All workers must make the same calls of `shared`, so each asks for every node's tensor, and keeps its node's.
     return [worker.memory.shared(f"{name} {node}", weights, node) for node in range(members)][member]

@@ -30,7 +30,8 @@ def check_shareable(optimizer: Optimizer) -> None:
     """Refuse an optimizer whose state cannot be created before its first step, or whose elements interact."""
     shapes = {"weight": torch.Size([2])}
     if optimizer.is_elementwise:
-        # Compare a new optimizer with one that is primed with the initial state that workers would share.
+        # Workers would start from the state that `_find_initial_state` guesses. The guess is right if an optimizer that
+        # is primed with it takes the same steps as a fresh one, whose state torch creates.
         fresh, primed = (_bind_small(optimizer, shapes, torch.float64) for _ in range(2))
         for parameter, name in primed.names.items():
             primed.optimizers[0].state[parameter] = _find_initial_state(optimizer, shapes, torch.float64, 0.1)[name]
@@ -64,7 +65,7 @@ def share_state_(worker: Worker, settings: Optimizer, optimizer: FlatOptimizer, 
 
 
 def _expand_like(value: torch.Tensor, shape: torch.Size) -> torch.Tensor:
-    """Expand the state of a parameter of `_bind_small` to this shape. A scalar, such as a step count, stays one."""
+    """Repeat the first value of a stand-in's state over the real shape. A scalar, such as a step count, is kept."""
     return value[0].expand(shape) if value.dim() else value
 
 
@@ -89,6 +90,7 @@ def _bind_small(optimizer: Optimizer, shapes: Mapping[str, torch.Size], dtype: t
 
 
 def _take_steps(bound: BoundOptimizer) -> torch.Tensor:
+    """Take a few steps along fixed, arbitrary gradients, and return the optimizer's only parameter."""
     parameter: Any = next(iter(bound.names))
     for step in range(_STEPS):
         parameter.grad = torch.tensor([1.0 + step, -0.5], dtype=parameter.dtype)

@@ -23,9 +23,7 @@ class SharedReplica(FlatReplica):
     """A replica whose weights other workers update at the same time. It tracks them for checkpoints.
 
     On a CPU its parameters are the shared memory. On a GPU they are a copy, so change them only by `add_` or `step`.
-
-    Args:
-        algorithm: an algorithm that also derives from `GradientAlgorithm`.
+    The algorithm must also derive from `GradientAlgorithm`.
     """
 
     def __init__(self, algorithm: SharedModelAlgorithm, worker: Worker, problem: Problem) -> None:

@@ -23,14 +23,15 @@ def check_after_run(
 ) -> None:
     """Refuse a model that passes `preflight` in its initial state, but not in the final state of the run."""
     refusal = None
-    # A counter may mark a cache as filled, and the new model then fails for lack of that cache.
+    # The guard ignores other errors. For example, a counter may say that a cache is filled, which a new model lacks.
     with guard_optional_check(), problem._use_eval_mode():
         try:
             final_problem = as_after_run(problem, buffers, counters)
             if final_problem is not None:
                 preflight(final_problem)
         except UserError as error:
-            preflight(_copy_in_eval_mode(problem, {}))  # if this fails too, eval mode is the cause
+            # If the initial state fails in eval mode too, the run is not to blame. The guard then ignores that error.
+            preflight(_copy_in_eval_mode(problem, counters={}))
             refusal = error
     if refusal is not None:
         raise UserError(f"the model has changed since its dry run, and now {refusal}") from refusal
@@ -39,15 +40,14 @@ def check_after_run(
 def as_after_run(problem: Problem, buffers: Sequence[str], counters: Counters) -> Problem | None:
     """Return a copy of the problem whose dry runs start from a run's final state; None if nothing would differ.
 
-    Args:
-        buffers: the buffers that the run has changed.
-        counters: the counters that the run has changed.
+    `buffers` and `counters` are those that the run has changed.
     """
     if not counters and set(buffers) <= set(trace_of(problem).changed_buffers):
         return None
     final_problem = _copy_in_eval_mode(problem, counters)
     model_buffers = dict(shapes_of(problem).named_buffers(remove_duplicate=False))
-    changed = trace_of(final_problem).changed_buffers  # this list of the copy's cached trace is extended in place
+    # The copy caches its trace. So extending this list in place makes later checks see the run's buffers as changed.
+    changed = trace_of(final_problem).changed_buffers
     changed += [name for name in buffers if name in model_buffers and name not in changed]
     return final_problem
 
@@ -62,6 +62,6 @@ def _copy_in_eval_mode(problem: Problem, counters: Counters) -> Problem:
         return model
 
     copied = copy.copy(problem)
-    facts = problem.model_facts._replace(key="")  # so that the copy does not use the model that processes share
+    facts = problem.model_facts._replace(key="")  # with a key, the copy would get the model that a host builds once
     vars(copied).update(_dry_runs={}, build_model=build_model, model_facts=facts)
     return copied

@@ -34,15 +34,15 @@ class DimShard:
         return shard_along(full, self.dim, dist.get_rank(self.group), dist.get_world_size(self.group), self.fused)
 
     def take_ranges(self, ranges: Sequence[range]) -> list[range]:
-        """Return this rank's shard of the indices along `dim`, which are given and returned as ranges."""
-        length = sum(map(len, ranges)) // self.fused
-        begin, end = _locate_chunk(length, self.group.rank(), self.group.size())
+        """Do what `take` does, to the list of indices that these ranges form. Return the shard as ranges too."""
+        matrix_length = sum(map(len, ranges)) // self.fused
+        begin, end = _locate_chunk(matrix_length, self.group.rank(), self.group.size())  # within each fused matrix
         taken = []
         for matrix in range(self.fused):
-            position = -matrix * length  # an index in `ranges`, counted from the start of this matrix
+            matrix_start = matrix * matrix_length  # counted from the start of `indices`, so it may become negative
             for indices in ranges:
-                taken.append(indices[max(0, begin - position) : max(0, end - position)])
-                position += len(indices)
+                taken.append(indices[max(0, matrix_start + begin) : max(0, matrix_start + end)])
+                matrix_start -= len(indices)
         return [indices for indices in taken if indices]
 
     def gather(self, shard: torch.Tensor) -> torch.Tensor:
@@ -53,7 +53,8 @@ class DimShard:
         padded[: len(shard)] = shard
         full = shard.new_empty(size * len(padded), *shard.shape[1:])
         dist.all_gather_single(full, padded, self.group)
-        ordered = full.unflatten(0, (size, self.fused, -1)).transpose(0, 1).flatten(0, 2)  # by matrix, then by rank
+        by_rank = full.unflatten(0, (size, self.fused, -1))  # (ranks, matrices, rows of a shard, ...)
+        ordered = by_rank.transpose(0, 1).flatten(0, 2)  # the rows of the first matrix from all ranks, then the next
         return ordered[: self.length].movedim(0, self.dim).contiguous()
 
 
@@ -118,7 +119,8 @@ class LocalParameter:
         elements = None  # the range that flat shards keep of the flattened tensor
         for shard in self.shards:
             if isinstance(shard, FlatShard):
-                elements = (range(shard.shape.numel()) if elements is None else elements)[shard.elements]
+                earlier_elements = range(shard.shape.numel()) if elements is None else elements
+                elements = earlier_elements[shard.elements]
             else:
                 indices[shard.dim] = shard.take_ranges(indices[shard.dim])
         return pieces_of(local, indices, elements)
@@ -155,11 +157,11 @@ def shards_of_dtensor(tensor: Any) -> list[DimShard]:
 
 def flat_indices(parameters: Sequence[LocalParameter]) -> torch.Tensor:
     """Return the indices of a rank's elements in the unsplit flat model, int64."""
-    indices = [
-        parameter.take(torch.arange(parameter.shape.numel()).view(parameter.shape)) + parameter.offset
-        for parameter in parameters
-    ]
-    return torch.cat([torch.arange(0), *(shard.flatten() for shard in indices)])
+    indices = [torch.arange(0)]  # `torch.cat` needs at least one tensor
+    for parameter in parameters:
+        positions = torch.arange(parameter.shape.numel()).view(parameter.shape)
+        indices.append((parameter.take(positions) + parameter.offset).flatten())
+    return torch.cat(indices)
 
 
 def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part | None:
@@ -177,11 +179,8 @@ def observed_part(parameters: Sequence[LocalParameter], worker: Worker) -> Part 
 def _split_into_pieces(parameters: Sequence[LocalParameter], vector: torch.Tensor) -> dict[str, list[Piece]]:
     shapes = [parameter.take(torch.empty(parameter.shape, device="meta")).shape for parameter in parameters]
     sizes = [shape.numel() for shape in shapes]
-    tensors = vector.split(sizes) if sizes else ()
-    return {
-        parameter.name: parameter.pieces(tensor.view(shape))
-        for parameter, tensor, shape in zip(parameters, tensors, shapes, strict=True)
-    }
+    shards = zip(parameters, vector.split(sizes) if sizes else (), shapes, strict=True)
+    return {parameter.name: parameter.pieces(flat.view(shape)) for parameter, flat, shape in shards}
 
 
 def shard_along(full: torch.Tensor, dim: int, rank: int, size: int, fused: int = 1) -> torch.Tensor:
