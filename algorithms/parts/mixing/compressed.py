@@ -32,10 +32,8 @@ class CompressedAveraging(Stateful):
         row: this worker's row of the mixing matrix W.
         step: the step size gamma of the averaging.
         generator: this worker's random number generator.
-        whole: optional values that are averaged in the same way, in place, but sent uncompressed, shape (m,).
-
-    Attributes:
-        known: u_i, the neighbours' estimate of the vector.
+        whole: optional values that are averaged in the same way, in place, but sent uncompressed, shape (m,). These
+            are push-sum's weights, for example. Their bytes come first in each message.
     """
 
     stateful = ("_known", "_neighbours_sum")
@@ -55,18 +53,19 @@ class CompressedAveraging(Stateful):
         self._step = step
         self._compressor = compressor
         self._generator = generator
-        self._known = KnownByDifferences(compressor, vector)
-        self._neighbours_sum = self._upcast_if_many(vector) * sum(row.receives.values())  # h_i in the module docstring
+        self._known = KnownByDifferences(compressor, vector)  # u_i in the module docstring
+        # This is h_i. At first every u_j equals this worker's vector, so h_i is the vector times the sum of W[i, j].
+        self._neighbours_sum = self._upcast_if_many(vector) * sum(row.receives.values())
         self._whole_bytes = 0 if whole is None else whole.nbytes
 
     @property
     def known(self) -> torch.Tensor:
-        """The neighbours' estimate of the vector."""
+        """The neighbours' estimate of the vector, u_i."""
         return self._known.vector
 
     def begin(self) -> Self:
         """Start the sends and receives of one round. The caller may change the vector before `finish`."""
-        message = self._known.encode(self._vector, self._generator)
+        message = self._known.encode(self._vector, self._generator)  # returns q_i, and adds it to u_i
         message = message if self._whole is None else join_bytes(self._whole, message)
         self._buffers = {rank: torch.empty_like(message) for rank in self._row.receives}
         self._works = begin_messages(dict.fromkeys(self._row.sends, message), self._buffers)
@@ -81,12 +80,16 @@ class CompressedAveraging(Stateful):
         for rank, buffer in self._buffers.items():
             decoded = self._compressor.decode(buffer[self._whole_bytes :], self._vector)
             self._neighbours_sum.add_(decoded, alpha=self._row.receives[rank])
-        self._vector.add_(torch.add(self._neighbours_sum, self.known, alpha=self._row.own - 1), alpha=self._step)
+        self_weight = self._row.own  # W[i, i]
+        change = torch.add(self._neighbours_sum, self.known, alpha=self_weight - 1)  # h_i + W[i, i] u_i - u_i
+        self._vector.add_(change, alpha=self._step)
 
     def _upcast_if_many(self, vector: torch.Tensor) -> torch.Tensor:
+        """Widen a 16-bit vector to float32 if so many neighbours are added to it that their terms would be lost."""
         return upcast_for_sum(vector) if len(self._row.receives) > FEW else vector
 
     def _average_whole(self, whole: torch.Tensor) -> None:
+        """Move the uncompressed values y towards their average: y_i += gamma * (sum_j W[i, j] y_j - y_i)."""
         change = self._upcast_if_many(whole) * (self._row.own - 1)
         for rank, buffer in self._buffers.items():
             change.add_(buffer[: self._whole_bytes].view(whole.dtype), alpha=self._row.receives[rank])

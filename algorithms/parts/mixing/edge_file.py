@@ -17,6 +17,7 @@ from itertools import pairwise
 from harness.data_files.known_columns import KnownColumns, parse_whole_number, read_known_columns
 from harness.errors import UserError
 
+# The patterns by which a header names the column of senders, and the column of receivers.
 _COLUMNS = ("(source|src|from|sender) ?(node)? ?(id)?", "(target|dst|dest|destination|to|receiver) ?(node)? ?(id)?")
 
 
@@ -59,17 +60,15 @@ def read_edges(path: str, field: str) -> EdgeList:
         fault = f"its edges name the nodes {first} to {first + num_nodes - 1}"
         raise UserError(f"{source} begins with a count of {table.count} nodes, but {fault}: correct the count", field)
     has_weights = any(row.cells[2:] not in ([], ["{}"]) for row in table.rows)  # networkx writes {} for no attributes
-    may_have_row_numbers = not table.is_named and _may_have_row_numbers(table, edges)
+    may_have_row_numbers = not table.is_named and _may_have_row_numbers(table, edges)  # a clear header settles it
     edges_from_zero = [(sender - first, receiver - first) for sender, receiver in edges]
     return EdgeList(table.count or num_nodes, edges_from_zero, has_weights, may_have_row_numbers)
 
 
 def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> bool:
-    """Return whether each line may be a row number and then an edge. It may if two of these three signs hold.
+    """Guess whether lines such as `0,3,5` are a row number and an edge, and not an edge and its weight.
 
-    - The first cells may count the rows.
-    - The first and second cells are no plain graph.
-    - The second and third cells are a plain graph with no edge twice. A third column of ones is taken as weights.
+    The guess is yes if at least two of the three signs at the end of this function hold.
     """
     shifted = []  # the edges, if they are in the second and third cells
     for row, (_, second) in zip(table.rows, edges, strict=True):
@@ -77,19 +76,20 @@ def _may_have_row_numbers(table: KnownColumns, edges: list[tuple[int, int]]) -> 
         if third is None:
             return False
         shifted.append((second, third))
-    are_ones = all(third == 1 for _, third in shifted)
-    is_shifted_graph = not are_ones and len(set(shifted)) == len(shifted) and _is_plain_graph(shifted)
-    may_count_rows = _may_count_rows([first for first, _ in edges])
-    return sum([may_count_rows, not _is_plain_graph(edges), is_shifted_graph]) >= 2
+    are_unit_weights = all(third == 1 for _, third in shifted)
+    shifted_edges_fit = not are_unit_weights and len(set(shifted)) == len(shifted) and _is_plain_graph(shifted)
+    first_cells_count_rows = _may_count_rows([first for first, _ in edges])
+    unshifted_edges_misfit = not _is_plain_graph(edges)
+    return [shifted_edges_fit, first_cells_count_rows, unshifted_edges_misfit].count(True) >= 2
 
 
 def _may_count_rows(numbers: list[int]) -> bool:
-    """Return whether the numbers are distinct, as in a filtered or sorted table, or start anew, as in joined tables."""
-    if len(set(numbers)) == len(numbers):
+    """Return whether the numbers may be row numbers: all distinct, or counting up with restarts, as 0 1 2 0 1 does."""
+    if len(set(numbers)) == len(numbers):  # filtering or sorting a table leaves gaps, or another order
         return True
-    if numbers[:2] not in ([0, 1], [1, 2]):
+    if numbers[:2] not in ([0, 1], [1, 2]):  # in joined tables, each table counts its rows from 0 or from 1
         return False
-    return all(after in (numbers[0], before + 1) for before, after in pairwise(numbers))
+    return all(after == before + 1 or after == numbers[0] for before, after in pairwise(numbers))
 
 
 def _is_plain_graph(edges: list[tuple[int, int]]) -> bool:

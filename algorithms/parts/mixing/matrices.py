@@ -34,7 +34,7 @@ from harness.state.random_streams import forked_generators
 
 ZERO = 1e-12  # smaller eigenvalues are rounding errors
 # The next three constants belong to `Mixing.count_effective_neighbours`.
-_GAMMA = 0.5  # a long ring then has about 4 effective neighbours, whose rate and epochs suit it on `mnist1d`
+_GAMMA = 0.5  # gives a long ring about 4 effective neighbours; the rate and epochs of 4 workers suit it on `mnist1d`
 _REMEMBERED_STEPS = 10  # older noise has decayed to a thousandth
 _FOLLOWED_WORKERS = 64  # the noise of at most this many workers is followed through the graph
 
@@ -60,13 +60,15 @@ class Row:
 
 
 class _SparseMatrix:
-    """The nonzero entries of one step's matrix, which take little memory and give a row quickly."""
+    """The nonzero entries of one step's matrix, indexed by row and by column as in the CSR and CSC formats."""
 
     def __init__(self, matrix: np.ndarray) -> None:
         self._size = len(matrix)
+        # Row i, which has the workers that send to i, is entries `_row_starts[i] : _row_starts[i + 1]` of these arrays.
         self._rows, self._columns = np.nonzero(matrix)
         self._weights = matrix[self._rows, self._columns]
         self._row_starts = np.searchsorted(self._rows, np.arange(self._size + 1))
+        # Likewise `_column_starts` divides `_receivers` into the workers that each worker sends to.
         senders, self._receivers = np.nonzero(matrix.T)
         self._column_starts = np.searchsorted(senders, np.arange(self._size + 1))
 
@@ -79,7 +81,8 @@ class _SparseMatrix:
         entries = slice(self._row_starts[rank], self._row_starts[rank + 1])
         receives = dict(zip(self._columns[entries].tolist(), self._weights[entries].tolist(), strict=True))
         receivers = self._receivers[self._column_starts[rank] : self._column_starts[rank + 1]].tolist()
-        return Row(receives.pop(rank, 0.0), receives, tuple(other for other in receivers if other != rank))
+        self_weight = receives.pop(rank, 0.0)
+        return Row(self_weight, receives, sends=tuple(other for other in receivers if other != rank))
 
 
 @dataclass(frozen=True)
@@ -134,11 +137,12 @@ class Mixing(Component, ABC):
         of a step's noise decays in each later step. It is 1 without edges, and `num_workers` on the complete graph.
         """
         matrices = [matrix.make_dense() for matrix in self._list_sparse(num_workers)[:_REMEMBERED_STEPS]]
-        product = np.eye(num_workers)[:, :: math.ceil(num_workers / _FOLLOWED_WORKERS)]  # (workers, followed workers)
-        variances = []
+        stride = math.ceil(num_workers / _FOLLOWED_WORKERS)
+        noise = np.eye(num_workers)[:, ::stride]  # each column has a unit of noise at one of the followed workers
+        variances = []  # the variance that is left after each step of mixing; a plain average of n workers leaves 1 / n
         for step in range(_REMEMBERED_STEPS):
-            product = matrices[step % len(matrices)] @ product
-            variances.append(np.square(product).sum(axis=0).mean())
+            noise = matrices[step % len(matrices)] @ noise  # (workers, followed workers)
+            variances.append(np.square(noise).sum(axis=0).mean())
         return float(1 / np.average(variances, weights=_GAMMA ** np.arange(_REMEMBERED_STEPS)))
 
     def preflight(self, num_workers: int) -> Preflight:
@@ -151,11 +155,7 @@ class Mixing(Component, ABC):
         return Preflight(metrics=metrics, notes=notes, direct_pairs=edges, period=period)
 
     def require_symmetric(self, num_workers: int) -> None:
-        """Refuse a matrix that is not symmetric, or that changes from step to step.
-
-        Raises:
-            UserError: if the matrix is unsuitable. The message names graphs that work.
-        """
+        """Raise a `UserError` that names suitable graphs, unless W is symmetric and the same at every step."""
         if not self.is_symmetric(num_workers):
             rule = f"must be symmetric and the same at every step, got {self}"
             fix = "algorithm/mixing=ring|torus|random_regular|complete|star algorithm.mixing.weighting=metropolis"
@@ -163,11 +163,7 @@ class Mixing(Component, ABC):
             raise UserError(f"algorithm/mixing {rule}: use {fix}", "algorithm/mixing")
 
     def require_doubly_stochastic(self, num_workers: int) -> None:
-        """Refuse weights whose rows do not sum to 1.
-
-        Raises:
-            UserError: if W is not doubly stochastic. The message names settings that work.
-        """
+        """Raise a `UserError` that names suitable settings, unless the rows of W sum to 1 as its columns do."""
         rule = f"must be metropolis on this graph of {num_workers} workers, or use algorithm=stochastic_gradient_push"
         require(self.is_doubly_stochastic(num_workers), "algorithm.mixing.weighting", rule, self.weighting)
 
@@ -187,7 +183,7 @@ class Mixing(Component, ABC):
 
     def _list_sparse(self, num_workers: int) -> list[_SparseMatrix]:
         """Return W of every step as a sparse matrix. If a subclass overrides `matrices`, its weights are used."""
-        if type(self).matrices is Mixing.matrices:
+        if type(self).matrices is Mixing.matrices:  # the method is not overridden
             return self._weigh_graphs(num_workers)
         with self._seed_generators():
             return [_SparseMatrix(matrix) for matrix in self.matrices(num_workers)]
@@ -211,7 +207,7 @@ def spectral_gap(matrices: Iterable[np.ndarray]) -> float:
     remaining = iter(matrices)
     first = next(remaining)
     second = next(remaining, None)
-    if second is None:
+    if second is None:  # a fixed graph needs no product
         moduli = np.sort(np.abs(np.linalg.eigvals(first)))
         return float(1 - moduli[-2]) if len(moduli) > 1 and moduli[-2] > ZERO else 1.0
     product = np.eye(len(first))
@@ -227,7 +223,8 @@ def spectral_gap(matrices: Iterable[np.ndarray]) -> float:
     modulus = float(np.abs(np.linalg.eigvals(product)).max())
     if modulus <= ZERO:
         return 1.0
-    return max(0.0, 1 - math.exp((math.log(modulus) + sum(log_scales)) / len(log_scales)))
+    log_lambda_2 = math.log(modulus) + sum(log_scales)  # undoes the rescaling
+    return max(0.0, 1 - math.exp(log_lambda_2 / len(log_scales)))  # the root for a single step
 
 
 class Exchange:
@@ -248,7 +245,8 @@ class Exchange:
         """Wait for the messages, write sum_j W[i, j] vector_j into the vector, and return the vector."""
         for work in self._works:
             work.wait()
-        total = upcast_for_sum(self._vector) if len(self._buffers) > FEW else self._vector
+        is_long_sum = len(self._buffers) > FEW  # in 16 bits, such a sum would lose its small terms
+        total = upcast_for_sum(self._vector) if is_long_sum else self._vector
         total *= self._row.own
         for rank, buffer in self._buffers.items():
             total.add_(buffer, alpha=self._row.receives[rank])

@@ -9,14 +9,14 @@ from algorithms.parts.mixing.matrices import Mixing, spectral_gap
 def preflight_of_pairs(mixing: Mixing, num_workers: int) -> Preflight:
     """Return a `Preflight` with the spectral gap of pairwise averaging, and a note about unused edges."""
     (matrix,) = mixing.matrices(num_workers)
-    side = assign_sides(matrix)
+    side = assign_sides(matrix)  # an active worker starts each average, and always with a passive neighbour
     joined = np.argwhere(np.triu(matrix, 1))  # the edges of the graph, each once
     left_out = sum(side[first] == side[second] for first, second in joined)
-    edges = "edges of algorithm/mixing join workers of one side (active or passive)"
     gap = spectral_gap([expected_exchange(matrix)])
     notes = list(mixing.notices(num_workers))
     if left_out:
-        notes.append(f"{left_out} of {len(joined)} {edges} and are left out")
+        fault = "join workers of one side (active or passive) and are left out"
+        notes.append(f"{left_out} of {len(joined)} edges of algorithm/mixing {fault}")
     return Preflight(metrics={"mixing/spectral_gap": gap}, notes=notes, period=1)
 
 
@@ -31,9 +31,9 @@ def assign_sides(matrix: np.ndarray) -> list[int]:
     """
     parity = [rank % 2 for rank in range(len(matrix))]
     crossing = np.not_equal.outer(parity, parity) * matrix  # only the edges between an even and an odd rank
-    if min(_measure_distances(crossing)) < 0:  # these do not connect all workers, so alternate by distance from rank 0
-        return [distance % 2 for distance in _measure_distances(matrix)]
-    return parity
+    if -1 not in _measure_distances(crossing):  # these edges lead from rank 0 to every worker
+        return parity
+    return [distance % 2 for distance in _measure_distances(matrix)]  # each worker then has a partner
 
 
 def expected_exchange(matrix: np.ndarray) -> np.ndarray:
@@ -47,11 +47,13 @@ def expected_exchange(matrix: np.ndarray) -> np.ndarray:
     array([[0.5, 0.5],
            [0.5, 0.5]])
     """
-    side = np.array(assign_sides(matrix))
-    drawn = matrix * np.outer(side, 1 - side)  # row i: the probability that active worker i draws each passive worker
-    drawn /= np.maximum(drawn.sum(axis=1, keepdims=True), np.finfo(float).tiny) * max(1, side.sum())
+    is_active = np.array(assign_sides(matrix))
+    drawn = matrix * np.outer(is_active, 1 - is_active)  # keeps the weights from active rows to passive columns
+    row_sums = np.maximum(drawn.sum(axis=1, keepdims=True), np.finfo(float).tiny)  # avoids 0 / 0 in passive rows
+    drawn /= row_sums * max(1, is_active.sum())  # [i, j]: the probability that i starts the next average, and draws j
     pairs = drawn + drawn.T
-    return np.eye(len(matrix)) - (np.diag(pairs.sum(axis=1)) - pairs) / 2
+    laplacian = np.diag(pairs.sum(axis=1)) - pairs  # the expectation of (e_i - e_j)(e_i - e_j)^T
+    return np.eye(len(matrix)) - laplacian / 2
 
 
 def _measure_distances(matrix: np.ndarray) -> list[int]:

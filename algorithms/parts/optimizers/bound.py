@@ -35,14 +35,17 @@ class BoundOptimizer:
         self.optimizers = optimizers
         self.first_learning_rate = float(learning_rate)
         groups = _list_groups(optimizers)
+        # Each group is paired with its learning rate as a multiple of the common one.
         self._factors = [(group, group["lr"] / learning_rate if learning_rate else 1.0) for group in groups]
         self.names: dict[Any, str] = {parameter: name for name, parameter in (parameters or {}).items()}
+        first_parameters = [next(iter(group["params"]), None) for group in groups]
         # A `ScheduledRate` finds the options of a group by the name of the group's first parameter.
-        self._names = [self.names.get(next(iter(group["params"]), None), "") for group in groups]
+        self._names = [self.names.get(first, "") for first in first_parameters]
         self._with_modes: list[Any] = [optimizer for optimizer in optimizers if _has_modes(optimizer)]
         self.has_modes = bool(self._with_modes)
         self.after_mode: Callable[[], None] | None = None
-        # An optimizer of another package may replace a parameter's memory; see `_return_to_memory`.
+        # An optimizer of another package may assign `parameter.data = new`. The parameter would then no longer be a
+        # view of the flat weights, so its present memory is remembered for `_return_to_memory`.
         trusted = ("torch.", "algorithms.parts.")
         foreign = [optimizer for optimizer in optimizers if not type(optimizer).__module__.startswith(trusted)]
         self._memory = [(parameter, parameter.detach()) for parameter in _list_parameters(foreign)]
@@ -71,16 +74,16 @@ class BoundOptimizer:
                     continue
                 for key, value in values.items():
                     if isinstance(value, torch.Tensor) and optimizer.state[parameters[index]][key].dtype != value.dtype:
-                        optimizer.state[parameters[index]][key] = value
-        # `load_state_dict` has replaced the group objects
+                        optimizer.state[parameters[index]][key] = value  # undoes torch's cast
+        # Torch's `load_state_dict` has made new group objects, so pair the factors with these.
         groups = _list_groups(self.optimizers)
         self._factors = [(group, factor) for group, (_, factor) in zip(groups, self._factors, strict=True)]
         if self.has_modes:
-            announce(self)  # snapshots then take this optimizer's weights for evaluation; see `evaluating`
+            announce(self)  # registers this optimizer, so that snapshots of the model are taken inside `evaluating`
 
     def step(self, learning_rate: float) -> None:
         """Update the parameters whose `grad` is not None."""
-        if isinstance(learning_rate, ScheduledRate):
+        if isinstance(learning_rate, ScheduledRate):  # a torch scheduler has chosen each group's rate and options
             for (group, _), name in zip(self._factors, self._names, strict=True):
                 group.update(learning_rate.options_of(name))
         else:
@@ -90,7 +93,7 @@ class BoundOptimizer:
             optimizer.step()
         self._return_to_memory()
         if self.has_modes:
-            announce(self)  # snapshots then take this optimizer's weights for evaluation; see `evaluating`
+            announce(self)  # registers this optimizer, so that snapshots of the model are taken inside `evaluating`
 
     def zero_grad(self) -> None:
         """Set all gradients to None."""

@@ -50,7 +50,7 @@ class Optimizer(Component, ABC):
     @property
     def is_elementwise(self) -> bool:
         """Whether each element is updated independently, so that the optimizer may get a flat vector or a shard."""
-        return type(self).over in (PlainSGD.over, Momentum.over, Adam.over)  # a subclass's own `over` may do anything
+        return type(self).over in (PlainSGD.over, Momentum.over, Adam.over)  # false if a subclass overrides `over`
 
     @property
     def is_per_tensor(self) -> bool:
@@ -89,7 +89,7 @@ class Optimizer(Component, ABC):
             shapes: the parameters' shapes in the unsharded model, if shards have a different number of dimensions.
         """
         shapes = shapes or {name: parameter.shape for name, parameter in parameters.items()}
-        # a warm-up may begin at 0, and the groups' learning rates are divided by this one
+        # Each group's factor is its rate divided by this one, so a warm-up's first rate of 0 is replaced by 1.
         learning_rate = float(learning_rate) or 1.0
         groups = torch_groups(self.groups, parameters, shapes, learning_rate)
         return BoundOptimizer([self.over(groups, learning_rate)] if groups else [], learning_rate, parameters)
@@ -139,14 +139,13 @@ class Momentum(Optimizer):
 
     @override
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
-        # Torch's constructor refuses a negative momentum. Its step computes one, and takes it from a parameter group.
+        # Torch's constructor refuses a negative momentum, but does not check the momentum inside a parameter group.
         params: list[Any] = list(parameters)
         if self.momentum < 0:
             groups = params if isinstance(params[0], dict) else [{"params": params}]
             params = [{"momentum": self.momentum} | group for group in groups]
-        return torch.optim.SGD(
-            params, learning_rate, max(self.momentum, 0.0), weight_decay=self.weight_decay, nesterov=self.nesterov
-        )
+        momentum = max(self.momentum, 0.0)
+        return torch.optim.SGD(params, learning_rate, momentum, weight_decay=self.weight_decay, nesterov=self.nesterov)
 
 
 @dataclass(frozen=True)
@@ -175,9 +174,9 @@ class Adam(Optimizer):
 class FlatOptimizer:
     """An optimizer bound to flat weights, in the fastest of three ways that gives plain PyTorch's result.
 
-    Plain SGD is one operator; torch's optimizer would take as long as half the backward pass of a small model. An
-    elementwise optimizer without groups gets the vector as one parameter, until a parameter is unused in some step. Any
-    other optimizer gets a view of each parameter in its shape.
+    - Plain SGD is a single `add_`. Torch's optimizer would take as long as half the backward pass of a small model.
+    - An elementwise optimizer without groups gets the whole vector as one parameter.
+    - Any other optimizer gets a view of each parameter. The first two ways need views too for skipping a parameter.
 
     Args:
         weights: the flat weights, shape (parameters,), which are updated in place.
@@ -239,8 +238,9 @@ class FlatOptimizer:
         """
         if learning_rate is not None:
             self._learning_rate = learning_rate
+        # A torch scheduler may set more than the rate, such as a momentum. Plain SGD has just one parameter group.
         if self.is_plain and isinstance(learning_rate, ScheduledRate) and learning_rate.groups[-1].options:
-            self.is_plain = False  # the scheduler has set a momentum
+            self.is_plain = False
             if not self._views:
                 self.bind_views()
         if self.is_plain and not unused:
@@ -254,7 +254,7 @@ class FlatOptimizer:
 
     def bind_views(self) -> None:
         """Switch from one flat parameter to a view of each parameter, and split the optimizer state accordingly."""
-        flat_state: dict[str, Any] = next(iter(self.state.values()), {})
+        flat_state: dict[str, Any] = next(iter(self.state.values()), {})  # the state of the one flat parameter, if any
         parameters = {slot.name: nn.Parameter(slot.view(self._weights)) for slot in self.layout}
         self._views = {slot.name: (parameters[slot.name], slot.view(self._gradient)) for slot in self.layout}
         shapes = {slot.name: slot.shape for slot in self.layout}
@@ -262,7 +262,7 @@ class FlatOptimizer:
         for slot in self.layout:
             for key, value in flat_state.items():
                 is_vector = isinstance(value, torch.Tensor) and value.shape == self._weights.shape
-                slot_value = slot.view(value) if is_vector else deepcopy(value)
+                slot_value = slot.view(value) if is_vector else deepcopy(value)  # moments are cut, step counts copied
                 self.bound.optimizers[0].state[parameters[slot.name]][key] = slot_value
 
     def _bind_vector(self) -> None:

@@ -4,8 +4,8 @@ No trial can prove that an optimizer has no such coupling: the coupling may begi
 is large. So an optimizer gets a part of the model only if it `is_per_tensor`. Any other optimizer gets all parameters,
 on each rank.
 
-ZeRO-1 then shards no state, and only one of several parameter servers works. The stages of a pipeline all-reduce the
-whole model in each step. A user's `per_tensor=true` is tested by steps before the run, and not later.
+That has a price: ZeRO-1 shards no state, only one of several parameter servers works, and the stages of a pipeline
+all-reduce the whole model in each step. A user's `per_tensor=true` is tested by a trial before the run, and not later.
 """
 
 import torch
@@ -19,7 +19,7 @@ from harness.errors import UserError
 from harness.state.random_streams import forked_generators
 
 _TRIED_STEPS = 40
-_MARK = "whole_optimizer"  # a key in checkpoints; those without it are from versions that gave every optimizer a shard
+_MARK = "whole_optimizer"  # a checkpoint has this key if its optimizer state is that of the whole model
 
 
 def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
@@ -29,6 +29,7 @@ def takes_whole_model(optimizer: Optimizer, worker: Worker) -> bool:
     """
     if optimizer.is_per_tensor:
         return False
+    # Older versions gave every optimizer a shard. A run that resumes their checkpoint goes on with shards, if it can.
     if worker.state.is_resumed and not worker.state.has_saved(_MARK):
         with worker.clock.paused():
             if is_seen_to_couple(optimizer):
@@ -47,9 +48,9 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
     """
     if num_parts == 1 or optimizer.is_elementwise:
         return []
-    is_named = isinstance(optimizer, TorchOptimizer)
     if not optimizer.is_per_tensor:
-        promise = "set ++algorithm.optimizer.per_tensor=true" if is_named else "let its `is_per_tensor` return True"
+        has_setting = isinstance(optimizer, TorchOptimizer)
+        promise = "set ++algorithm.optimizer.per_tensor=true" if has_setting else "let its `is_per_tensor` return True"
         fix = f"if it updates each tensor by itself, {promise}"
         return [f"algorithm/optimizer may combine several parameters, so {effect}: {fix}"]
     if isinstance(optimizer, TorchOptimizer) and optimizer.per_tensor and is_seen_to_couple(optimizer):
@@ -60,12 +61,14 @@ def notes_of_coupling(optimizer: Optimizer, num_parts: int, effect: str) -> list
 
 def is_seen_to_couple(optimizer: Optimizer) -> bool:
     """Return whether the steps of a small matrix change when the gradients of a second matrix change."""
-    with _disable_current_modes():
-        return not torch.allclose(_run_trial(optimizer, 1e-3), _run_trial(optimizer, 1e3), 0, 0, equal_nan=True)
+    with _disable_current_modes():  # the trial needs real values, even in a run with fake tensors
+        beside_small = _run_trial(optimizer, other_scale=1e-3)
+        beside_large = _run_trial(optimizer, other_scale=1e3)
+        return not torch.allclose(beside_small, beside_large, rtol=0, atol=0, equal_nan=True)
 
 
 def _run_trial(optimizer: Optimizer, other_scale: float) -> torch.Tensor:
-    """Return a small matrix after a few optimizer steps along with a second matrix. Gradients keep their direction."""
+    """Train two small matrices on noisy gradients, the second one's scaled by `other_scale`, and return the first."""
     with forked_generators(0):
         matrix = nn.Parameter(torch.randn(4, 4))
         other = nn.Parameter(torch.randn(4, 4))

@@ -63,8 +63,9 @@ class TorchOptimizer(Optimizer):
     @override
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
         kind = optimizer_class(self.name)
+        # YAML has only lists, where optimizers take tuples such as `betas`.
         options = {key: tuple(value) if isinstance(value, list) else value for key, value in self.options.items()}
-        if self.weight_decay or "weight_decay" in inspect.signature(kind).parameters:
+        if self.weight_decay or "weight_decay" in inspect.signature(kind).parameters:  # some classes take none
             options["weight_decay"] = self.weight_decay
         return kind(parameters, lr=learning_rate, **options)
 
@@ -96,7 +97,7 @@ class Muon(Optimizer):
     @property
     @override
     def is_per_tensor(self) -> bool:
-        return type(self).over is Muon.over
+        return type(self).over is Muon.over  # false if a subclass overrides `over`
 
     @override
     def over(self, parameters: Sequence[nn.Parameter], learning_rate: float) -> torch.optim.Optimizer:
@@ -110,8 +111,9 @@ class Muon(Optimizer):
         learning_rate: float,
         shapes: Mapping[str, torch.Size] | None = None,
     ) -> BoundOptimizer:
-        hidden = {name: p for name, p in parameters.items() if p.ndim == 2 and not matches(name, self.adamw_names)}
-        others = {name: p for name, p in parameters.items() if name not in hidden}
+        matrices = {name: parameter for name, parameter in parameters.items() if parameter.ndim == 2}
+        hidden = {name: matrix for name, matrix in matrices.items() if not matches(name, self.adamw_names)}
+        others = {name: parameter for name, parameter in parameters.items() if name not in hidden}
         adamw = Adam(self.weight_decay, self.beta1, self.beta2, self.epsilon, decoupled=True, groups=self.groups)
         bound_muon = super().bind(hidden, learning_rate, shapes)
         optimizers = [*bound_muon.optimizers, *adamw.bind(others, learning_rate, shapes).optimizers]
@@ -123,12 +125,12 @@ def settings_of(target: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
     kind = optimizer_class(target)
     if kind is None:
         return {}
-    default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)
-    # The keys of `defaults` are fields of `TorchOptimizer`. All other arguments become options of torch's class.
-    defaults: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}
-    defaults |= {"per_tensor": False} if "per_tensor" in arguments else {}
-    options = {key: value for key, value in arguments.items() if key not in (*defaults, "_target_", "_partial_")}
-    return {"name": target, "options": options} | {key: arguments.get(key, value) for key, value in defaults.items()}
+    default = getattr(inspect.signature(kind).parameters.get("weight_decay"), "default", 0.0)  # of torch's class
+    # These arguments become fields of `TorchOptimizer`. All others, except Hydra's keys, are options of torch's class.
+    fields: dict[str, Any] = {"weight_decay": default if isinstance(default, int | float) else 0.0, "groups": []}
+    fields |= {key: arguments[key] for key in ("weight_decay", "groups", "per_tensor") if key in arguments}
+    options = {key: value for key, value in arguments.items() if key not in (*fields, "_target_", "_partial_")}
+    return {"name": target, "options": options} | fields
 
 
 def optimizer_class(name: str) -> Any:

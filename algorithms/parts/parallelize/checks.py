@@ -35,14 +35,10 @@ def check_parallelism(algorithm: GradientAlgorithm, problem: Problem, settings: 
         metrics["pipeline/bubble_frac"] = settings.pipeline_schedule.bubble_frac(sizes.pipeline, settings.micro_batches)
     if problem.is_fake and sizes.expert > 1:
         metrics["predicted/expert_skew"] = settings.expert_skew
-    preflight = Preflight(
-        settings.axes,
-        metrics,
-        notes,
-        compute_dtype=settings.param_dtype,
-        direct_pairs=ring_pairs(sizes.num_workers, stride=sizes.stage_size),
-        eager_parts=list_eager_parts(problem, settings) if settings.fused else None,
-    )
+    dtype = settings.param_dtype
+    pairs = ring_pairs(sizes.num_workers, stride=sizes.stage_size)
+    eager = list_eager_parts(problem, settings) if settings.fused else None
+    preflight = Preflight(settings.axes, metrics, notes, compute_dtype=dtype, direct_pairs=pairs, eager_parts=eager)
     return add_float8(preflight, problem, settings.float8_recipe, settings.float8_skip, settings.names)
 
 

@@ -24,14 +24,15 @@ from harness.problems.tokens.next_token import NextToken
 
 
 def explain_eager_blocks(problem: Problem, settings: Parallelism) -> str:
-    """Return the circumstance under which no block is compiled; "" if there is none."""
+    """Return why no block is compiled, in words that continue "the whole step ..."; "" if there is no reason."""
     schedule = settings.pipeline_schedule
-    if settings.sizes.context > 1:  # it intercepts the calls of attention
+    if settings.sizes.context > 1:  # context parallelism must intercept each call of attention
         return "under context parallelism"
-    if settings.sizes.pipeline > 1 and schedule and schedule.delays_weights:  # a compiled backward pass is one piece
+    # A zero-bubble schedule computes input and weight gradients apart, but a compiled backward pass is one piece.
+    if settings.sizes.pipeline > 1 and schedule and schedule.delays_weights:
         return "under a zero-bubble schedule"
     if not problem.is_fake and problem.loss_terms.is_weighted and problem.loss_terms.in_model:
-        return "of a model that computes terms of its loss"  # these are found by watching torch's functions
+        return "of a model that computes terms of its loss"  # weighting the terms needs to watch torch's functions
     if not problem.is_fake and problem.traits.differentiates:  # compiled graphs give only first derivatives, once
         return "of a model whose loss computes derivatives"
     if not problem.is_fake and settings.sizes.pipeline == 1 and _has_only_chunked_blocks(problem):
@@ -42,10 +43,12 @@ def explain_eager_blocks(problem: Problem, settings: Parallelism) -> str:
 def _has_only_chunked_blocks(problem: Problem) -> bool:
     if not (isinstance(problem, NextToken) and problem.has_chunked_loss):
         return False
-    return all(map(_computes_chunked_loss, find_blocks(model_to_look_at(problem), problem)[1]))
+    _, blocks = find_blocks(model_to_look_at(problem), problem)
+    return all(map(_computes_chunked_loss, blocks))
 
 
 def _computes_chunked_loss(block: nn.Module) -> bool:
+    """Return whether a block has the output layer, marked by `CHUNKED` to return losses in place of all logits."""
     return any(CHUNKED in vars(module) for module in block.modules())
 
 
@@ -58,7 +61,7 @@ def can_compile_loss(problem: Problem, settings: Parallelism) -> bool:
 
 
 def list_eager_parts(problem: Problem, settings: Parallelism) -> list[str]:
-    """Return the parts of a step that `fused` prices as fused kernels, and that a real run does not compile."""
+    """Return the parts of a step that a simulation with `fused` times as fused kernels, but that run eagerly."""
     reason = explain_eager_blocks(problem, settings)
     if reason:
         return [f"{WHOLE_STEP} {reason}"]
@@ -76,10 +79,11 @@ def list_eager_parts(problem: Problem, settings: Parallelism) -> list[str]:
 def compile_blocks_(blocks: Iterable[nn.Module], compiler: Compiler) -> None:
     """Compile the `forward` of each block. Call it after layers are split, and before blocks are checkpointed."""
     for unit in blocks:
-        block = unit[0] if type(unit) is nn.Sequential and len(unit) == 1 else unit
-        if "forward" in vars(block) or _computes_chunked_loss(block):  # only a replaced `forward` is in `vars`
+        block = unit[0] if type(unit) is nn.Sequential and len(unit) == 1 else unit  # unwraps a single layer
+        # A technique that replaces `forward` sets it on the instance, so it shows in `vars`. Such modules stay eager.
+        if "forward" in vars(block) or _computes_chunked_loss(block):
             continue
-        experts = experts_in(block).values()  # their shapes depend on the routing
+        experts = experts_in(block).values()  # experts stay eager too, since their shapes depend on the routing
         for module in block.modules():
             if "forward" in vars(module) or module in experts:
                 module.forward = torch.compiler.disable(module.forward)

@@ -1,6 +1,7 @@
 """Suggests settings of a split model with which its workers need less memory; see `advice/memory.py`.
 
 "Kept" memory is parameters and optimizer state. "Passing" memory is activations, gradients and gathered layers.
+`use.kept_less(setting, n)` and `use.passing_less(setting, n)` give the `Saving` if a setting divides that memory by n.
 """
 
 from dataclasses import replace
@@ -25,16 +26,15 @@ def find_split_savings(
     """Return the settings of an algorithm or an inner step that save memory: first those that need no more workers."""
     settings = component.describe_split(num_workers)
     sizes = settings.sizes
-    prefix = settings.names.prefix
+    names = settings.names
     savings = []
     if hasattr(component, "checkpointing") and settings.checkpointing is not True:
-        savings.append(use.passing_less(f"{prefix}.checkpointing=true"))
+        savings.append(use.passing_less(f"{names.prefix}.checkpointing=true"))
     if not settings.sequence_parallel and choose_sequence_parallel("auto", problem, sizes):
-        savings.append(use.passing_less(f"{prefix}.sequence_parallel=true", sizes.tensor))
-    if settings.pipeline_schedule and settings.uses_axis("pipeline"):
-        factors = suggest_fewer_activations(
-            settings.pipeline_schedule, sizes.pipeline, settings.micro_batches, batch_size, settings.names
-        )
+        savings.append(use.passing_less(f"{names.prefix}.sequence_parallel=true", sizes.tensor))
+    schedule = settings.pipeline_schedule
+    if schedule and settings.uses_axis("pipeline"):
+        factors = suggest_fewer_activations(schedule, sizes.pipeline, settings.micro_batches, batch_size, names)
         savings += [use.passing_less(override, factor) for override, factor in factors.items()]
     savings += _shard_further(settings, problem, use)
     add_workers = _lengthen_mesh if settings.mesh else _lengthen_only_axis
@@ -49,8 +49,9 @@ def _shard_further(settings: Parallelism, problem: Problem, use: MemoryUse) -> l
     if not settings.reshard_after_forward:
         dtype = getattr(torch, settings.param_dtype or problem.dtype)
         gathered_bytes = sum(parameter.numel() for parameter in shapes_of(problem).parameters()) * dtype.itemsize
-        savings.append(Saving(f"{prefix}.reshard_after_forward=true", 0, min(gathered_bytes, use.passing_bytes)))
-    if settings.count_workers_along("replicate") > 1:
+        most_bytes: float = min(gathered_bytes, use.passing_bytes)
+        savings.append(Saving(f"{prefix}.reshard_after_forward=true", least_bytes=0, most_bytes=most_bytes))
+    if settings.count_workers_along("replicate") > 1:  # each group of HSDP has a copy; `shard_size=0` makes one group
         savings.append(use.kept_less(f"{prefix}.shard_size=0", settings.count_workers_along("replicate")))
     if replicas > 1 and not settings.shard_data:
         savings.append(use.kept_less(f"{prefix}.shard_data=true", replicas))
@@ -67,16 +68,18 @@ def _lengthen_only_axis(settings: Parallelism, problem: Problem, use: MemoryUse)
     schedule = settings.pipeline_schedule
     needed = use.sharers(workers)  # the number of workers among which the kept memory must be sharded to fit
     if schedule:
-        activations_too = isinstance(schedule, GPipe)  # with 1F1B, more stages also hold more micro-batches
+        # More stages divide the activations too with GPipe. With 1F1B, smaller stages hold more micro-batches instead.
+        activations_too = isinstance(schedule, GPipe)
         if activations_too:
             needed = ceil(workers * use.peak_bytes / use.limit_bytes)
         most = most_stages(problem) // schedule.stages_per_worker
         possible = [number for number in range(workers + 1, most + 1) if schedule.fits(number, settings.micro_batches)]
-        new_workers = next((number for number in possible if number >= needed), max(possible, default=0))
+        enough = [number for number in possible if number >= needed]
+        new_workers = min(enough) if enough else max(possible, default=0)  # 0 stands for no suggestion
     elif settings.uses_axis("tensor"):
         activations_too = True
         new_workers = larger_degree(problem, workers, needed, bool(settings.sequence_parallel))
-    else:
+    else:  # with FSDP, more workers are suggested only if it already shards over all of them
         activations_too = False
         new_workers = needed if settings.num_shards == workers else 0
     override = f"{settings.names.num_workers}={new_workers}"
@@ -95,7 +98,7 @@ def _lengthen_mesh(settings: Parallelism, problem: Problem, use: MemoryUse) -> l
     if wider := larger_degree(problem, sizes.tensor, 2 * sizes.tensor, bool(settings.sequence_parallel)):
         overrides = mesh.format_overrides(replace(sizes, tensor=wider), settings.names)
         savings.append(use.kept_less(overrides, wider / sizes.tensor, passing_too=True))
-    if is_worth_doubling(problem, sizes):
+    if is_worth_doubling(problem, sizes):  # the sequences are long enough for twice the workers along context
         overrides = mesh.format_overrides(replace(sizes, context=2 * sizes.context), settings.names)
         savings.append(use.passing_less(overrides, 2))
     deeper = 2 * sizes.pipeline

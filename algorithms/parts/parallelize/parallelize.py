@@ -82,13 +82,9 @@ def parallelize(  # noqa: C901 - one `if` for each technique, in the order in wh
             if compiler:
                 compile_blocks_(group.blocks or [group.model], compiler)
             if settings.checkpointing:
-                checkpoint_blocks_(
-                    group.blocks,
-                    trace_of(problem),
-                    settings.checkpointing,
-                    settings.checkpoint_early_stop,
-                    local.is_compiled,
-                )
+                trace = trace_of(problem)
+                early_stop = settings.checkpoint_early_stop
+                checkpoint_blocks_(group.blocks, trace, settings.checkpointing, early_stop, local.is_compiled)
             if sharding:
                 shard_blocks_(group, sharding, problem, settings, algorithm.autocast)
 
@@ -177,7 +173,6 @@ def _bind_optimizer(local: LocalModel, sharding: Sharding | None, footprint: Foo
         return MasterParameters(*common, replicas, settings.precision, distributed=False, overlap=local.overlap)
     needs_master = settings.distributed_optimizer or any(settings.precision) or settings.sizes.expert > 1
     if local.parameters and needs_master:
-        return MasterParameters(
-            *common, replicas, settings.precision, settings.distributed_optimizer, settings.all_reduce_gradients
-        )
+        distributed = settings.distributed_optimizer
+        return MasterParameters(*common, replicas, settings.precision, distributed, settings.all_reduce_gradients)
     return FlatParameters(*common, replicas)

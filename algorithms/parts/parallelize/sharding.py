@@ -46,13 +46,14 @@ def shard_blocks_(
         return
     compute_dtype = getattr(torch, settings.param_dtype)
     model_dtype = next(group.model.parameters()).dtype
-    kept_inputs = plan_inputs(problem, settings.param_dtype, autocast).kept
-    if kept_inputs:  # FSDP would round these inputs too
+    kept_inputs = plan_inputs(problem, settings.param_dtype, autocast).kept  # the inputs that can keep their dtype
+    if kept_inputs:  # FSDP would cast all inputs, so hooks that spare these take its place
         cast_outputs_(group.model, model_dtype)
         policy = replace(sharding.policy, cast_forward_inputs=False)
         replace(sharding, policy=policy).apply_(group.root, group.blocks)
         InputCasts(compute_dtype, kept_inputs).attach_(group.model, group.blocks)
     else:
+        # Outputs go back to the model's dtype, except for logits of which a language model wants the loss in 16 bits.
         widens_outputs = not isinstance(problem, NextToken) or problem.float32_logits or problem.has_chunked_loss
         cast_around_(group.model, inside=compute_dtype, outside=model_dtype if widens_outputs else compute_dtype)
         sharding.apply_(group.root, group.blocks)
@@ -62,7 +63,7 @@ def _choose_dtypes(problem: Problem, settings: Parallelism) -> tuple[MixedPrecis
     """Return FSDP's policy, and the dtype of the shards, which is None if they keep the model's."""
     model_dtype = getattr(torch, problem.dtype)
     master_dtype, gradient_dtype = settings.precision.dtypes(model_dtype)
-    if not master_dtype == gradient_dtype == model_dtype:
+    if master_dtype != model_dtype or gradient_dtype != model_dtype:  # a 16-bit model with float32 masters or gradients
         return MixedPrecisionPolicy(model_dtype, gradient_dtype, cast_forward_inputs=False), master_dtype
     param_dtype = getattr(torch, settings.param_dtype) if settings.param_dtype else None
     reduce_dtype = getattr(torch, settings.reduce_dtype) if settings.reduce_dtype else None

@@ -42,21 +42,21 @@ def partition_layers(costs: Sequence[float], num_parts: int) -> list[range]:
 @lru_cache(64)  # all ranks of a simulation call this with the same arguments
 def _find_best_partition(costs: tuple[float, ...], num_parts: int) -> list[range]:
     sums = [0.0, *accumulate(costs)]
-    # Maps a number of leading layers to their best partition: (largest sum, sum of squares, boundaries).
+    # `best[n]` is the best partition of the first n layers into as many parts as the loop has run. It is a tuple of
+    # (the largest cost of a part, the sum of the squared costs, the boundaries), so that `min` compares in this order.
     best: dict[int, tuple[float, float, tuple[int, ...]]] = {0: (0.0, 0.0, (0,))}
     for _ in range(num_parts):
-        extended = {}  # the best partitions with one more part
+        extended = {}  # the best partitions with one more part, which has the layers from `start` to `end`
         for end in range(min(best) + 1, len(sums)):
-            extended[end] = min(_add_part(best[start], end, sums[end] - sums[start]) for start in best if start < end)
+            candidates = []
+            for start, (largest, squares, boundaries) in best.items():
+                if start < end:
+                    cost = sums[end] - sums[start]
+                    candidates.append((max(largest, cost), squares + cost**2, (*boundaries, end)))
+            extended[end] = min(candidates)
         best = extended
-    return [range(*part) for part in pairwise(best[len(costs)][2])]
-
-
-def _add_part(
-    partition: tuple[float, float, tuple[int, ...]], end: int, cost: float
-) -> tuple[float, float, tuple[int, ...]]:
-    largest, squares, ends = partition
-    return max(largest, cost), squares + cost**2, (*ends, end)
+    _, _, boundaries = best[len(costs)]
+    return [range(start, end) for start, end in pairwise(boundaries)]
 
 
 def count_parameters(layer: nn.Module) -> int:
@@ -72,7 +72,7 @@ def time_layers(layers: Sequence[nn.Module], inputs: torch.Tensor, read_clock: C
     """
     measured = []
     for layer in layers:
-        for _ in range(2):
+        for _ in range(2):  # the first round is the warm-up, whose times the second round overwrites
             copied = inputs.clone()  # a layer may overwrite its input
             begin_s = read_clock()
             outputs = layer(copied)

@@ -39,16 +39,16 @@ def why_no_chain(problem: Problem) -> str:
             return "a sample is not one input and one target"
     except Unfit:
         return "its batches are not tensors of one shape"
-    is_plain = type(model) is nn.Sequential and not (model._forward_hooks or model._forward_pre_hooks)
-    has_own_code = problem.has_own_loss or not is_plain
-    may_do_more = problem.has_own_loss or _has_own_forward(model)
+    may_do_more = problem.has_own_loss or _has_own_forward(model)  # a user's code runs around the layers
     if isinstance(model, nn.Sequential) and (reason := _explain_coupled_layers(model, trace_of(problem), may_do_more)):
         return reason
-    if has_own_code and not _chain_gives_the_loss(problem.without_chunks()):
+    needs_comparison = may_do_more or type(model) is not nn.Sequential
+    if needs_comparison and not _chain_gives_the_loss(problem.without_chunks()):
         return _DOES_MORE
-    ends = accumulate(map(len, find_units(chain_of(model))))  # where the chain may be cut
-    tuple_layers = [end - 1 for end in ends if outlines(problem, 2)[end - 1].dtype is None]  # None: not one tensor
-    return f"its layer {tuple_layers[0]} does not return one tensor" if tuple_layers else ""
+    for end in accumulate(map(len, find_units(chain_of(model)))):  # a stage may end with layer `end - 1`
+        if outlines(problem, samples=2)[end - 1].dtype is None:  # only a single tensor has a dtype
+            return f"its layer {end - 1} does not return one tensor"
+    return ""
 
 
 def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autocast: str | None) -> None:
@@ -64,7 +64,7 @@ def check_chain(problem: Layered, optimizer: Optimizer, num_workers: int, autoca
         reason = "a later layer detaches its input, which a pipeline stage cannot distinguish from a zero gradient"
         raise UserError(f"the parameter {name} gets no gradient because {reason}: freeze it, or {_UNCUT}")
     if autocast:
-        outlines(problem, 2, autocast)  # compute the cached shapes while the data are on the CPU
+        outlines(problem, samples=2, autocast=autocast)  # compute the cached shapes while the data are on the CPU
 
 
 def check_cuts(problem: Layered, balance: str, samples: int, num_stages: int, no_ties: str = "") -> None:
@@ -116,12 +116,15 @@ def _has_own_forward(model: nn.Module) -> bool:
 
 def _explain_coupled_layers(model: nn.Sequential, trace: Trace, has_own_code: bool) -> str:
     """Return why the layers of a model depend on more than each other's outputs; "" if they do not."""
-    for name, _ in model.named_parameters(recurse=False):
-        return f"the parameter {name} is in none of its layers"
-    for name, stacks in trace.readers.items():  # a stack lists the running modules: the model, one of its layers, ...
+    if loose_names := [name for name, _ in model.named_parameters(recurse=False)]:
+        return f"the parameter {loose_names[0]} is in none of its layers"
+    # A stack lists the modules that were running when a parameter was read: the model, one of its layers, and so on.
+    # So `stack[1]` is the layer that read it, and `trace.layers[name]` has the layers that contain it.
+    for name, stacks in trace.readers.items():
         if any(len(stack) < 2 or stack[1] not in trace.layers[name] for stack in stacks):
             return f"the parameter {name} is read outside of its layer"
-    counts_or_branches = "" in trace.counts or ("",) in trace.branches  # "" is the name of the model itself
+    # `trace.counts` has the modules that change a Python number, such as a step counter. "" names the model itself.
+    counts_or_branches = "" in trace.counts or ("",) in trace.branches
     if counts_or_branches or (trace.counts and has_own_code):
         return "it counts its passes or branches, so its `forward` or the loss may later do more than call its layers"
     leaky = [name for name, _ in model.named_children() if name in trace.leaky]
@@ -131,7 +134,7 @@ def _explain_coupled_layers(model: nn.Sequential, trace: Trace, has_own_code: bo
 def _chain_has_the_graph(problem: Layered) -> bool:
     """Return whether the chain and the model record the same autograd operators. Fake losses cannot be compared."""
     with dry_run_model(problem) as model:
-        inputs = problem.gather(first_samples(problem))[0]
+        inputs = problem.gather(first_samples(problem))[0]  # the second entry has the targets
         if decoder := decoder_of(model):  # skip all blocks but the first: the chain calls them just as the model does
             for block in list(decoder.blocks)[1:]:
                 block.forward = lambda hidden, *_, **__: hidden
@@ -151,7 +154,7 @@ def _count_operators(output: torch.Tensor) -> Counter[str]:
 
 
 def _chain_gives_the_loss(problem: Layered) -> bool:
-    """Return whether the chain gives the model's outputs and loss. Both have the same rounding errors."""
+    """Return whether the chain gives the model's outputs and loss. Both round alike, so 4 eps is tolerance enough."""
     model_outputs: list[Any] = []
     with dry_run_model(problem, needs_values=True) as model, forked_generators(0), torch.no_grad():
         model.register_forward_hook(lambda _, args, output: model_outputs.append(getattr(output, "logits", output)))
@@ -162,8 +165,9 @@ def _chain_gives_the_loss(problem: Layered) -> bool:
         try:
             for layer in chain_of(model, outputs.shape[1:]):
                 outputs = layer(outputs)
-            pairs = [(problem.objective(outputs, targets), loss), *((outputs, output) for output in model_outputs)]
-            # the loss of samples without labels is nan
+            pairs = [(problem.objective(outputs, targets), loss)]  # each pair is (the chain's result, the model's)
+            pairs += [(outputs, model_output) for model_output in model_outputs]
+            # The loss of samples without labels is nan, which must count as equal on both sides.
             pairs = [(got.nan_to_num(), want.nan_to_num()) for got, want in pairs]
             return all((got - want).norm() <= 4 * torch.finfo(want.dtype).eps * want.norm() for got, want in pairs)
         except (TypeError, RuntimeError, AttributeError):  # the layers do not fit together without the model's code

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from itertools import compress
 
 import torch
 from torch import nn
@@ -117,16 +116,17 @@ class CutModel:
         self._problem = problem
         self._autocast = autocast
         measured = _measure_costs(problem, worker, samples, autocast) if balance == "measured" else None
-        self._meta_model = None if problem.is_fake else MetaModel(problem, worker)
+        self._meta_model = None if problem.is_fake else MetaModel(problem, worker)  # leaves large weights on "meta"
         self.model = self._meta_model.model if self._meta_model else shapes_of(problem)
         with worker.clock.paused():
-            mark_head_(problem, self.model)  # with a chunked loss, the output layer returns losses
-            with self._meta_model.with_zeros() if self._meta_model else nullcontext():
+            mark_head_(problem, self.model)  # if the loss is computed in chunks, the output layer will return losses
+            with self._meta_model.with_zeros() if self._meta_model else nullcontext():  # makes "meta" layers callable
                 chain = chain_of(self.model, inputs_like(problem, 1, META).shape[1:], problem.opened_layers)
             costs = measured or count_costs(find_units(chain), balance, problem, samples)
             stages = split_into_stages(chain, num_stages, costs)
             self._lengths = [len(stage) for stage in stages]  # the number of layers of each stage
-            self._num_frozen = next(number for number, stage in enumerate(stages) if trainable(stage))
+            first_trainable = next(number for number, stage in enumerate(stages) if trainable(stage))
+            self._num_frozen = first_trainable  # the stages before that one need no backward pass
 
             # Keep this worker's stages, and record which modules only other workers run.
             self.stages = {number: stages[number] for number in numbers}
@@ -141,8 +141,9 @@ class CutModel:
             self.slots = [*self.parameters, *slots]
             held_by = find_holders(stages)
             self._stages_of = {parameter.name: held_by[parameter.tensor] for parameter in self.parameters}
-            for stage in compress(stages, overwrite_inputs(problem, stages)):  # these may overwrite their input
-                stage.insert(0, _Copy())
+            for stage, overwrites_input in zip(stages, overwrite_inputs(problem, stages), strict=True):
+                if overwrites_input:  # a received input is a leaf, which autograd forbids to change in place
+                    stage.insert(0, _Copy())
 
     def fill_stages_(
         self,
@@ -161,15 +162,9 @@ class CutModel:
         stages = [self.stages.get(number, nn.Sequential()) for number in range(len(self._lengths))]
         if self._meta_model:
             self._meta_model.fill_(nn.ModuleList(stages))
-        return HeldStages(
-            stages,
-            numbers=list(self.stages),
-            shapes=StageShapes(self._problem, self._lengths, layers, self._num_frozen, self._autocast, cut_positions),
-            part=part,
-            parameters=self.parameters,
-            stages_of=self._stages_of,
-            plain_sgd=plain_sgd,
-        )
+        numbers = list(self.stages)
+        shapes = StageShapes(self._problem, self._lengths, layers, self._num_frozen, self._autocast, cut_positions)
+        return HeldStages(stages, numbers, shapes, part, self.parameters, self._stages_of, plain_sgd)
 
 
 def _measure_costs(problem: Layered, worker: Worker, samples: int, autocast: str | None) -> list[float]:
@@ -181,10 +176,8 @@ def _measure_costs(problem: Layered, worker: Worker, samples: int, autocast: str
         if worker.rank == 0:
             model = throw_away_model(problem, worker.device, worker.seed)
             chain = chain_of(model, inputs_like(problem, 1, META).shape[1:], problem.opened_layers)
-        else:
+        else:  # the other ranks only receive the times, for which they need the number of units
             chain = chain_of(shapes_of(problem), opened=problem.opened_layers)
-    with (
-        forked_generators(),
-        torch.autocast(worker.device.type, getattr(torch, autocast)) if autocast else nullcontext(),
-    ):
+    autocasting = torch.autocast(worker.device.type, getattr(torch, autocast)) if autocast else nullcontext()
+    with forked_generators(), autocasting:
         return costs_of(chain, "measured", problem, samples, worker)

@@ -6,13 +6,12 @@ padding. Torch gets all shapes in advance, because inferring them would take tim
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch import nn
 from torch.distributed.fsdp import FSDPModule
 from torch.distributed.pipelining import Schedule1F1B
 
@@ -142,7 +141,8 @@ class Passes:
                 stage.watching = lambda chunk, weighing=weighing: weighing.layers(first + chunk)  # type: ignore[misc]
         if self._is_last and self._problem.has_chunked_loss:
             targets = list(map(_ignore_padding, rows[1].split(self._size), counts))
-            stages[-1].expecting = partial(self._expect_targets, stages[-1].submod, targets)
+            last_module = stages[-1].submod
+            stages[-1].expecting = lambda chunk: self._problem.expecting(last_module, targets[chunk])
         try:
             inputs = rows[:1] if self._is_first else []
             schedule.step(*inputs, target=rows[1] if self._is_last else None, return_outputs=False)
@@ -152,11 +152,6 @@ class Passes:
             raise
         for sends in self._sends:
             sends.finish()
-
-    def _expect_targets(
-        self, stage: nn.Module, targets: Sequence[torch.Tensor], chunk: int
-    ) -> AbstractContextManager[Any]:
-        return self._problem.expecting(stage, targets[chunk])
 
     def _list_unpadded_shapes(self, stage: KnownStage, counts: Sequence[int]) -> list[list[torch.Tensor]]:
         """Return tensors like a stage's unpadded input and output, for each micro-batch that is not empty."""
@@ -242,13 +237,10 @@ def compute_sizes(samples: int, micro_batches: int) -> list[int]:
 
 
 def pad_micro_batches(counts: Sequence[int]) -> torch.Tensor:
-    """Return the sample indices of all micro-batches, after padding each to the size of the first one.
+    """Return the indices into the batch (int64) of all micro-batches, after padding each to the size of the first one.
 
     Args:
         counts: the number of samples of each micro-batch, the largest first.
-
-    Returns:
-        indices into the batch, int64.
 
     >>> pad_micro_batches([3, 2, 2]).tolist()
     [0, 1, 2, 3, 4, 0, 5, 6, 0]

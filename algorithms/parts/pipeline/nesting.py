@@ -30,7 +30,8 @@ def open_nested_layers(problem: Layered, num_stages: int) -> Layered:
 
 def has_needed_nested_layers(problem: Problem) -> bool:
     """Return whether any check of a problem has asked for more stages than its outermost layers give."""
-    return (_find_openable.__name__,) in get_dry_run_results(problem)  # `cached_on_problem` has stored a call
+    cache_key = (_find_openable.__name__,)  # `cached_on_problem` stores this key once `_find_openable` has been called
+    return cache_key in get_dry_run_results(problem)
 
 
 @cached_on_problem
@@ -71,7 +72,7 @@ def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:
         return False
     for parameter, stacks in trace.readers.items():
         for stack in stacks:  # the names of the modules that were running when the parameter was read, outermost first
-            if name in stack[:-1]:
+            if name in stack[:-1]:  # the reader was inside the container, whose layer is the next name in the stack
                 layer = model.get_submodule(stack[stack.index(name) + 1])
                 if model.get_parameter(parameter) not in set(layer.parameters()):
                     return False
@@ -81,11 +82,11 @@ def _has_separate_layers(model: nn.Module, name: str, trace: Trace) -> bool:
 def _find_uncuttable(problem: Layered, model: nn.Sequential, opened: frozenset[str]) -> str | None:
     """Return the name of a container in which a unit (see stages.py) does not return one tensor; None if all do."""
     paths = [path for path, _ in list_layers(model, opened)]
-    layers = outlines(problem.copy_with_opened_layers(opened), 2)
-    ends = list(accumulate(map(len, find_units(chain_of(model, opened=opened)))))
-    for end in ends[:-1]:
-        if layers[end - 1].dtype is None:  # the output is not one tensor
-            # The container's name is the common prefix of the paths of the layers before and after the cut.
-            pairs = zip(paths[end - 1].split("."), paths[end].split("."), strict=False)
+    layer_outputs = outlines(problem.copy_with_opened_layers(opened), samples=2)  # each layer's shape and dtype
+    units = find_units(chain_of(model, opened=opened))
+    for cut in accumulate(map(len, units[:-1])):  # the index of the first layer after each possible cut
+        if layer_outputs[cut - 1].dtype is None:  # the output is not one tensor
+            # The container is the common prefix of the two layers' paths: "body.1" for "body.1.0" and "body.1.1".
+            pairs = zip(paths[cut - 1].split("."), paths[cut].split("."), strict=False)
             return ".".join(first for first, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
     return None

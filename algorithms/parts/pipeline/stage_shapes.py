@@ -42,23 +42,23 @@ class StageShapes:
 
     def __call__(self, samples: int) -> list[torch.Tensor]:
         """Return "meta" tensors like each stage's input and the last stage's output, for `samples` samples at once."""
-        layers = outlines(self._problem, samples, self._autocast)
+        layer_outputs = outlines(self._problem, samples, self._autocast)  # each layer's output in the unsplit model
         tensors = [self._cut(-1, inputs_like(self._problem, samples, META))]
         for stage, end in enumerate(self._ends):
-            full = self._cut(end - 1, torch.empty(layers[end - 1].shape, dtype=layers[end - 1].dtype, device=META))
-            local = full if self._layers is None else self._layers.local_output(end - 1, full)
+            last = end - 1  # the stage's last layer
+            whole = torch.empty(layer_outputs[last].shape, dtype=layer_outputs[last].dtype, device=META)
+            local = self._cut(last, whole)
+            if self._layers is not None:
+                local = self._layers.local_output(last, local)
             tensors.append(local.requires_grad_(stage >= self._frozen and local.is_floating_point()))
-        if self._problem.has_chunked_loss:  # the last stage returns the loss of each token
-            tensors[-1] = tensors[-1][..., 0].to(torch.promote_types(tensors[-1].dtype, torch.float32)).contiguous()
+        if self._problem.has_chunked_loss:  # the last stage returns one loss for each token, in place of its logits
+            losses = tensors[-1][..., 0]  # drops the dimension of the vocabulary
+            tensors[-1] = losses.to(torch.promote_types(losses.dtype, torch.float32)).contiguous()
         return tensors
 
 
 def cast_outputs(outputs: torch.Tensor, expected: torch.Tensor) -> torch.Tensor:
-    """Return a stage's outputs as the next stage expects them. Autocast's dtypes may differ between devices.
-
-    Raises:
-        UserError: if the outputs do not have the expected shape.
-    """
+    """Return a stage's outputs as the next stage expects them. Autocast's dtypes may differ between devices."""
     if outputs.shape != expected.shape:
         shapes = f"a pipeline stage returned shape {tuple(outputs.shape)}, and the next expects {tuple(expected.shape)}"
         raise UserError(f"{shapes}: pad all samples to one shape, or use algorithm=fsdp")

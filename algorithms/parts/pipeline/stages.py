@@ -57,11 +57,8 @@ def check_stages(
         if stages_per_worker > 1 and num_workers <= layers:
             fixes.append(f"{names.pipeline_schedule}=one_f_one_b, which has one stage per worker")
         remedy = f"set {', or '.join(fixes)}" if fixes else "use a deeper model"
-        raise UserError(
-            f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} per worker, and the "
-            f"model has {layers}: {remedy}",
-            field,
-        )
+        demand = f"{field}={num_workers} needs {needed} layers with parameters, {stages_per_worker} per worker"
+        raise UserError(f"{demand}, and the model has {layers}: {remedy}", field)
 
 
 @cached_on_problem

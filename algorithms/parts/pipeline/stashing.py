@@ -35,12 +35,12 @@ class Stashed:
     """
 
     def __init__(self, stage: nn.Module, gradient: torch.Tensor) -> None:
-        self._watched = watched_parameters()  # the run's watcher; None once it knows the copies
+        self._watched = watched_parameters()  # detects a model's writes to its own parameters
         copies = {parameter: nn.Parameter(parameter.detach()) for parameter in trainable(stage).values()}
         self.weights, _ = flatten_(nn.ParameterList(copies.values()), gradient=gradient, guard=False)
         for original, copy in copies.items():
             if original.grad is not None:
-                copy.grad = original.grad  # the gradient's version counter shows whether the parameter was used
+                copy.grad = original.grad  # unused parameters are found by this very tensor's version counter
         self._stage = stage
         self._slots: list[tuple[dict, str, nn.Parameter, nn.Parameter]] = []  # (table, key, original, copy)
         for module in stage.modules():
@@ -53,8 +53,8 @@ class Stashed:
         for table, key, _, copy in self._slots:  # swap the copies in
             table[key] = copy
         if self._watched is not None:
-            self._watched.add_copies()
-            self._watched = None
+            self._watched.add_copies()  # it must watch the copies too, and can find them only while they are swapped in
+            self._watched = None  # once is enough
         outputs = self._stage(inputs)
         for table, key, original, _ in self._slots:
             table[key] = original
@@ -109,7 +109,7 @@ class StashingStage:
         self._is_first = worker.rank == 0
         self._is_last = worker.rank == worker.num_workers - 1
         self.depth = worker.num_workers - worker.rank
-        self._free = deque(Stashed(held.stages[worker.rank], gradient) for _ in range(self.depth))
+        self._free = deque(Stashed(held.stages[worker.rank], gradient) for _ in range(self.depth))  # copies not in use
         self._shapes: dict[int, list[torch.Tensor]] = {}  # keyed by batch size, since the last batch may be smaller
         self._in_flight: deque[InFlight] = deque()
         self._neighbors = Neighbors(worker.memory.on_gpu)
@@ -122,7 +122,7 @@ class StashingStage:
             with self._worker.clock.paused():
                 self._shapes[len(samples)] = self._held.shapes(len(samples))
         rank = self._worker.rank
-        self._arrival = None if self._is_first else self._receive(len(samples), rank, rank - 1)
+        self._arrival = None if self._is_first else self._receive(len(samples), boundary=rank, source=rank - 1)
         return InFlight(samples, learning_rate, self._arrival)
 
     def await_next(self) -> None:
@@ -143,7 +143,7 @@ class StashingStage:
         """
         stashed = batch.stashed = self._free.popleft()
         self._in_flight.append(batch)
-        if not self._free:  # the oldest batch's backward pass comes next
+        if not self._free:  # the pipeline is full, so the oldest batch's backward pass comes next
             self._expect_gradient(self._in_flight[0])
         stashed.weights.copy_(weights)
         batch.version = steps
@@ -155,7 +155,7 @@ class StashingStage:
         with self._autocasting(), expecting:
             outputs = stashed.stage(inputs)
             if self._is_last:
-                # In this context, the mean loss of a batch without labels is 0. An unsplit batch needs no weighting.
+                # `Reductions` makes the mean loss of a batch without labels 0. A whole batch needs no other weighting.
                 with Reductions().watching() if self._problem.loss_terms.counted else nullcontext():
                     batch.outputs = self._problem.objective(outputs, rows[1])
                 return
@@ -164,9 +164,10 @@ class StashingStage:
 
     def _expect_gradient(self, batch: InFlight) -> None:
         """Begin to receive the gradient of a batch's outputs: gloo sends it only to a stage that expects it."""
-        needed = self._shapes[len(batch.samples)][self._worker.rank + 1].requires_grad
+        next_stage = self._worker.rank + 1
+        needed = self._shapes[len(batch.samples)][next_stage].requires_grad
         if needed and batch.answer is None and not self._is_last:
-            batch.answer = self._receive(len(batch.samples), self._worker.rank + 1, self._worker.rank + 1)
+            batch.answer = self._receive(len(batch.samples), boundary=next_stage, source=next_stage)
 
     def backward(self, batch: InFlight) -> None:
         """Run the oldest batch's backward pass, with the weights of its forward pass."""

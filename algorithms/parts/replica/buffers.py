@@ -28,14 +28,13 @@ class SentBuffers(Stateful):
 
     def __init__(self, model: nn.Module) -> None:
         saved = model.state_dict(keep_vars=True)
-        watched = watched_parameters()
+        watched = watched_parameters()  # detects a model's writes to its own parameters; None outside of a run
         rewritten = watched.rewritten() if watched else ()  # the frozen parameters that forward passes change
         parameters = [(name, parameter) for name, parameter in model.named_parameters() if name in rewritten]
         sent = {}
         for name, tensor in [*model.named_buffers(), *parameters]:
-            if name in saved:
+            if name in saved and tensor.layout == torch.strided:  # skips buffers that are not persistent, or sparse
                 sent[name] = tensor.detach() if name in rewritten else tensor
-        sent = {name: tensor for name, tensor in sent.items() if tensor.layout == torch.strided}  # no sparse ones
         self._model = model if sent else nn.Module()  # keeps no reference to a model of which nothing is sent
         self._sizes = {name: tensor.nbytes for name, tensor in sent.items()}
         self.nbytes = sum(self._sizes.values())
@@ -52,7 +51,7 @@ class SentBuffers(Stateful):
         """Load a message's buffers into the model, and return the rest of the message as a vector of `dtype`."""
         if not self._sizes:
             return message
-        vector = self.blend(message, 1.0)
+        vector = self.blend(message, weight=1.0)  # this weight replaces the running mean by the message's buffers
         self.commit()
         return vector.view(dtype)
 
@@ -66,9 +65,9 @@ class SentBuffers(Stateful):
         vector, attached = split_bytes(message, len(message) - self.nbytes)
         buffer_bytes = attached.split(list(self._sizes.values()))
         for mean, dtype, data in zip(self._blended, self._dtypes, buffer_bytes, strict=True):
-            values = data.clone().view(dtype).view_as(mean).to(mean.dtype)
+            values = data.clone().view(dtype).view_as(mean).to(mean.dtype)  # the clone aligns the bytes for `dtype`
             if mean.is_floating_point() and weight < 1:
-                values = torch.where(mean.isfinite(), mean.lerp(values, weight), values)  # masks may hold -inf
+                values = torch.where(mean.isfinite(), mean.lerp(values, weight), values)  # `lerp` turns -inf into nan
             mean.copy_(values)
         return vector
 

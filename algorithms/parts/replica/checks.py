@@ -33,29 +33,26 @@ def check_composition(algorithm: GradientAlgorithm, problem: Problem, axes: Sequ
         if isinstance(setting, Compression) and not setting.is_exact:
             _check_copies(f"algorithm/{name}", problem, split_axes, cuts_flat)
         if isinstance(setting, Combining) and not setting.is_elementwise:
-            raise UserError(
-                f"algorithm/{name} must be elementwise if each worker of a replica combines a shard, got "
-                f"{type(setting).__name__}, which does not declare is_elementwise: use algorithm/inner=none"
-            )
+            rule = "must be elementwise if each worker of a replica combines a shard"
+            fault = f"{type(setting).__name__}, which does not declare is_elementwise"
+            raise UserError(f"algorithm/{name} {rule}, got {fault}: use algorithm/inner=none")
 
 
 def _check_elementwise(name: str, optimizer: Optimizer) -> None:
     """Refuse an outer optimizer that needs whole tensors."""
     if not optimizer.is_elementwise:
-        raise UserError(
-            f"algorithm.{name} has the optimizer {type(optimizer).__name__}, which is not elementwise, but each worker "
-            f"updates a shard with it: use algorithm/optimizer@algorithm.{name}=sgd|nesterov|adam",
-            f"algorithm.{name}",
-        )
+        fault = f"has the optimizer {type(optimizer).__name__}, which is not elementwise"
+        fix = f"use algorithm/optimizer@algorithm.{name}=sgd|nesterov|adam"
+        field = f"algorithm.{name}"
+        raise UserError(f"{field} {fault}, but each worker updates a shard with it: {fix}", field)
 
 
 def _check_copies(field: str, problem: Problem, split_axes: set[str], cuts_flat: bool) -> None:
     """Refuse lossy compression where two workers of a replica would compress the same weights."""
     effect = f"{field} would make the copies of"
-    if "pipeline" in split_axes:
-        for name in tied_names(problem):
-            fix = f"set algorithm.inner.mesh.pipeline=1, or {field}=none"
-            raise UserError(f"{effect} the tied parameter {name} differ: {fix}")
+    if "pipeline" in split_axes and (tied := tied_names(problem)):
+        fix = f"set algorithm.inner.mesh.pipeline=1, or {field}=none"
+        raise UserError(f"{effect} the tied parameter {tied[0]} differ: {fix}")
     if cuts_flat and {"tensor", "data"} <= split_axes:
         fix = "set algorithm.inner.shard_data=true in place of algorithm.inner.distributed_optimizer=true"
         raise UserError(f"{effect} parameters that tensor parallelism does not split differ: {fix}")

@@ -57,26 +57,26 @@ class FlatReplica(Replica):
             worker=worker if reports_memory else None,
             is_compressed=is_compressed,
             mesh=mesh,
-            guard=False,
-            tables=choose_tables(worker),
+            guard=False,  # `module` adds the hooks that guard the gradient, if an algorithm asks for the model
+            tables=choose_tables(worker),  # the parameters whose gradients stay sparse
         )
         self.whole_layout = list(self._model.layout)
         with worker.clock.paused():
             pieces = [Piece(parameter, parameter.tensor.detach()) for parameter in local_parameters(module)]
-            self.weights = Weights(pieces, self._model.weights.new_empty(0), flat=self._model.weights)
+            self.weights = Weights(pieces, empty=self._model.weights.new_empty(0), flat=self._model.weights)
 
     @cached_property
     def module(self) -> nn.Module:  # type: ignore[override]
-        """The model. An algorithm that asks for it may call `zero_grad()`, so hooks now restore the gradient views."""
+        """The model. Its `zero_grad()` would unbind the flat gradient, so the first use adds hooks that rebind it."""
         with self._worker.clock.paused():
             self._model.guard_gradients()
-        if not self._algorithm.uses_standard_step:  # the watch would blame the model for the algorithm's writes
-            self._worker.watch.switch_off()
+        if not self._algorithm.uses_standard_step:  # such an algorithm may write to the parameters itself
+            self._worker.watch.switch_off()  # stops the checks that would report those writes as the model's fault
         return self._model.module
 
     @property
     def flat_model(self) -> FlatModel:
-        """The model with its flat vectors, for parts that leave its gradients bound to them."""
+        """The model with its flat vectors, for callers that never replace a `grad`, and so need no such hooks."""
         return self._model
 
     @cached_property
@@ -133,7 +133,7 @@ class SingleReplica(FlatReplica):
     ) -> None:
         super().__init__(algorithm, worker, problem, mesh=mesh)
         worker.state.track(**{algorithm.saves_replica_as: self._model.weights})
-        if steps:
+        if steps:  # false if the algorithm never calls `step`, as when a server makes the updates
             worker.state.track(optimizer=self.optimizer)
 
 
