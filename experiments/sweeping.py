@@ -118,7 +118,6 @@ class Experiment:
 
     Args:
         folder: the folder of its files, whose name is also the experiment's.
-        cases: all runs.
         figures: computes, from all rows, the numbers that its README quotes.
         draw: draws the picture of all rows.
     """

@@ -52,14 +52,11 @@ def escape_text(text: str) -> str:
     return "`".join(pieces).replace("|", r"\|")
 
 
-def _describe_option(group: str, name: str) -> str:
-    return read_header(list_files(group)[name])[0]
-
-
 def _tabulate_options(heading: str, group: str, names: Iterable[str]) -> str:
     lines = [heading, f"| `{group}=` | description |", "|---|---|"]
     for name in names:
-        lines.append(f"| [`{name}`](../../conf/{group}/{name}.yaml) | {escape_text(_describe_option(group, name))} |")
+        description = read_header(list_files(group)[name])[0]
+        lines.append(f"| [`{name}`](../../conf/{group}/{name}.yaml) | {escape_text(description)} |")
     return "\n".join(lines) + "\n\n"
 
 

@@ -21,11 +21,13 @@ class Example(NamedTuple):
 
 
 _CLUSTER = "hardware=sim_ethernet hardware.num_workers=4"
+_PAIR = "hardware=sim_ethernet hardware.num_workers=2"
 _HOST = "hardware=sim_dgx hardware.num_workers=8"
 DOWNLOADED = "its data, which the command downloads once"
 _ROWS = "algorithm=hogwild hardware=sim_cpu"
 _DIGITS = "algorithm=all_reduce problem=digits_mlp"
 _FSDP = "algorithm=fsdp algorithm.checkpointing=true"
+_CPU_DDP = "algorithm=ddp hardware=cpu"
 USUAL = {
     "algorithm": Example(f"{_CLUSTER} problem=digits_mlp"),
     "hardware": Example(_DIGITS),
@@ -38,9 +40,7 @@ SPECIAL = {  # the keys are names with spaces between them
         "svrg sgld coordinate_descent": Example("hardware=sim_cpu problem=logistic_regression"),
         "dual_coordinate_descent": Example("hardware=sim_cpu problem=svm"),
         "federated fedbuff": Example("hardware=sim_wan problem=digits_mlp"),
-        "pipeline pipedream model_parallel tensor_parallel": Example(
-            "hardware=sim_ethernet hardware.num_workers=2 problem=digits_mlp"
-        ),
+        "pipeline pipedream model_parallel tensor_parallel": Example(f"{_PAIR} problem=digits_mlp"),
         "parallel_3d": Example(
             f"{_HOST} problem=digits_mlp 'algorithm.mesh={{data: 2, tensor: 2, pipeline: 2}}' algorithm.micro_batches=2"
         ),
@@ -68,9 +68,7 @@ SPECIAL = {  # the keys are names with spaces between them
         "least_squares logistic_regression svm matrix_completion": Example(_ROWS),
         "word2vec": Example("algorithm=hogwild hardware=cpu"),
         "a9a rcv1 movielens": Example(f"problem.download=true {_ROWS}", DOWNLOADED),
-        "cifar10 fashion_mnist mnist shakespeare": Example(
-            "problem.download=true algorithm=ddp hardware=cpu", DOWNLOADED
-        ),
+        "cifar10 fashion_mnist mnist shakespeare": Example(f"problem.download=true {_CPU_DDP}", DOWNLOADED),
         "resnet50 vgg16": Example("algorithm=ddp hardware=sim_gpu_ethernet"),
         "sized": Example("problem.parameters=25.6e6 measured.step_s=0.2 algorithm=ddp hardware=sim_gpu_ethernet"),
         "transformer_8b": Example(f"{_FSDP} {_HOST}"),

@@ -17,10 +17,8 @@ def commands() -> str:
     """Return the `--help` of every command."""
     with ThreadPoolExecutor() as pool:
         texts = pool.map(_read_help, COMMANDS)
-    sections = []
-    for word, text in zip(COMMANDS, texts, strict=True):
-        sections.append(f"### twinclock {word}\n{folded('Its help', fence_text(text))}")
-    return "\n".join(sections)
+    helps = zip(COMMANDS, texts, strict=True)
+    return "\n".join(f"### twinclock {word}\n{folded('Its help', fence_text(text))}" for word, text in helps)
 
 
 def _read_help(word: str) -> str:

@@ -42,10 +42,9 @@ def _describe_nested(path: str, cls: type) -> str:
     name = path.rpartition(".")[2]
     member = getattr(cls, name, None)
     if inspect.isfunction(member):
-        parameters = []
-        for parameter in list(inspect.signature(member).parameters.values())[1:]:  # without `self`
-            parameters.append(parameter.replace(annotation=parameter.empty))
-        head = f".. py:method:: {path}{inspect.Signature(parameters)}"
+        parameters = list(inspect.signature(member).parameters.values())[1:]  # without `self`
+        unannotated = [parameter.replace(annotation=parameter.empty) for parameter in parameters]
+        head = f".. py:method:: {path}{inspect.Signature(unannotated)}"
         text = str(GoogleDocstring(inspect.getdoc(member) or "", what="method"))
     elif isinstance(member, property):
         head = f".. py:attribute:: {path}"

@@ -18,6 +18,8 @@ ROOT = Path(__file__).parents[2]
 INDEX = ROOT / "docs/index.md"
 # The site's index.html, which forwards to the README. It is written after a build that had no error.
 HOME = '<!doctype html><meta charset="utf-8"><meta http-equiv="refresh" content="0; url=README.html">\n'
+_LINK_TO_FILE = r"\[([^\[\]]+)\]\(([^)#:\s]+)\)"  # [words](path), where the path has no anchor and is no URL
+_SECTION = r"^## (.+)\n((?:(?!## ).*\n)*)"  # captures the title after "## ", and all lines up to the next such title
 
 
 class _CachedEnglish(SearchEnglish):
@@ -30,9 +32,9 @@ def setup(app: Sphinx) -> dict[str, bool]:
     """Connect this extension to Sphinx."""
     app.connect("source-read", _complete_page)
     app.connect("autodoc-process-docstring", _convert_sections)
-    app.connect("html-page-context", partial(_share_sidebar, {}), priority=400)  # before the theme
+    app.connect("html-page-context", partial(_share_sidebar, {}), priority=400)  # before the theme; {} is the cache
     app.add_search_language(_CachedEnglish)
-    app.connect("build-finished", lambda app, error: error or (app.outdir / "index.html").write_text(HOME))
+    app.connect("build-finished", lambda app, error: None if error else (app.outdir / "index.html").write_text(HOME))
     return {"parallel_read_safe": True}
 
 
@@ -41,12 +43,12 @@ def _complete_page(app: Sphinx, name: str, source: list[str]) -> None:
     if name.startswith("conf/"):
         source[0] = option_pages.write_page(name)
         return
-    text = re.sub(r"\[([^\[\]]+)\]\(([^)#:\s]+)\)", lambda link: _convert_link(link, name), source[0])
+    text = re.sub(_LINK_TO_FILE, lambda link: _convert_link(link, name), source[0])
     text = re.sub(r"^<!-- generated: (\w+) -->$", lambda mark: generated.PARTS[mark[1]](), text, flags=re.M)
     if name == app.config.root_doc:
         text += _write_sidebar()
     elif name == "experiments/README":
-        text = "".join(map(_add_experiments, re.split(r"^(?=# \w)", text, flags=re.M)))
+        text = "".join(map(_add_experiments, re.split(r"^(?=# \w)", text, flags=re.M)))  # split before each "# Title"
     source[0] = text
 
 
@@ -103,8 +105,8 @@ def _add_experiments(section: str) -> str:
 def _write_sidebar() -> str:
     """Return the sidebar. Each section of docs/index.md gives it the pages in the first column of its table."""
     text = _write_toctree(["All pages <docs/index>"])
-    for title, section in re.findall(r"^## (.+)\n((?:(?!## ).*\n)*)", INDEX.read_text(), re.M):
-        rows = re.findall(r"^\| \[(.+?)\]\((.+?)\.md\)", section, re.M)
+    for title, section in re.findall(_SECTION, INDEX.read_text(), re.M):
+        rows = re.findall(r"^\| \[(.+?)\]\((.+?)\.md\)", section, re.M)  # a row begins with "| [words](page.md)"
         pages = [f"{words} <{os.path.normpath(f'docs/{page}')}>" for words, page in rows]
         text += _write_toctree(pages, f":caption: {title}")
     return text

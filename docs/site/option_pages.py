@@ -16,12 +16,9 @@ from harness.settings.folders import CONF, GROUPS
 from harness.settings.option_files import Rows, description
 
 ROOT = Path(__file__).parents[2]
-OPTIONS = "docs/reference/options"
-OVERVIEWS = {
-    "algorithm": "docs/reference/algorithms",
-    "hardware": "docs/reference/hardware",
-    "problem": "docs/reference/problems",
-}
+_FOLDER = "docs/reference"
+OPTIONS = f"{_FOLDER}/options"
+OVERVIEWS = {"algorithm": f"{_FOLDER}/algorithms", "hardware": f"{_FOLDER}/hardware", "problem": f"{_FOLDER}/problems"}
 list_files = cache(option_files.list_files)
 list_settings = cache(option_files.list_settings)
 find_target = cache(option_files.find_target)
@@ -31,7 +28,8 @@ def find_overview(group: str) -> str:
     """Return the page that lists the options of a group, with the anchor of that list."""
     if group in OVERVIEWS:
         return OVERVIEWS[group]
-    return f"{OVERVIEWS.get(group.partition('/')[0], OPTIONS)}#{re.sub('[/_]', '-', group)}"
+    page = OVERVIEWS.get(group.partition("/")[0], OPTIONS)  # "algorithm/optimizer" is on the page of "algorithm"
+    return f"{page}#{re.sub('[/_]', '-', group)}"
 
 
 def write_page(page: str) -> str:
@@ -60,7 +58,7 @@ def read_header(path: Path) -> list[str]:
             comments.append(line.lstrip("# "))
     paragraphs = []
     for text in filter(None, [comments[0], " ".join(comments[1:])]):
-        text = re.sub(r"^(no|default) ", lambda word: word[0].capitalize(), text)
+        text = re.sub(r"^(no|default) ", lambda word: word[0].capitalize(), text)  # "no limit" becomes "No limit"
         paragraphs.append(text.removesuffix(".") + ".")
     return paragraphs
 
@@ -94,7 +92,7 @@ def _describe_relatives(group: str, name: str, page: str) -> str:
         sentences.append(f"It is {_link_option(group, base, page)} with other settings.")
     if extending:
         sentences.append(f"It is extended by {', '.join(extending)}.")
-    if not base and 0 < len(sharing) <= 4:  # all simulated hardware has one class
+    if not base and 0 < len(sharing) <= 4:  # omit long lists, such as all simulated hardware, which has one class
         sentences.append(f"It has the same code as {', '.join(sharing)}.")
     return " ".join([*sentences, f"See also {link(f'all options of {code(group)}', find_overview(group), page)}."])
 
@@ -119,13 +117,14 @@ def _explain_code(group: str, name: str, page: str) -> list[str]:
 
 
 def _list_shown_settings(group: str, name: str) -> Rows:
-    """Return an option's settings and the parts that it chooses. Leave out the parts' settings that are unchanged."""
-    rows = dict(list_settings(group, name, group.replace("/", ".")))
-    for key, (option, _) in list(rows.items()):
-        kind, _, place = key.partition("@")  # the key of a choice is its group, or GROUP@PLACE
-        if kind in GROUPS and option in list_files(kind):
-            for setting, (value, _) in list_settings(kind, option, place or kind.replace("/", ".")).items():
-                if setting in rows and rows[setting][0] == value:  # a row is the value and the description
+    """Return an option's settings and its choices of parts, such as an optimizer, without the parts' own defaults."""
+    rows = dict(list_settings(group, name, group.replace("/", ".")))  # maps a key to (value, description)
+    for key, (choice, _) in list(rows.items()):
+        part_group, _, place = key.partition("@")  # a row that chooses a part has the key GROUP or GROUP@PLACE
+        if part_group in GROUPS and choice in list_files(part_group):
+            part_rows = list_settings(part_group, choice, place or part_group.replace("/", "."))
+            for setting, (part_default, _) in part_rows.items():
+                if setting in rows and rows[setting][0] == part_default:
                     del rows[setting]
     return rows
 

@@ -48,7 +48,6 @@ MAX_CALLS = 200  # of a series
 MIN_ISSUED = 10  # calls that a host issues in a row, since the first ones find its caches cold
 MAX_QUEUED = 500  # operators queued while the device sleeps: its queue holds 1,024 kernels
 CYCLES_PER_S = 2e9  # about the fastest clock of all devices, so that each sleeps at least as long as requested
-_OPTIMIZER = optimizers.MODULE
 FIGURES = ("device_s", "host_s", "elapsed_s")
 
 
@@ -60,14 +59,13 @@ def described(name: str) -> Roofline:
 def charges(case: Case, roofline: Roofline) -> list[tuple[float, float]]:
     """Return the seconds to launch and to run each operator of one call, as the simulator charges them."""
     charged: list[tuple[float, float]] = []
-    kinds = [*_OPTIMIZER._foreach_supported_types, FakeTensor]  # optimizers then use `foreach`, as on a device
-    with (
-        FakeTensorMode(),
-        optimizers.for_each(lambda: True),
-        patch.object(_OPTIMIZER, "_foreach_supported_types", kinds),
-    ):
+    # Optimizers are to use `foreach`, as on a device. Torch does so only for the types of tensors in this list.
+    foreach_types = [*optimizers.MODULE._foreach_supported_types, FakeTensor]
+    foreach_on_fakes = patch.object(optimizers.MODULE, "_foreach_supported_types", foreach_types)
+    with FakeTensorMode(), optimizers.for_each(lambda: True), foreach_on_fakes:
         call = case.build(torch.device("cpu"))
         call()  # an optimizer's first step creates its state
+        # Collect (launch_s, run_s) of each operator. Ignore reads of values by the host, and count no operator as free.
         with roofline.watch(lambda *seconds: charged.append(seconds), read=lambda: None, free=lambda: False):
             call()
     return charged
@@ -75,10 +73,11 @@ def charges(case: Case, roofline: Roofline) -> list[tuple[float, float]]:
 
 def predicted(charged: list[tuple[float, float]], calls: int = 50) -> dict[str, float]:
     """Return the figures of a call on a simulated stream, to which a host issues operators (`devices/streams.py`)."""
-    host_s = end_s = 0.0
+    host_s = end_s = 0.0  # when the host has issued the operators so far, and when the device has run them
     for launch_s, run_s in charged * calls:
         host_s += launch_s
-        end_s = max(end_s, host_s) + run_s if run_s else end_s  # a kernel waits for its launch and the one before
+        if run_s:  # a kernel begins once it is launched and the one before has ended
+            end_s = max(end_s, host_s) + run_s
     launched_s, ran_s = (sum(seconds) for seconds in zip(*charged, strict=True))
     return {"device_s": ran_s, "host_s": launched_s, "elapsed_s": max(end_s, host_s) / calls}
 
@@ -90,8 +89,9 @@ def measured(call: Call, operators: int) -> dict[str, float]:
     once_s, _ = _time_series(call, 1)
     calls = max(1, min(MAX_CALLS, int(SERIES_S / once_s)))
     # For `device_s` and `host_s`, the device sleeps until the host has queued all calls of a series.
-    queued_calls = max(1, min(max(calls, MIN_ISSUED), MAX_QUEUED // operators))
-    queued_series = [_time_series(call, queued_calls, asleep_s=2 * queued_calls * once_s + 1e-3) for _ in range(SERIES)]
+    queued_calls = max(1, min(max(calls, MIN_ISSUED), MAX_QUEUED // operators))  # no more than fit into its queue
+    asleep_s = 2 * queued_calls * once_s + 1e-3  # twice the time that the host should need at most, and a margin
+    queued_series = [_time_series(call, queued_calls, asleep_s) for _ in range(SERIES)]
     device_s, host_s = (statistics.median(figures) for figures in zip(*queued_series, strict=True))
     elapsed_s = statistics.median(_time_series(call, calls)[0] for _ in range(SERIES))
     return {"device_s": device_s, "host_s": host_s, "elapsed_s": elapsed_s}
@@ -151,11 +151,7 @@ def _list_accelerators() -> Iterator[str]:
 
 
 def _choose_accelerator(device_name: str) -> str:
-    """Return the file given as argument, or the one whose name is part of the device's.
-
-    Raises:
-        SystemExit: if there is none.
-    """
+    """Return the file given as argument, or the one whose name is part of the device's. Exit if there is none."""
     names = list(_list_accelerators())
     candidates = sys.argv[1:] or [name for name in names if name in device_name.lower()]
     if len(candidates) != 1 or candidates[0] not in names:

@@ -84,17 +84,14 @@ def lines() -> Figures:
     for path in sorted((CONF / "algorithm").glob("*.yaml")):
         option = cast(DictConfig, OmegaConf.load(path))
         if "_target_" in option:  # a preset of another algorithm has no code
-            files[path.stem] = _locate_module(option._target_)
+            module, _, _ = option._target_.rpartition(".")
+            files[path.stem] = ROOT / f"{module.replace('.', '/')}.py"
     algorithms = {name: code_lines(file) for name, file in files.items()}
     folder = ROOT / "algorithms"
     shared = sorted(set(folder.rglob("*.py")) - set(files.values()))
     counts = {str(file.relative_to(folder).with_suffix("")): code_lines(file) for file in shared}
     parts = {name: count for name, count in counts.items() if count}
     return {"algorithms": algorithms, "parts": parts, "most": max(algorithms.values())}
-
-
-def _locate_module(target: str) -> Path:
-    return ROOT / Path(*target.split(".")[:-1]).with_suffix(".py")
 
 
 def harness_s(name: str, settings: tuple[str, ...], workers: int, hardware: str, steps: int) -> tuple[float, float]:

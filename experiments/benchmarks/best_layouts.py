@@ -43,8 +43,8 @@ from harness.terminal.progress import Progress
 _SWEEP = ("gpu", "gpus", "layers", "width", "seq", "global_batch")  # equal within a sweep, if a table does not name it
 # The columns of a layout. The first three are the numbers of data, tensor and pipeline parallel workers.
 _LAYOUT = ("dp", "tp", "pp", "micro_batch", "recompute", "sequence_parallel", "kernel", "zero")
-_OF_ROWS = {"mesh.tensor", "mesh.pipeline", "batch_size", "micro_batches", "checkpointing", "sequence_parallel"}
-_OF_ROWS |= {"distributed_optimizer", "pipeline_schedule", "pipeline_schedule.stages"}  # settings that a plan chooses
+_PLANNED = {"mesh.tensor", "mesh.pipeline", "batch_size", "micro_batches", "checkpointing", "sequence_parallel"}
+_PLANNED |= {"distributed_optimizer", "pipeline_schedule", "pipeline_schedule.stages"}  # keys that the planner chooses
 
 
 def sweeps(rows: list[Row]) -> dict[str, list[Row]]:
@@ -70,24 +70,27 @@ def ranked_first(rows: list[Row], settings: list[str]) -> dict[str, Any]:
         return {"layouts": len(predicted), "loss": None}
     standings = [Standing(prediction.step_s, prediction.free_frac) for prediction, _ in fitting]
     fastest, _ = min(fitting, key=lambda pair: pair[0].step_s)
-    _, first = fitting[next(preferred(standings, fastest.error_frac))]  # layouts within that error count as ties
+    first_index = next(preferred(standings, fastest.error_frac))  # layouts this close to the fastest count as ties
+    _, first = fitting[first_index]
     best = min((row for _, row in predicted), key=_read_step_s)
-    loss = round(_read_step_s(first) / _read_step_s(best) - 1, 4)
+    loss = round(_read_step_s(first) / _read_step_s(best) - 1, 4)  # by the measured times; 0.1 is 10% slower
     return {"layouts": len(predicted), "loss": loss, "first": _describe_layout(first), "best": _describe_layout(best)}
 
 
 def planned_first(rows: list[Row], settings: list[str], top: int) -> dict[str, Any]:
     """Return the planner's first choice, its status in the sweep, and how much slower it ran than the best row."""
     best = min((row for row in rows if "step_s" in row), key=_read_step_s)
-    # The question has the settings of the best row, without those that the planner is to choose.
-    shared = [setting for setting in settings_of(best) if key_of(setting)[len("algorithm.") :] not in _OF_ROWS]
-    question = asked([*shared, *settings], global_batch(best), None, None)
-    if not (fitting := search(question, top, False, Progress(Console(stderr=True))).fitting):
+    # Ask the planner with the settings of the best row, without those of the algorithm that it is to choose.
+    fixed = [setting for setting in settings_of(best) if key_of(setting)[len("algorithm.") :] not in _PLANNED]
+    question = asked([*fixed, *settings], global_batch(best), micro_batch=None, config_dir=None)
+    fitting = search(question, top, everything=False, progress=Progress(Console(stderr=True))).fitting
+    if not fitting:
         return {"status": "nothing fits", "loss": None, "best": _describe_layout(best)}
     layout = fitting[0].layout
     first = {"dp": layout.data, "tp": layout.tensor, "pp": layout.pipeline, "micro_batch": layout.micro_batch}
-    first |= {"zero": int(layout.sharding != "none")} if "zero" in best else {}
-    matching = rows  # look the choice up among the measured rows
+    if "zero" in best:  # this table has a column for ZeRO, which is 1 for a layout that shards
+        first["zero"] = int(layout.sharding != "none")
+    matching = rows  # look the choice up among the rows, in which a missing column counts as 1
     for column, size in first.items():
         matching = [row for row in matching if row.get(column, "1") == str(size)]
     row = matching[0] if matching else {}

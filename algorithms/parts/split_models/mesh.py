@@ -61,7 +61,8 @@ class MeshSizes:
         field = f"{names.prefix}.shard_size"
         rule = f"must divide {names.prefix}.mesh.data={self.data}, or be 0 for the whole axis"
         require(self.data % group_size == 0, field, rule, shard_size)
-        # `alike` axes have symmetric workers. Collectives span a `continues` axis together with the one before it.
+        # Along an `alike` axis all workers do the same work, so the simulator may run one for all of them.
+        # The context axis `continues` the data axis: collectives also span the two as one flattened axis.
         axes = [Axis(self.pipeline, own_batches=False, name="pipeline")]
         if group_size < self.data:
             require(self.expert == 1, field, f"must be 0 with {names.prefix}.mesh.expert={self.expert}", shard_size)
@@ -115,11 +116,12 @@ class Mesh(Component):
         factors = self._factors
         product = prod(size for size in factors.values() if size is not None)
         inferred, remainder = divmod(num_workers, product)
-        open_ended = None in factors.values()  # the null axis gets the size `inferred`
-        if remainder or not (open_ended or num_workers == product):
-            rule = f"must multiply to {'a divisor of ' if open_ended else ''}{names.num_workers}={num_workers}"
-            fewest = max(1, inferred) * product if open_ended else product
-            raise UserError(f"{field} {rule}, got {_format_sizes(factors)}: set {names.num_workers}={fewest}")
+        has_null_axis = None in factors.values()  # that axis gets the size `inferred`
+        fits = remainder == 0 if has_null_axis else num_workers == product
+        if not fits:
+            rule = f"must multiply to {'a divisor of ' if has_null_axis else ''}{names.num_workers}={num_workers}"
+            suggested = max(1, inferred) * product if has_null_axis else product
+            raise UserError(f"{field} {rule}, got {_format_sizes(factors)}: set {names.num_workers}={suggested}")
         complete = {name: inferred if size is None else size for name, size in factors.items()}
         sizes = MeshSizes(**complete, expert=self.expert)
         if sizes.stage_size % self.expert:

@@ -47,19 +47,21 @@ class MetaModel:
             for attribute, parameter in module.named_parameters(recurse=False, remove_duplicate=False):
                 if parameter.is_meta:
                     name = f"{path}.{attribute}".lstrip(".")
-                    self.slots.append(LocalParameter(name, parameter.shape, 0, module, attribute))
+                    slot = LocalParameter(name, parameter.shape, offset=0, module=module, attribute=attribute)
+                    self.slots.append(slot)
 
     def fill_(self, held: nn.Module) -> None:
         """Initialise the parameters of `held`, the modules that this rank runs. Call this after they are sharded."""
         modules = set(held.modules())
         unfilled = [slot for slot in self.slots if slot.module in modules and slot.tensor.is_meta]
         slots = list({slot.tensor: slot for slot in unfilled}.values())  # one slot for each tied parameter
+        # Allocate memory. For FSDP's DTensors use `_apply`, as `to_empty` does; that would also empty the buffers.
         for slot in slots:
             if not isinstance(slot.tensor, DTensor):
                 replace_(slot.tensor, torch.empty_like(slot.tensor, device=self._device))
-        if any(isinstance(slot.tensor, DTensor) for slot in slots):  # `to_empty` would also empty the buffers
+        if any(isinstance(slot.tensor, DTensor) for slot in slots):
             held._apply(lambda tensor: torch.empty_like(tensor, device=self._device) if tensor.is_meta else tensor)
-        for slot in slots:
+        for slot in slots:  # write the initial values into that memory
             tensor = slot.tensor.data
             if isinstance(tensor, DTensor):  # FSDP's shards are not recorded in the slot
                 slot = replace(slot, shards=[*slot.shards, *shards_of_dtensor(tensor)])
@@ -82,8 +84,8 @@ class MetaModel:
     @contextmanager
     def with_zeros(self) -> Iterator[None]:
         """Make the model callable within a block, by using zeros for the parameters that are still on "meta"."""
-        originals = {slot.tensor: slot.tensor.detach() for slot in self.slots}
-        self.set_zeros_(list(originals))
+        contents = {slot.tensor: slot.tensor.detach() for slot in self.slots}  # of each parameter, before the zeros
+        self.set_zeros_(list(contents))
         yield
-        if originals:  # put the tensors on "meta" back
-            replace_parameters_(self.model, lambda _, parameter: originals.get(parameter))
+        if contents:  # give the parameters their earlier contents back
+            replace_parameters_(self.model, lambda _, parameter: contents.get(parameter))

@@ -20,9 +20,8 @@ class SettingNames(NamedTuple):
 
 
 ALGORITHM_NAMES = SettingNames("algorithm", "hardware.num_workers", "algorithm/pipeline_schedule")
-INNER_NAMES = SettingNames(
-    "algorithm.inner", "algorithm.inner.num_workers", "algorithm/pipeline_schedule@algorithm.inner.pipeline_schedule"
-)
+_INNER_SCHEDULE = "algorithm/pipeline_schedule@algorithm.inner.pipeline_schedule"
+INNER_NAMES = SettingNames("algorithm.inner", "algorithm.inner.num_workers", _INNER_SCHEDULE)
 
 
 class NamedSettings(Component):

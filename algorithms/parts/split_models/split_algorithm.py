@@ -12,8 +12,9 @@ from algorithms.parts.step.gradient import GradientAlgorithm
 class SplitAlgorithm(GradientAlgorithm, ABC):
     """An algorithm whose workers each hold a part of one model, and take every optimizer step together.
 
-    A subclass that inherits no `train` gets True for two flags of `Algorithm`, `tracks_state` and `uses_standard_step`,
-    unless it sets them itself.
+    A subclass that inherits no `train` is a new algorithm, for which `tracks_state` and `uses_standard_step` default to
+    True. Plain class attributes cannot give these defaults: `Algorithm` resets the first flag in every subclass, and
+    the second in one that defines `train`.
     """
 
     synchronous: ClassVar[bool] = True
@@ -23,7 +24,7 @@ class SplitAlgorithm(GradientAlgorithm, ABC):
 
     def __init_subclass__(cls, **options: Any) -> None:
         inherits_train = any("train" in vars(base) for base in cls.__mro__[1:] if base is not Algorithm)
-        if not inherits_train:  # `Algorithm` does not let these flags be inherited
+        if not inherits_train:
             for flag in ("tracks_state", "uses_standard_step"):
-                setattr(cls, flag, vars(cls).get(flag, True))
+                setattr(cls, flag, vars(cls).get(flag, True))  # a value in the body of the subclass stays
         super().__init_subclass__(**options)

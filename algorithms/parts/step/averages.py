@@ -78,14 +78,15 @@ class WithLoss(nn.Module):
         super().__init__()
         self.model = model
         self.forward = loss_of
-        self.saves_buffers = not model.state_dict(keep_vars=True).keys().isdisjoint(dict(model.named_buffers()))
+        saved = model.state_dict(keep_vars=True)  # it has only those buffers that are persistent
+        self.saves_buffers = any(name in saved for name, _ in model.named_buffers())
         sparse = {model.get_parameter(name) for name in tables}
         self.has_buckets = len(sparse) < len(trainable(model))
         parameters = self.named_parameters(remove_duplicate=False)
         self._ddp_params_and_buffers_to_ignore = [name for name, parameter in parameters if parameter in sparse]
         for module in model.modules():
             if isinstance(module, nn.Embedding | nn.EmbeddingBag) and sparse.isdisjoint(module.parameters()):
-                module.sparse = False  # the flat gradient is dense
+                module.sparse = False  # it is none of the `tables`, so its gradient goes into the dense flat one
 
 
 def passes_through(
@@ -99,8 +100,9 @@ def passes_through(
     """Return a function that runs a batch through DDP around a `WithLoss`, whose backward pass averages gradients."""
     model = parallel.module.model
     parameters = trainable(model)
-    unused = UnusedParameters(model)
-    unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused  # DDP waits for their hooks
+    unused = UnusedParameters(model)  # in all passes of a batch
+    # DDP sends gradients in the last pass, and then waits for every parameter, even if an earlier pass has used it.
+    unused_in_last_pass = UnusedParameters(model) if algorithm.accumulate > 1 else unused
     weighing = weighing_of(problem, model, WorkerMesh.of_all_ranks())
 
     @contextmanager
@@ -116,8 +118,9 @@ def passes_through(
         awaited = [parameters[name] for name in unused_in_last_pass.names()]
         if not awaited:
             return []
-        # DDP sends a bucket once all its parameters have got a gradient, so unused ones get the mark as their gradient.
-        # `find_unused_parameters` would cost every model a search of the graph and one more all-reduce.
+        # DDP sends a bucket only once all its parameters have got a gradient. So give the awaited ones -0.0 through
+        # autograd, which runs DDP's hooks and changes no value. DDP's own `find_unused_parameters` would cost every
+        # model a search of the graph and one more all-reduce.
         marked = unused.mark()
         torch.autograd.backward(awaited, [torch.full_like(parameter, MARK) for parameter in awaited])
         return marked

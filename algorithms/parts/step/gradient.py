@@ -106,15 +106,16 @@ def backward(
 
     Args:
         batch: sample indices, shape (samples,), or rows.
-        passes: the number of micro-batches, at most one for each sample. Only one at a time is held in memory.
+        passes: the number of micro-batches, from 0 (skip the batch) to one per sample. One at a time is in memory.
         before_last: returns a context manager for each micro-batch but the last, such as DDP's `no_sync`.
         first_forward: returns a context manager for the first forward pass.
         weighing: weights the micro-batches' losses; needed unless the loss is a mean over samples.
     """
-    micro_batches: Sequence[Samples] = batch.tensor_split(passes) if passes > 1 else [batch] * passes  # none if 0
+    micro_batches: Sequence[Samples] = batch.tensor_split(passes) if passes > 1 else [batch] * passes
     if weighing:
         micro_batches, loss_of = weighing.weighted(micro_batches, loss_of)
-    for micro_batch in equal_passes(micro_batches, loss_of, passes > 1 and before_last is not nullcontext):
+    last_differs = passes > 1 and before_last is not nullcontext  # as with `no_sync`, where only the last pass sends
+    for micro_batch in equal_passes(micro_batches, loss_of, last_differs):  # with fake tensors, repeats may be skipped
         with nullcontext() if micro_batch is micro_batches[-1] else before_last():
             with first_forward() if micro_batch is micro_batches[0] else nullcontext():
                 loss = loss_of(micro_batch) if passes == 1 else loss_of(micro_batch) * (len(micro_batch) / len(batch))
@@ -125,7 +126,7 @@ def squared_norm(gradient: torch.Tensor | SparseGradient) -> torch.Tensor:
     """Return the square of a gradient's 2-norm, in float32 at least.
 
     Torch's `norm` adds one element after the other on a CPU. For a flat float32 gradient of 80 million elements the
-    result is off by a percent, so this function takes the norms of rows first.
+    result is off by a percent, so this function cuts the gradient into rows, and adds up their squared norms.
     """
     if isinstance(gradient, SparseGradient):
         return torch.stack([squared_norm(values) for values in gradient.list_values()]).sum()

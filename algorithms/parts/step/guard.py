@@ -24,8 +24,8 @@ from algorithms.parts.step.unused import MARK, is_marked
 from harness.errors import UserError
 from harness.state.parameters import Slot
 
-# The guard sets this attribute of a model whose loop zeroes gradients in place. Such a loop skips unused parameters
-# only in its first step. The attribute is saved in checkpoints, so that the first step after a resume skips none.
+# If a loop zeroes gradients in place, `grad` is never None again, so torch skips unused parameters only in step 1.
+# The guard notes such a loop in this attribute of the model. Checkpoints save it, so that a resumed run skips none.
 _IN_PLACE = "_gradients_are_zeroed_in_place"
 _guarded = WeakTensorKeyDictionary()  # maps a parameter to its guard, its index in the guard, and its hook's handle
 
@@ -50,7 +50,8 @@ def release_parameters_(parameters: Iterable[nn.Parameter]) -> None:
     """Stop guarding these parameters. Unguarded ones are ignored."""
     for parameter in parameters:
         if parameter in _guarded:
-            _guarded.pop(parameter)[2].remove()  # the third item is the hook's handle
+            _, _, hook = _guarded.pop(parameter)
+            hook.remove()
 
 
 class _Guard:
@@ -74,9 +75,10 @@ class _Guard:
         self._is_after_step = False  # whether no gradient has arrived since the last optimizer step
 
     def before_accumulation(self, index: int, _: torch.Tensor) -> None:
+        """Bind the gradients that the loop has set to None, and count this parameter as used."""
         if self._check_parameter(index).grad is None:
             self._bind_again()
-        elif self._is_after_step and (model := self._model()) is not None:  # the loop has not set `grad` to None
+        elif self._is_after_step and (model := self._model()) is not None:  # a new step, but `grad` is not None
             vars(model)[_IN_PLACE] = True
         self._is_after_step = False
         self._unused.discard(index)
@@ -88,7 +90,7 @@ class _Guard:
         if may_skip and parameter.grad is not None and is_marked(self._gradients[index]):
             parameter.grad = None
         else:
-            self._unused.discard(index)
+            self._unused.discard(index)  # nothing is hidden, so `after_step` has nothing to put back
 
     def after_step(self, index: int) -> None:
         self._is_after_step = True
@@ -103,7 +105,7 @@ class _Guard:
             parameter = reference()
             if parameter is not None and parameter.grad is None:
                 unbound[index] = parameter
-        if len(unbound) == len(self._layout):
+        if len(unbound) == len(self._layout):  # all are None, so fill them in one call
             self._flat.fill_(MARK)
         else:
             for index in unbound:
@@ -113,7 +115,7 @@ class _Guard:
         self._unused.update(unbound)
         model = self._model()
         if model is not None:
-            vars(model).pop(_IN_PLACE, None)
+            vars(model).pop(_IN_PLACE, None)  # this loop does set `grad` to None
 
     def _check_parameter(self, index: int) -> nn.Parameter:
         """Return a parameter, and refuse it if its `data` or `grad` is no longer a view of the flat vectors."""
@@ -127,10 +129,8 @@ class _Guard:
 
 
 def _make_replaced_error(name: str, attribute: str, vector: str) -> UserError:
-    return UserError(
-        f"the algorithm has replaced {name}.{attribute}, which cuts it off from the flat {vector} of flatten_: "
-        f"write in place, as in parameter.{attribute}.copy_(new)"
-    )
+    cause = f"the algorithm has replaced {name}.{attribute}, which cuts it off from the flat {vector} of flatten_"
+    return UserError(f"{cause}: write in place, as in parameter.{attribute}.copy_(new)")
 
 
 @cache
@@ -139,7 +139,7 @@ def _hook_optimizers() -> None:
 
     def guarded(optimizer: torch.optim.Optimizer) -> Iterator[tuple[_Guard, int, Any]]:
         for group in optimizer.param_groups:
-            yield from filter(None, map(_guarded.get, group["params"]))
+            yield from filter(None, map(_guarded.get, group["params"]))  # an unguarded parameter gives None
 
     def before_step(optimizer: torch.optim.Optimizer, *_: Any) -> None:
         for guard, index, _hook in guarded(optimizer):

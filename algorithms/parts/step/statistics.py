@@ -43,10 +43,10 @@ class RunningStatistics:
         if not layers:
             return
         self._sizes = [len(buffer) for buffer in self._values]
-        first = self._values[0]
-        indexed_sizes = enumerate(self._sizes)  # the means of all layers come first, then their variances
-        numbers = [first.new_full((size,), index % len(layers), dtype=torch.int64) for index, size in indexed_sizes]
-        self._layer_of_value = torch.cat(numbers)  # for each element of `Statistics.values`, the index of its layer
+        first = self._values[0]  # the tensors below are made on its device
+        indexed_sizes = enumerate(self._sizes)  # buffer i is the mean of layer i, and i + len(layers) is its variance
+        owners = [first.new_full((size,), index % len(layers), dtype=torch.int64) for index, size in indexed_sizes]
+        self._layer_of_value = torch.cat(owners)  # for each element of `Statistics.values`, the index of its layer
         self._retained = first.new_tensor([1 - (layer.momentum or 0.0) for layer in layers], dtype=torch.float64)
         self._is_cumulative = first.new_tensor([layer.momentum is None for layer in layers], dtype=torch.bool)
 
@@ -65,11 +65,13 @@ class RunningStatistics:
         batches = after.counts - before.counts
         counts = common.counts + batches
         decay = self._retained**batches  # (1 - momentum)^k, for each layer
-        # With momentum=None a layer keeps the plain mean of all batches.
+        # The result is after + common_weight (common - after) + before_weight (after - before). With a momentum, both
+        # weights are `decay`, which gives the formula at the top. A cumulative layer (momentum=None) keeps the plain
+        # mean of all batches, so each weight is a share of the total count.
         total = counts.clamp(min=1).double()
         common_weight = torch.where(self._is_cumulative, common.counts / total, decay)
         before_weight = torch.where(self._is_cumulative, before.counts / total, decay)
-        latest = after.values.to(common.values.dtype)  # with a momentum, the next lines are the formula at the top
+        latest = after.values.to(common.values.dtype)
         values = latest + common_weight.to(latest.dtype)[self._layer_of_value] * (common.values - latest)
         values += before_weight.to(latest.dtype)[self._layer_of_value] * (latest - before.values)
         values[len(values) // 2 :].clamp_(min=0)  # rounding must not make a variance negative

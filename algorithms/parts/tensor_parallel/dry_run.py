@@ -54,17 +54,17 @@ def why_plan_is_wrong(problem: Layered, degree: int) -> str | None:
 def _try_plan(problem: Layered, degree: int) -> str:
     """Run the unsplit model and then the last rank's share of it. Return how they differ; "" if they agree."""
     plan = plan_of(problem)
-    rank = _OneRank(problem, degree, degree - 1)
-    with (
-        dry_run_model(problem, needs_values=True) as model,
-        _attach_hooks(problem, _switch_off_dropout(problem, model), rank.record, rank.record),
-    ):
-        expected = _compute_gradients(problem, model)
+    rank = _OneRank(problem, degree, rank=degree - 1)
+    with dry_run_model(problem, needs_values=True) as model:
+        _switch_off_dropout(problem, model)
+        with _attach_hooks(problem, model, shard=rank.record, unshard=rank.record):
+            expected = _compute_gradients(problem, model)
     # A fresh model, since a pass in train mode may change buffers.
     with dry_run_model(problem, needs_values=True) as model:
         resize_heads_(model, plan, degree)
         try:
-            with _attach_hooks(problem, _switch_off_dropout(problem, model), rank.shard, rank.unshard):
+            _switch_off_dropout(problem, model)
+            with _attach_hooks(problem, model, rank.shard, rank.unshard):
                 actual = _compute_gradients(problem, model)
         except torch.OutOfMemoryError:
             raise
@@ -74,6 +74,7 @@ def _try_plan(problem: Layered, degree: int) -> str:
     floor = 1e-2 * max((gradient.norm() for gradient in expected.values()), default=0.0)
     for name, gradient in reversed(expected.items()):
         is_partial = plan.get(name.rpartition(".")[0]) == PARTIAL  # each rank may then have one term of the gradient
+        # After a latent, `shard` supplies the other ranks' terms, so there a partial module rightly gets them all.
         expects_one_term = is_partial and LATENT not in plan.values()
         if expects_one_term and gradient.any() and torch.equal(actual[name], gradient):
             return f'every rank has the full gradient of {name}: remove the style "partial" from its module'
@@ -87,10 +88,10 @@ def sharded_draws(problem: Layered, degree: int) -> dict[str, set[bool]]:
     """Return for each module that draws random tensors whether they are sharded: {True}, {False} or both."""
     if not trace_of(problem).draws:
         return {}
-    first = _OneRank(problem, degree, 0)  # rank 0 has the largest shard of a vocabulary
-    with dry_run_model(problem) as model:
+    first = _OneRank(problem, degree, rank=0)  # rank 0 has the largest shard of a vocabulary
+    with dry_run_model(problem) as model:  # only shapes matter, so copies of a shard stand in for the other ranks
         resize_heads_(model, plan_of(problem), degree)
-        with _attach_hooks(problem, model, first.take, lambda name, x: torch.cat([x] * degree, -1)):
+        with _attach_hooks(problem, model, shard=first.take, unshard=lambda name, x: torch.cat([x] * degree, -1)):
             draws = record_trace(problem.without_chunks(), model).draws
     are_sharded = {}  # a random tensor is sharded if its shape differs from that in the unsplit pass
     for name, unsplit_shapes in trace_of(problem).draws.items():
@@ -144,7 +145,9 @@ class _OneRank:
         return self._insert_shard(name, shard, recorded)
 
     def _insert_shard(self, name: str, shard: torch.Tensor, full: Any) -> torch.Tensor:
-        return full.index_copy(-1, self.take(name, torch.arange(full.shape[-1], device=full.device)), shard)
+        """Return a copy of `full` in which `shard` replaces this rank's features."""
+        feature_indices = self.take(name, torch.arange(full.shape[-1], device=full.device))
+        return full.index_copy(-1, feature_indices, shard)
 
 
 @contextmanager
@@ -175,17 +178,17 @@ def _attach_hooks(problem: Layered, model: nn.Module, shard: Hook, unshard: Hook
         yield
 
 
-def _switch_off_dropout(problem: Layered, model: nn.Module) -> nn.Module:
+def _switch_off_dropout(problem: Layered, model: nn.Module) -> None:
     """Put the modules that draw dropout masks into eval mode, since the masks' shapes differ between passes."""
     for name in trace_of(problem).draws:
         model.get_submodule(name).training = False
-    return model
 
 
 def _compute_gradients(problem: Layered, model: nn.Module) -> dict[str, torch.Tensor]:
     with forked_generators(0):
         losses = [problem.loss(model, first_samples(problem))]
-        gradients = backward_without_memory(model, losses, COMPARED if problem.is_large else sys.maxsize)
+        max_elements = COMPARED if problem.is_large else sys.maxsize  # how many of each gradient are kept and compared
+        gradients = backward_without_memory(model, losses, max_elements)
     return {name: gradients[name] for name in trainable(model) if name in gradients}
 
 

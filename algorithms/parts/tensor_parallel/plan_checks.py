@@ -35,17 +35,20 @@ def check_tensor_parallel(
         return []
     sharded_layers = sequence_layers(problem) if sequence_parallel else set()
     _check_parameters(problem, model_to_look_at(problem), sharded_layers)
-    if cause := sequence_parallel and why_positions_stay_whole(problem):
+    cause = why_positions_stay_whole(problem) if sequence_parallel else ""
+    if cause:
         setting = f"{names.prefix}.sequence_parallel=true"
         raise UserError(f"{setting} would make {cause} differ between ranks: set it to false")
     skips_dry_run = problem.is_large and not problem.runs_user_code  # built-in plans are tested on small models instead
     reason = "" if skips_dry_run else why_plan_is_wrong(problem, degree)  # None if the dry run does not fit into memory
     if reason:
         raise UserError(f"the problem's tensor_plan does not work with {field}={degree}: {reason}")
-    mixed = [name or "the model" for name, kinds in sharded_draws(problem, degree).items() if len(kinds) > 1]
+    mixed = [name for name, is_sharded in sharded_draws(problem, degree).items() if is_sharded == {True, False}]
     note = "draws random numbers for sharded and replicated activations, so all shards get one mask: use nn.Dropout"
-    untested = "the tensor_plan is not tested, since its dry runs fit no device: try it on a smaller model"
-    return [f"{name} {note}" for name in mixed[:1]] + ([untested] if reason is None else [])
+    warnings = [f"{mixed[0] or 'the model'} {note}"] if mixed else []  # the model itself has the name ""
+    if reason is None:
+        warnings.append("the tensor_plan is not tested, since its dry runs fit no device: try it on a smaller model")
+    return warnings
 
 
 def _check_parameters(problem: Layered, model: nn.Module, sharded_layers: set[str]) -> None:

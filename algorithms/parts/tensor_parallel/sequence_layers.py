@@ -8,7 +8,6 @@ shard.
 
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Any
 
 import torch
 from torch import nn
@@ -43,9 +42,7 @@ def _change_input_(module: nn.Module, change: Callable[[torch.Tensor], torch.Ten
     module.register_forward_pre_hook(partial(_change_first_argument, change), with_kwargs=True)
 
 
-def _change_first_argument(
-    change: Callable, _: nn.Module, args: tuple, kwargs: dict[str, Any]
-) -> tuple[tuple, dict[str, Any]]:
+def _change_first_argument(change: Callable, _: nn.Module, args: tuple, kwargs: dict) -> tuple[tuple, dict]:
     if args:
         return (change(args[0]), *args[1:]), kwargs
     if "hidden_states" in kwargs:
