@@ -8,7 +8,7 @@ import runpy
 import sys
 import traceback
 from collections.abc import Callable, Sequence
-from itertools import dropwhile
+from itertools import dropwhile, takewhile
 from pathlib import Path
 from types import ModuleType
 
@@ -23,19 +23,15 @@ from twinclock_imports import ROOT
 from twinclock_imports.shared_names import claimed, release
 from twinclock_imports.users_modules import NameClash, refuse_clashes
 
-_OURS = str(Path(__file__).parents[2]) + os.sep
-_ABOVE = (_OURS, os.path.dirname(multiprocessing.__file__))  # the code above the script's frames in a traceback
-_TOLD = 10_000  # characters sent to the launcher: the start of an error, and the end of its traceback
+_OUR_FOLDER = str(Path(__file__).parents[2]) + os.sep  # hardware/
+_CALLERS = (_OUR_FOLDER, os.path.dirname(multiprocessing.__file__))  # the folders of the code that calls the script
+_MAX_CHARACTERS = 10_000  # a rank sends the launcher this much of a message's start, and of a traceback's end
 
-Note = tuple[str, str, str, int]  # a failure: "user" or "failed", its message, its traceback, and an exit status
+Note = tuple[str, str, str, int]  # a serialised failure: (kind: "user" or "failed", message, traceback, exit status)
 
 
 class Exited(WorkerFailed):
-    """A rank has ended with an exit status other than 0.
-
-    Attributes:
-        status: the exit status.
-    """
+    """A rank has ended with an exit status other than 0, which is in `status`."""
 
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
@@ -47,7 +43,6 @@ class Script:
 
     Args:
         path: path of the file, or the name of a module.
-        arguments: arguments of the script.
         is_module: whether to run it as `python -m` does.
         advice: returns what to put behind the message of an exception that the script raises.
     """
@@ -71,16 +66,17 @@ class Script:
         self.explain(rank, self._run_as_main)
 
     def prepare(self) -> None:
-        """Give this process the script's arguments, and let it import what the script would."""
+        """Give this process the script's arguments, and put the script's folder in place of ours in `sys.path`."""
         sys.argv = self._arguments
         sys.path[:] = [str(self._folder), *(folder for folder in sys.path if os.path.abspath(folder) != ROOT)]
-        release("algorithms", "experiments")  # the user may have packages with these names too
+        release("algorithms", "experiments")  # if the user has packages with these names, imports now find those
         launchers.refuse_in_script()
 
     def _run_as_main(self) -> None:
+        """Run the script in a new, empty module `__main__`, which multiprocessing also knows as `__mp_main__`."""
         main = sys.modules["__main__"] = sys.modules["__mp_main__"] = ModuleType("__main__")
         vars(main).update(__file__=str(self._path), __builtins__=__builtins__)
-        refuse_clashes(self._path, "", claimed)
+        refuse_clashes(self._path, package="", among=claimed)  # our modules must not shadow those of the user
         if self._is_module:
             runpy._run_module_as_main(self._arguments[0])  # type: ignore[attr-defined]  # what `python -m` calls
         else:
@@ -125,14 +121,15 @@ class Script:
 
 
 def _convert_child_error(error: ProcessException) -> TwinclockError:
-    """Return the failure of a rank that the script has spawned."""
-    if isinstance(failure := getattr(error, "failure", None), TwinclockError):  # the rank was simulated
+    """Convert the exception of `torch.multiprocessing.spawn` into the failure of the rank that the script spawned."""
+    if isinstance(failure := getattr(error, "failure", None), TwinclockError):  # a simulated spawn attaches its failure
         return failure
     rank = f"rank {error.error_index}"
-    if not isinstance(error, ProcessExitedException):
+    if not isinstance(error, ProcessExitedException):  # the child has raised an exception
         details = error.msg.partition("following error:\n")[2]  # torch's message ends with the child's traceback
-        # The exception's own text begins at the first line without indentation after the last frame.
-        exception_text = re.split(r"\n(?=\S)", details.rpartition('\n  File "')[2], maxsplit=1)[-1]
+        from_last_frame = details.rpartition('\n  File "')[2]
+        # A frame's lines are indented, so the first line that is not begins the text, such as "ValueError: ...".
+        exception_text = re.split(r"\n(?=\S)", from_last_frame, maxsplit=1)[-1]
         return WorkerFailed(f"{rank} failed: {exception_text.strip()}", details)
     if error.signal_name:
         return WorkerFailed(f"{rank} was killed by {error.signal_name}")
@@ -173,7 +170,7 @@ def note_of(error: BaseException, rank: int) -> Note:
     else:
         message = f"rank {rank} failed: {describe_error(error)}"
         details = "".join(traceback.format_exception(error))
-    return kind, message[:_TOLD], details[-_TOLD:], status
+    return kind, message[:_MAX_CHARACTERS], details[-_MAX_CHARACTERS:], status
 
 
 def failure_of(note: Note) -> TwinclockError:
@@ -185,10 +182,11 @@ def failure_of(note: Note) -> TwinclockError:
 
 
 def _format_traceback(error: Exception) -> str:
-    """Return the traceback below the line that runs the script, down to where our own code begins."""
+    """Return the script's part of a traceback, without the frames that call it or those of our code that it calls."""
     report = traceback.TracebackException.from_exception(error)
-    frames = list(dropwhile(lambda frame: "runpy" in frame.filename or frame.filename.startswith(_ABOVE), report.stack))
-    frames = [frame for frame in frames if frame.filename != steps.__file__]  # it wraps the first backward passes
-    our_indices = (i for i, frame in enumerate(frames) if frame.filename.startswith(_OURS))
-    report.stack = traceback.StackSummary.from_list(frames[: next(our_indices, None)])
+    below = dropwhile(lambda frame: "runpy" in frame.filename or frame.filename.startswith(_CALLERS), report.stack)
+    # steps.py only wraps torch's backward pass. Drop its frames, so that the cut below keeps those of torch.
+    frames = [frame for frame in below if frame.filename != steps.__file__]
+    script_frames = takewhile(lambda frame: not frame.filename.startswith(_OUR_FOLDER), frames)
+    report.stack = traceback.StackSummary.from_list(list(script_frames))
     return "".join(report.format())

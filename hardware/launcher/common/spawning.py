@@ -32,14 +32,14 @@ PARENT_JOINS = (
     "init_process_group in a script that has started ranks itself: a parent cannot be a rank too, so let it start all "
     "ranks, or none, and start other work with multiprocessing.Process"
 )
-_MAKE_GROUPS = {"init_process_group", "init_device_mesh"}
+_MAKE_GROUPS = {"init_process_group", "init_device_mesh"}  # torch's functions that make the default process group
 _PLACE = ("RANK", "LOCAL_RANK", "ROLE_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "ROLE_WORLD_SIZE")
 
 
 def is_a_rank(process: BaseProcess) -> bool:
     """Return whether a process is to run code of the user's that calls `init_process_group`, directly or not."""
     arguments = [*process._args, *process._kwargs.values()]
-    reach = _find_reach([process._target, type(process).run], arguments, type(process))
+    reach = _find_reach([process._target, type(process).run], arguments, owner=type(process))
     return bool(reach.names & _MAKE_GROUPS)
 
 
@@ -55,6 +55,7 @@ def may_read_node(function: Callable[..., Any], arguments: Iterable[object]) -> 
 
 
 def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner: type = object) -> "_Reach":
+    """Collect the names that the functions, and functions among their arguments, may use. `owner` is their class."""
     reach = _Reach(owner)
     reach.follow(functions)
     if reach.has_code:  # else it is a library's process, such as a DataLoader's worker
@@ -63,20 +64,24 @@ def _find_reach(functions: Iterable[object], arguments: Iterable[object], owner:
 
 
 class _Reach:
-    """Collects the names that some functions of the user use, directly or through the functions that they may call."""
+    """Collects the names that some functions of the user use, directly or through the functions that they may call.
+
+    Nothing is run. For `helpers.setup()`, a code object lists only the names `helpers` and `setup`, so each name is
+    looked up in the function's globals and in all modules and classes seen so far. That may find too much.
+    """
 
     def __init__(self, owner: type) -> None:
         self.names = set[str]()
         self.has_code = False  # whether a function of the user's, and not only of libraries, was found
         self._owners: list[Any] = list(owner.__mro__)  # the modules and classes in which attributes are looked up
-        self._seen: dict[int, object] = {}
+        self._seen: dict[int, object] = {}  # by id, since not all objects can be hashed
 
     def follow(self, objects: Iterable[object]) -> None:
         """Add the names of the functions among these objects, then of all they refer to, until nothing new is found."""
         while unseen := {id(target): target for target in objects if id(target) not in self._seen}:
             self._seen |= unseen
             objects = [referent for target in unseen.values() for referent in self._list_referents(target)]
-            objects += [vars(owner).get(name) for owner in self._owners for name in self.names]  # as attributes
+            objects += [vars(owner).get(name) for owner in self._owners for name in self.names]  # each `owner.name`
 
     def _list_referents(self, target: Any) -> list[object]:
         """Return the objects that a call of `target` may lead to, and record the names that its code uses."""
@@ -97,8 +102,8 @@ class _Reach:
         if issubclass(kind, type):  # `target` is a class
             self._owners += target.__mro__
             return [vars(base).get("__init__") for base in target.__mro__]
-        if issubclass(kind, ModuleType) and not (vars(target).get("__file__") or "<").startswith(LIBRARIES):
-            self._owners.append(target)
+        if issubclass(kind, ModuleType) and not (vars(target).get("__file__") or "<no file>").startswith(LIBRARIES):
+            self._owners.append(target)  # a module of the user's; one without a file counts as a library's
         return []
 
 
@@ -109,7 +114,7 @@ def _read_cell(cell: CellType) -> object:
 
 
 def _collect_names(code: CodeType) -> set[str]:
-    """Return the names that code and its inner functions use, and their strings that end with `_RANK`."""
+    """Return the names that code and its inner functions use, and strings like "NODE_RANK" for `may_read_node`."""
     names = set(code.co_names)
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
@@ -135,10 +140,12 @@ def take_over(
 
     def start_all(*arguments: Any, **options: Any) -> Any:
         __tracebackhide__ = True  # from pytest
-        return (partial(start_processes, torch_start) if os.getpid() == pid else torch_start)(*arguments, **options)
+        if os.getpid() != pid:  # a forked child inherits the patch, but its processes are not taken over
+            return torch_start(*arguments, **options)
+        return start_processes(torch_start, *arguments, **options)
 
     def start_one(process: BaseProcess) -> None:
-        is_new_child = os.getpid() == pid and process._popen is None
+        is_new_child = os.getpid() == pid and process._popen is None  # `_popen` is set once a process was started
         if is_new_child and not dist.is_initialized() and is_a_rank(process):
             start_rank(process, start)
         else:

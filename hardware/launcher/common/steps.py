@@ -19,7 +19,7 @@ from hardware.launcher.common.updates import Updates, has_optimizer
 from harness.environment.patching import patch
 
 MARK = "call twinclock.mark_step() at the end of each step"
-_PATIENCE = 64  # backward passes without a step, after which a script that is to be stopped gets a note
+_PATIENCE = 64  # with --steps, a note is printed if this many backward passes have not ended any step
 _counting = list["Steps"]()  # the open counters of this process
 
 
@@ -46,18 +46,17 @@ class Steps:
     Args:
         ended: is called at the end of each step, with the updated parameters in a list or in nested lists.
         limit: the number of steps after which `Stopped` is raised; None for no limit.
-
-    Attributes:
-        count: the number of steps that have ended.
     """
 
     def __init__(self, ended: Callable[[list[Any]], None], limit: int | None = None) -> None:
-        self.count = 0
+        self.count = 0  # the steps that have ended
         self._ended = ended
         self._limit = limit
         self._owner = os.getpid(), threading.get_ident()
-        self._has_begun = self._is_marked = self._is_in_backward = False
-        self._stepped = set[int]()  # the optimizers that have stepped since the end of the last step
+        self._has_begun = False  # whether an optimizer has begun a `step()` that `_after_step` has yet to handle
+        self._is_marked = False  # whether the script has ever called `mark_step`
+        self._is_in_backward = False
+        self._stepped = set[int]()  # the ids of the optimizer that ended the last step, and of those that followed it
         self._hooks = (
             register_optimizer_step_pre_hook(self._before_step),
             register_optimizer_step_post_hook(self._after_step),
@@ -80,7 +79,7 @@ class Steps:
             hook.remove()
 
     def mark(self) -> None:
-        """End a step. The first mark ends none if an optimizer has already ended that step."""
+        """End a step, unless this is the first mark and the hook of an optimizer has already counted that step."""
         if self._is_owner():
             is_counted = not self._is_marked and bool(self._stepped)
             self._is_marked = True
@@ -95,13 +94,13 @@ class Steps:
         self._has_begun = not self._is_marked  # the next `_after_step` clears it, so nested optimizers count once
 
     def _after_step(self, optimizer: Optimizer, *_: Any) -> None:
-        """End a step, unless the optimizer only follows another one within the same step."""
+        """End a step, unless the optimizer only follows another one: in the order A, B, A, B, only A ends steps."""
         if not self._has_begun or not self._is_owner():
             return
         self._has_begun = False
         if not self._stepped:  # the first step of any optimizer: backward passes need no more watching
             self._stop_watching()
-        elif id(optimizer) not in self._stepped:
+        elif id(optimizer) not in self._stepped:  # a follower; an optimizer that steps again begins the next round
             self._stepped.add(id(optimizer))
             return
         self._stepped = {id(optimizer)}
@@ -122,7 +121,7 @@ class Steps:
             if self._is_in_backward or has_explicit_steps or not self._is_owner():
                 return differentiate(*arguments, **options)
             self._before_backward()
-            if self._infers and differentiate is self._backward:
+            if self._infers and differentiate is self._backward:  # `autograd.grad` leaves no `.grad` to watch
                 self._updates.watch(arguments[0] if arguments else options.get("tensors"))
             self._is_in_backward = True
             try:
@@ -136,20 +135,22 @@ class Steps:
     def _before_backward(self) -> None:
         """End a step if a script without an optimizer has updated its parameters since the last backward pass."""
         if self._infers and self._updates.have_happened():
-            self._infers = self.count > 0 or not has_optimizer()  # the slow search is made only at the first update
-            if self._infers and self.count == 0:
-                _print_note(
-                    "the script has no torch.optim.Optimizer, so a step ends at the first backward pass after its "
-                    f"parameters were updated or their gradients cleared; if that is wrong, {MARK}"
-                )
-            if self._infers:
+            is_first_update = self.count == 0
+            if is_first_update and has_optimizer():  # a slow search, so it is made only once
+                self._infers = False
+            else:
+                if is_first_update:
+                    _print_note(
+                        "the script has no torch.optim.Optimizer, so a step ends at the first backward pass after its "
+                        f"parameters were updated or their gradients cleared; if that is wrong, {MARK}"
+                    )
                 self._end_step(self._updates.parameters())
         if self._passes == _PATIENCE and self.count == 0 and self._limit is not None:
             _print_note(f"no step has ended in {_PATIENCE} backward passes, and only steps stop the script: {MARK}")
         self._passes += 1
 
     def _stop_watching(self) -> None:
-        """Give torch its own functions back, unless the script has replaced them."""
+        """Stop wrapping `autograd.backward` and `autograd.grad`, unless the script has replaced them in turn."""
         for replacement in self._patches:
             if not replacement.is_overwritten():
                 replacement.undo()

@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from itertools import pairwise
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -25,14 +26,15 @@ from harness.libraries import INSTALLED, STANDARD, find_package
 STILL_S = 2.0  # host seconds without new memory, after which a script that has read its rank is taken to wait
 IDLE_S = 5.0  # host seconds without processor time, after which any script is taken to wait
 _LOOK_S = 0.25  # the time between two measurements of memory and processor time
-_IDLE_SHARE = 0.01  # of a core; a loop that looks for a file ten times a second takes less
-_GROWTH_PAGES = 64  # a waiting loop may keep a few objects
+_IDLE_SHARE = 0.01  # less than this share of a core is idle; a loop that looks for a file ten times a second takes less
+_GROWTH_PAGES = 64  # growth up to this many pages is no progress, since a waiting loop may keep a few objects
 _RANK_VARIABLES = frozenset({"RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE"})
 _NODE_VARIABLES = frozenset({"NODE_RANK", "GROUP_RANK"})
 _TEST_RUNNERS = ("pytest", "py.test", "unittest")
-_OURS = tuple(os.path.join(Path(__file__).parents[3], name, "") for name in ("hardware", "harness"))
-_TOOLS = (*_OURS, os.path.join(os.path.dirname(torch.__file__), ""), *find_package("wandb"))
-_MAPPINGS = ("<frozen", os.__file__, os.path.join(STANDARD, "_collections_abc.py"))  # the code of `os.environ.get`
+_OUR_FOLDERS = tuple(os.path.join(Path(__file__).parents[3], name, "") for name in ("hardware", "harness"))
+_TOOL_FOLDERS = (*_OUR_FOLDERS, os.path.join(os.path.dirname(torch.__file__), ""), *find_package("wandb"))
+# The files whose frames lie between a call of `os.getenv` or `os.environ.get` and `os.environ.__getitem__`.
+_ENVIRON_FILES = ("<frozen", os.__file__, os.path.join(STANDARD, "_collections_abc.py"))
 
 
 class Waiting:
@@ -62,7 +64,7 @@ class Waiting:
 
         def get_variable(environment: Any, name: Any) -> Any:
             if name in _RANK_VARIABLES or name in _NODE_VARIABLES:
-                self._note_read(name, _find_caller(sys._getframe(1), _MAPPINGS).f_code.co_filename)
+                self._note_read(name, path=_find_caller(sys._getframe(1), _ENVIRON_FILES).f_code.co_filename)
             self._last_name = name
             return self._get_variable(environment, name)
 
@@ -78,7 +80,7 @@ class Waiting:
 
     def note_sleep(self) -> None:
         """Report a wait if the script is about to sleep, and either has read its rank or sleeps in a loop."""
-        frame = _find_caller(sys._getframe(), _OURS)
+        frame = _find_caller(sys._getframe(), _OUR_FOLDERS)
         path = frame.f_code.co_filename
         is_loop = (path, frame.f_lineno) in self._slept_at and not path.startswith(INSTALLED) and not runs_tests()
         self._slept_at.add((path, frame.f_lineno))
@@ -86,8 +88,8 @@ class Waiting:
             self._waits()
 
     def _note_read(self, name: str, path: str) -> None:
-        # Code that copies the whole environment reads the variables in their order, which does not count.
-        is_copy = (self._last_name, name) in zip(os.environ, list(os.environ)[1:], strict=False)
+        """Note that code in the file `path` has read a variable, unless it is only copying the whole environment."""
+        is_copy = (self._last_name, name) in pairwise(os.environ)  # a copy reads each variable right after the previous
         if _is_of_script(path) and not is_copy:
             self.knows_rank |= name in _RANK_VARIABLES
             self.knows_node |= name in _NODE_VARIABLES and not path.startswith(INSTALLED)
@@ -95,20 +97,20 @@ class Waiting:
     def _poll_usage(self) -> None:
         """Report a wait whenever the script's memory has stopped growing, or it has used no processor, for long."""
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # leave all signals to the other threads
-        most_pages, worked_s = _measure_usage()  # the usage at the last sign of progress
-        still_s = idle_s = 0.0
+        pages_at_progress, cpu_at_progress_s = _measure_usage()
+        still_s = idle_s = 0.0  # the time since the memory last grew, and since the processor was last used
         while self._is_needed():
-            own_s = time.thread_time()
+            poll_began_s = time.thread_time()
             time.sleep(_LOOK_S)
             pages, cpu_s = _measure_usage()
-            worked_s += time.thread_time() - own_s  # this thread's own work does not count as the script's
+            cpu_at_progress_s += time.thread_time() - poll_began_s  # so that this thread's work is not seen as progress
             still_s += _LOOK_S
             idle_s += _LOOK_S
-            if pages > most_pages + _GROWTH_PAGES:
-                most_pages = pages
+            if pages > pages_at_progress + _GROWTH_PAGES:
+                pages_at_progress = pages
                 still_s = 0.0
-            if abs(cpu_s - worked_s) > _IDLE_SHARE * IDLE_S:
-                worked_s = cpu_s
+            if abs(cpu_s - cpu_at_progress_s) > _IDLE_SHARE * IDLE_S:
+                cpu_at_progress_s = cpu_s
                 idle_s = 0.0
             is_still = still_s >= STILL_S and self.knows_rank
             if is_still or (idle_s >= IDLE_S and not runs_tests()):
@@ -131,7 +133,7 @@ def _find_caller(frame: FrameType, skipped: tuple[str, ...]) -> FrameType:
 
 def _is_of_script(path: str) -> bool:
     """Return whether a file is the user's or a package's, other than Python's own, torch, W&B and Twinclock."""
-    return not path.startswith(_TOOLS) and (path.startswith(INSTALLED) or not path.startswith(STANDARD))
+    return not path.startswith(_TOOL_FOLDERS) and (path.startswith(INSTALLED) or not path.startswith(STANDARD))
 
 
 def _measure_usage() -> tuple[int, float]:

@@ -20,7 +20,6 @@ class Marks:
     """The labels and the time axis that a simulated rank adds to the W&B runs of its script.
 
     Args:
-        tags: tags of the run.
         config: the value of the key `twinclock` in the run's config.
         now_s: returns the virtual time, which each row gets under the key `AXIS`.
     """

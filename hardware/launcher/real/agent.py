@@ -15,9 +15,8 @@ def main(port: int, flags: list[str]) -> None:
     """Open the store, and run the ranks to their end."""
     listener = socket.create_server((LOOPBACK, port), backlog=4096)
     port = listener.getsockname()[1]
-    store = TCPStore(
-        LOOPBACK, port, is_master=True, wait_for_workers=False, multi_tenant=True, master_listen_fd=listener.detach()
-    )
+    fd = listener.detach()  # the store takes the socket over
+    store = TCPStore(LOOPBACK, port, is_master=True, wait_for_workers=False, multi_tenant=True, master_listen_fd=fd)
     run.main(["--rdzv-backend=static", f"--master-addr={LOOPBACK}", f"--master-port={store.port}", *flags])
 
 

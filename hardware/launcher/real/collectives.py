@@ -56,7 +56,6 @@ class Collectives:
 
     Args:
         meter: takes the records.
-        rank: the rank of this process.
         on_gpu: is called with the tensors of each operation on a GPU, before it is recorded.
 
     Attributes:

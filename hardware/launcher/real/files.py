@@ -26,7 +26,9 @@ from hardware.real.timing.host_clock import RunClock
 from harness.environment.json_lines import read_lines
 from harness.errors import TwinclockError, WorkerFailed
 
-Events = dict[str, list[list[Any]]]  # by kind, the host time and the details of each event of a rank
+# The events of one rank, by kind. "started" and "stepped" are [host time]. After the time, "logged" has the step and
+# the values, "note" a sentence, "failed" a serialised error (`script.Note`), and "finished" the bytes sent.
+Events = dict[str, list[list[Any]]]
 _FAILED = re.compile(r"failed \(exitcode: (-?\d+)\) local_rank: (\d+)")  # torchrun logs one for each attempt that fails
 
 
@@ -64,7 +66,7 @@ class Job:
 
 
 class RankFiles:
-    """The files of one rank in one attempt, or in one of its spawns, which are counted from 1.
+    """The files of one rank in one attempt. `spawn` is 0 for torchrun's ranks, and counts the script's own from 1.
 
     Attributes:
         journal: a line of JSON for each event, written as it happens.
@@ -93,7 +95,7 @@ class RoleFiles:
         spawned: exists while the spawns of rank 0 count as its ranks.
         grouped: exists once a process of a spawn has made a process group.
         finished: exists once the script has ended in rank 0, whose process may live on.
-        shared: exists once the processes of a spawn have asked for a group with those of all other ranks.
+        shared: exists once it is known that each of torchrun's ranks trains in a child, and the children form a group.
     """
 
     def __init__(self, folder: Path, attempt: int) -> None:
@@ -154,8 +156,9 @@ def _list_events(events: Sequence[Events], kind: str) -> list[list[Any]]:
 
 def _read_spawns(folder: Path, number: int) -> Iterator[Attempt]:
     """Yield an attempt for each spawn of a parent in which a rank has begun."""
-    spawns_and_ranks = [list(map(int, path.name.split(".")[1:3])) for path in folder.glob(f"{number}.*.journal")]
-    last_ranks = {spawn: rank for spawn, rank in sorted(spawns_and_ranks) if spawn}  # spawn 0 is the parent
+    names = [path.name.split(".") for path in folder.glob(f"{number}.*.journal")]  # attempt.spawn.rank.journal
+    spawns_and_ranks = sorted((int(spawn), int(rank)) for _, spawn, rank, _ in names)
+    last_ranks = {spawn: rank for spawn, rank in spawns_and_ranks if spawn != 0}  # the highest rank overwrites the rest
     for spawn, last_rank in sorted(last_ranks.items()):
         files = [RankFiles(folder, number, rank, spawn) for rank in range(last_rank + 1)]
         events = [rank_files.events() for rank_files in files]
@@ -172,14 +175,15 @@ def _read_spawns(folder: Path, number: int) -> Iterator[Attempt]:
 def _add_final_records(attempt: Attempt, files: Sequence[RankFiles], events: Sequence[Events], start_s: float) -> None:
     """Add the records that ranks write at their end, if all have ended without a failure."""
     if all(journal["finished"] for journal in events):
-        attempt.metrics["comm/bytes_total"] = sum(journal["finished"][0][1] for journal in events)
+        finishes = [journal["finished"][0] for journal in events]
+        attempt.metrics["comm/bytes_total"] = sum(sent_bytes for _, sent_bytes in finishes)
         attempt.sent = [pickle.loads(rank_files.sent.read_bytes()) for rank_files in files]
         _add_ledgers(attempt, [pickle.loads(rank_files.ledger.read_bytes()) for rank_files in files], start_s)
 
 
 def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
     """Return an attempt from the ranks' journals alone, with times that count from the host time `start_s`."""
-    logged = next((journal["logged"] for journal in events if journal["logged"]), [])
+    logged = next((journal["logged"] for journal in events if journal["logged"]), [])  # of the first rank that logs
     events_s: list[float] = []
     steps_s = []
     for journal in events:
@@ -194,13 +198,13 @@ def _build_attempt(events: Sequence[Events], start_s: float) -> Attempt:
 
 
 def _find_failure(events: Sequence[Events], rank: int, status: int) -> TwinclockError:
-    """Return the first cause of a failure, given the rank that torchrun names. Later ones may be lost connections."""
+    """Return the earliest error of any rank, or only the exit status if the rank that torchrun blames recorded none."""
     if not events[rank]["failed"]:
         if status < 0:
             return WorkerFailed(f"rank {rank} was killed by {signal.Signals(-status).name}")
         return Exited(f"rank {rank} exited with status {status}", status)
     failures = [journal["failed"][0] for journal in events if journal["failed"]]
-    _, earliest_note = min(failures, key=lambda failure: failure[0])
+    _, earliest_note = min(failures, key=lambda failure: failure[0])  # later errors may be mere lost connections
     return failure_of(earliest_note)
 
 
@@ -210,18 +214,18 @@ def _add_ledgers(attempt: Attempt, ledgers: Sequence[Ledger], start_s: float) ->
     attempt.steps_s = last_of_all([(rank_details.steps - start_s).tolist() for rank_details in details])
     attempt.end_s = max(ledger.finish_s for ledger in ledgers) - start_s
     begin_s, end_s = (start_s + time_s for time_s in measured(attempt.steps_s, attempt.end_s))
-    zeros = [0.0] * len(ledgers)  # the share of the run that each rank's pauses delay: a script has no pauses
-    breakdown = break_down([_clip_ledger(ledger, begin_s, end_s) for ledger in ledgers], begin_s, zeros)
+    clipped = [_clip_ledger(ledger, begin_s, end_s) for ledger in ledgers]
+    breakdown = break_down(clipped, begin_s, shares=[0.0] * len(ledgers))  # shares weigh pauses, and a script has none
     attempt.workers = breakdown.workers
     attempt.metrics |= disturbance([ledger.cores for ledger in ledgers])
     if breakdown.overlap_frac is not None and len(ledgers) > 1:
         attempt.metrics["perf/overlap_frac"] = breakdown.overlap_frac
-    shown = [  # the timeline shows only the first steps
-        replace(ledger, details=replace(rank_details, steps=rank_details.steps[: rank_details.kept]))
-        for ledger, rank_details in zip(ledgers, details, strict=True)
-    ]
+    shown = []
+    for ledger, rank_details in zip(ledgers, details, strict=True):
+        first_steps = rank_details.steps[: rank_details.kept]  # the timeline shows only these
+        shown.append(replace(ledger, details=replace(rank_details, steps=first_steps)))
     names = [f"rank {rank}" for rank in range(len(ledgers))]
-    clock = RunClock(start_s, [[]], [0.0])
+    clock = RunClock(start_s, pauses=[[]], shares=[0.0])
     attempt.timeline = partial(timeline.write, ledgers=shown, clock=clock, names=names)
 
 

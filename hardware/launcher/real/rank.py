@@ -47,13 +47,10 @@ class ScriptStopwatch(Stopwatch):
     """The host's clock until the script shows which GPU it uses, and events on that GPU's stream from then on.
 
     Readings of the host's clock are negative, to tell them from the numbers of events.
-
-    Attributes:
-        device: the GPU, or None.
     """
 
     def __init__(self) -> None:
-        self.device: torch.device | None = None
+        self.device: torch.device | None = None  # the GPU, once the script has shown it
         self._events: Stopwatch | None = None
         self._holders: list[Callable[[], Iterable[array]]] = []  # each returns readings that are still needed
 
@@ -99,11 +96,7 @@ class _Cores(CoreWatch):
 
 
 class Recorder:
-    """Records what the script of this process does from now on.
-
-    Attributes:
-        after_step: is called at the end of each step.
-    """
+    """Records what the script of this process does from now on, and calls `after_step` at each step's end."""
 
     def __init__(self, job: Job, rank: int, files: RankFiles) -> None:
         self._job = job

@@ -35,10 +35,11 @@ from harness.errors import TwinclockError, UserError, WorkerFailed, require
 from twinclock_imports.shared_names import BEGIN
 
 LOOK_S = 0.25  # the time between two checks of the ranks' output and of the free memory
-_SPAWNED = 64  # --log-rank all covers at least this many ranks, since the script may start more than torchrun does
-_AGENT = Path(__file__).with_name("agent.py")
-_WHERE = ("--standalone", "--rdzv-backend", "--rdzv-endpoint", "--master-addr", "--master-port")  # agent.py decides
-_RANK = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"  # for python -c
+_MIN_RANKS = 64  # --log-rank all covers at least this many ranks, since the script may start more than torchrun does
+_AGENT = Path(__file__).with_name("agent.py")  # runs torchrun, and sets the following flags in place of the user's
+_RENDEZVOUS_FLAGS = ("--standalone", "--rdzv-backend", "--rdzv-endpoint", "--master-addr", "--master-port")
+# Each rank runs this with `python -c`. It drops the working directory from the path, and `BEGIN` finds our packages.
+_RANK_CODE = f"import sys; del sys.path[0]; {BEGIN}; from hardware.launcher.real.rank import main; main()"
 
 
 def check(hardware: Hardware, options: Options) -> list[str]:
@@ -48,9 +49,8 @@ def check(hardware: Hardware, options: Options) -> list[str]:
         UserError: naming the setting and what would work.
     """
     if type(hardware) not in (RealMachine, Gpus):
-        raise UserError(
-            f"--hardware {options.hardware} cannot run a script: choose cpu, gpus or simulated hardware such as sim_dgx"
-        )
+        fix = "choose cpu, gpus or simulated hardware such as sim_dgx"
+        raise UserError(f"--hardware {options.hardware} cannot run a script: {fix}")
     if options.fake:
         raise UserError(f"--fake predicts, and --hardware {options.hardware} is real: choose sim_dgx or sim_here")
     rule = f"must be 1 with --hardware {options.hardware}, which is this machine (simulated hardware has more nodes)"
@@ -72,22 +72,22 @@ def execute(hardware: Hardware, options: Options) -> list[Attempt]:
     """Run a script that `check` has accepted, and return its attempts; the last one has the failure of the run."""
     assert isinstance(hardware, RealMachine | Gpus)
     num_ranks = hardware.workers_offered
-    allow_files_for(max(num_ranks, _SPAWNED))
+    allow_files_for(max(num_ranks, _MIN_RANKS))
     with tempfile.TemporaryDirectory(prefix="twinclock-") as name, ExitStack() as stack:
         folder = Path(name)
         streams = (sys.stdout, sys.stderr)
         outputs = {}
-        for rank in options.shown(max(num_ranks, _SPAWNED)):
+        for rank in options.shown(max(num_ranks, _MIN_RANKS)):
             outputs[rank] = [stack.enter_context(closing(Output(rank, stream))) for stream in streams]
         paths = {rank: (out.path, errors.path) for rank, (out, errors) in outputs.items()}
         cpus = _choose_cpus(hardware)
-        Job(options, paths, cpus, os.sched_getaffinity(0)).write(folder)
+        Job(options, paths, cpus, everywhere=os.sched_getaffinity(0)).write(folder)
         all_outputs = [output for pair in outputs.values() for output in pair]
-        status, ending = _run_torchrun(hardware, options, folder, all_outputs)
+        status, stop_reason = _run_torchrun(hardware, options, folder, all_outputs)
         log = (folder / "log").read_text("utf-8", "replace")
         attempts = read_attempts(folder, num_ranks, log) or [Attempt()]
     last = attempts[-1]
-    last.failure = ending or last.failure
+    last.failure = stop_reason or last.failure
     if status and last.failure is None:
         reason = next((line for line in reversed(log.splitlines()) if line.strip()), f"exit status {status}")
         last.failure = WorkerFailed(f"torchrun failed: {reason}", log)
@@ -106,11 +106,12 @@ def _choose_cpus(hardware: RealMachine | Gpus) -> list[tuple[int, ...]] | None:
 
 
 def _make_environment(hardware: RealMachine | Gpus) -> dict[str, str]:
-    """Return torchrun's environment. The user's variables may replace the network interfaces and a single thread."""
+    """Return torchrun's environment: the user's, with defaults for the network interfaces and the number of threads."""
     threads = {"OMP_NUM_THREADS": str(hardware.intra_op_threads)}
-    loopback = socket.if_indextoname(1)
-    variables = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}"}
-    variables |= threads | dict(os.environ) | (threads if hardware.intra_op_threads > 1 else {})
+    loopback = socket.if_indextoname(1)  # on Linux, interface 1 is loopback; for NCCL, "=" asks for exactly this name
+    variables = {"GLOO_SOCKET_IFNAME": loopback, "NCCL_SOCKET_IFNAME": f"={loopback}", **threads, **os.environ}
+    if hardware.intra_op_threads > 1:  # a setting above 1 wins over the user's variable
+        variables |= threads
     if isinstance(hardware, RealMachine):
         variables |= simd.environment(hardware.simd)
         variables["CUDA_VISIBLE_DEVICES"] = ""  # or the run would not be one on CPUs
@@ -122,34 +123,34 @@ def _run_torchrun(
 ) -> tuple[int | None, BaseException | None]:
     """Run torchrun to its end. Return its exit status, and the error or interrupt for which we ended it, or None."""
     user_flags = options.agent.flags
-    names_port = any(flag.startswith(("--master-port", "--rdzv-end")) for flag in user_flags)
-    port = options.agent.master_port if names_port and not options.agent.is_elastic else 0  # 0 takes any free port
-    flags = [f"--rdzv-id={uuid.uuid4()}", *(flag for flag in user_flags if not flag.startswith(_WHERE))]
+    user_sets_port = any(flag.startswith(("--master-port", "--rdzv-end")) for flag in user_flags)
+    port = options.agent.master_port if user_sets_port and not options.agent.is_elastic else 0  # 0 takes any free port
+    flags = [f"--rdzv-id={uuid.uuid4()}", *(flag for flag in user_flags if not flag.startswith(_RENDEZVOUS_FLAGS))]
     flags += ["--nnodes=1", f"--nproc-per-node={hardware.workers_offered}"]
-    rank_command = ["--no-python", sys.executable, "-u", "-c", _RANK, str(folder)]
+    rank_command = ["--no-python", sys.executable, "-u", "-c", _RANK_CODE, str(folder)]
     memory = MemoryGuard(PREDICT_SIMULATED)
-    ending: BaseException | None = None
+    stop_reason: BaseException | None = None
     with guarded() as guard, (folder / "log").open("wb") as log:
         command = [sys.executable, "-P", str(_AGENT), str(port), *flags, *rank_command]
         agent = subprocess.Popen(command, stdout=log, stderr=log, env=_make_environment(hardware), process_group=0)
-        os.write(guard, b"%d " % agent.pid)
+        os.write(guard, b"%d " % agent.pid)  # `guard` is a pipe to a process that kills torchrun if the launcher dies
         try:
             while not _ends_within(agent, LOOK_S):
-                memory.look()
+                memory.look()  # raises if this machine is running out of memory
                 for output in outputs:
                     output.show(last=False)
         except KeyboardInterrupt as interrupt:
-            ending = interrupt
+            stop_reason = interrupt
             agent.send_signal(signal.SIGINT)  # torchrun passes it on to the ranks, which may save a checkpoint
             with suppress(KeyboardInterrupt):
                 _ends_within(agent, options.agent.shutdown_timeout_s)
         except TwinclockError as error:
-            ending = error
+            stop_reason = error
         agent.kill()
         agent.wait()
     for output in outputs:
         output.show(last=True)
-    return agent.returncode, ending
+    return agent.returncode, stop_reason
 
 
 def _ends_within(process: subprocess.Popen, seconds: float) -> bool:

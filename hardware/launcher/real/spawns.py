@@ -135,11 +135,7 @@ def _wrap_to_report_size(
 class Parent:
     """Starts and records the ranks that a script spawns. Each of torchrun's ranks has one, even if it spawns none.
 
-    Args:
-        is_alone, knows_rank: see `Role`.
-
-    Attributes:
-        role: decides whether the script is a parent.
+    Its `role` decides whether the script is a parent. `Role` documents `is_alone` and `knows_rank`.
     """
 
     def __init__(self, folder: Path, attempt: int, rank: int, is_alone: bool, knows_rank: bool = False) -> None:

@@ -34,8 +34,8 @@ from harness.environment.patching import patch
 from harness.environment.torch_private import require
 from harness.kernels.cache import cache_folder
 
-_NAMES = ("cuda", "torch.accelerator")
-_QUESTIONS = ("is_available", "device_count")  # torch itself calls them too
+_GPU_WORDS = ("cuda", "torch.accelerator")  # a script with one of these in its text is expected to use GPUs
+_QUERIES = ("is_available", "device_count")  # the functions by which a script, and torch itself, asks for GPUs
 _TORCH = os.path.join(os.path.dirname(torch.__file__), "")
 _counters = list[IO[bytes]]()  # the memory counters of the ranks that are being forked
 
@@ -43,7 +43,7 @@ _counters = list[IO[bytes]]()  # the memory counters of the ranks that are being
 def names_gpus(script: Path, arguments: Sequence[str]) -> bool:
     """Return whether the text of a script or its arguments name GPUs."""
     text = script.read_text("utf-8", "replace")
-    return any(name in source for source in (text, *arguments) for name in _NAMES)
+    return any(word in source for source in (text, *arguments) for word in _GPU_WORDS)
 
 
 def has_gpus(compute: Compute) -> bool:
@@ -70,18 +70,13 @@ def shared_by(num_ranks: int) -> Iterator[None]:
 
 
 class Opening:
-    """The GPUs of a rank's process. `offer` patches `torch.cuda` before the script runs, and `open` makes them appear.
-
-    Args:
-        device: the device of the rank.
-        compute: the costs of a GPU.
-    """
+    """The GPUs of one rank. `offer` patches `torch.cuda` before the script runs, and `open` makes them appear."""
 
     def __init__(self, device: RankHost, compute: Compute) -> None:
         assert isinstance(device, RankAccelerator) and isinstance(compute, Roofline) and compute.gpu is not None
         self._device = device
-        self._costs = Costs(device, compute, compute.gpu, ctypes.c_bool(False))  # no GPU is in use yet
-        self._until_open = ExitStack()  # what `open` undoes
+        self._costs = Costs(device, compute, compute.gpu, use=ctypes.c_bool(False))  # no GPU is in use yet
+        self._until_open = ExitStack()  # the contexts that `open` leaves
         num_gpus = int(os.environ["LOCAL_WORLD_SIZE"])
         host = int(os.environ["GROUP_RANK"])
         memory_bytes = int(compute.memory_bytes or sys.maxsize)
@@ -98,7 +93,8 @@ class Opening:
     def note_sharing(self) -> None:
         """Add a note if ranks and GPUs were not one to one, which the predicted times assume."""
         used = self._driver.used()
-        if any(usage.taken_bytes[0] > usage.reserved_bytes.current for usage in used):  # other ranks have some too
+        # `taken_bytes` points to what all ranks have reserved on a GPU, and `reserved_bytes` is this rank's part.
+        if any(usage.taken_bytes[0] > usage.reserved_bytes.current for usage in used):
             note(
                 "several ranks had tensors on one GPU: they shared its memory, but each was timed as if it computed "
                 "there alone; call torch.cuda.set_device first, and give torch.load a map_location"
@@ -127,7 +123,7 @@ class Opening:
         REPLACEMENTS.thread.meter = costs.meter  # collectives end its fused kernel
         self._until_open.enter_context(REPLACEMENTS.charge_to(costs.meter))  # the CPU stands for the accelerator
         patches.tensor_types()
-        for module, names in ((torch.cuda, _QUESTIONS), (torch.accelerator, (*_QUESTIONS, "current_accelerator"))):
+        for module, names in ((torch.cuda, _QUERIES), (torch.accelerator, (*_QUERIES, "current_accelerator"))):
             for name in names:
                 patch(module, name, self._wrap_query(getattr(module, name)))
         os.register_at_fork(after_in_child=self._disable_in_fork)

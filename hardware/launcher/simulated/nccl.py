@@ -23,7 +23,6 @@ class NcclRules:
         name: a name of the group that no other group has had.
         backend: the backend that the script has named: NCCL alone, or NCCL for GPUs and gloo for the CPU.
         rank: the global rank.
-        device: the rank's device.
         store: the rank's store, through which ranks learn who uses which GPU.
         is_eager: whether the group is bound to a device, so that it has one communicator for everything.
     """

@@ -30,16 +30,18 @@ def execute(hardware: Simulated, options: Options, identity: Mapping[str, Any]) 
     agent = options.agent
     attempts = list[Attempt]()
     start_s = 0.0
-    restarts = [0] * ((options.num_nodes or 1) if agent.is_elastic else 1)  # by agent; static agents share one count
+    num_counts = (options.num_nodes or 1) if agent.is_elastic else 1  # static agents all share the count at index 0
+    restarts = [0] * num_counts
     while True:
-        last, node = attempt(later(hardware, start_s), options, identity, restarts, start_s)
+        last, failed_node = attempt(later(hardware, start_s), options, identity, restarts, start_s)
         attempts.append(last)
-        counting_agents = range(len(restarts)) if node is None else [node % len(restarts)]  # `node` has the failed rank
+        # The agent of the failed node counts the restart. If no single rank has failed, as in a deadlock, all do.
+        counting_agents = range(num_counts) if failed_node is None else [failed_node % num_counts]
         is_out_of_restarts = any(restarts[agent_index] >= agent.max_restarts for agent_index in counting_agents)
         if not isinstance(last.failure, WorkerFailed) or is_out_of_restarts:
             return attempts
         for agent_index in counting_agents:
             restarts[agent_index] += 1
-        took_s = last.start_s - start_s + last.end_s  # the agent notices the failure at its next check after this time
-        start_s += (math.floor(took_s / agent.monitor_interval_s) + 1) * agent.monitor_interval_s
+        took_s = last.start_s - start_s + last.end_s  # `end_s` counts from the attempt's own `start_s`
+        start_s += (math.floor(took_s / agent.monitor_interval_s) + 1) * agent.monitor_interval_s  # the next check
         print(f"note: {last.failure}; all ranks start again at {start_s:.6g} virtual s", file=sys.stderr)

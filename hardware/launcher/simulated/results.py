@@ -29,7 +29,7 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
     for proxy in proxies:
         steps_s.append([end.at_s for end, _ in proxy.steps if end.happened])
         notes += proxy.told.get("notes", ())
-    logged = next((proxy.logged for proxy in proxies if proxy.logged), [])
+    logged = next((proxy.logged for proxy in proxies if proxy.logged), [])  # the W&B rows of the first rank that logs
     accounts = [place.timelines.account for place in places]
     attempt = Attempt(
         failure=simulation.failure,
@@ -53,11 +53,11 @@ def attempt_of(simulation: Simulation, proxies: Sequence[Proxy], host_s: float) 
 
 
 def _merge_reads(reports: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the lines of the script that read values of fake tensors, each as the first rank reported it."""
+    """Return the lines of the script that read fake tensors, and the stand-in value that each got in the first rank."""
     reads: dict[str, dict[str, Any]] = {}
     for report in reports:
-        for place, (answer, count) in report.get("reads", {}).items():
-            reads.setdefault(place, {"place": place, "given": answer, "count": count})
+        for line, (stand_in, count) in report.get("reads", {}).items():
+            reads.setdefault(line, {"place": line, "given": stand_in, "count": count})
     return list(reads.values())
 
 
@@ -67,17 +67,20 @@ def _add_workers(attempt: Attempt, simulation: Simulation, proxies: Sequence[Pro
     splits: list[Split] = []
     for place, proxy in zip(simulation.places, proxies, strict=True):
         account = place.timelines.account
-        until_s = min(max(place.finish_s, begin_s), end_s)
-        split = account.split(until_s).since(account.split(begin_s))
+        until_s = min(max(place.finish_s, begin_s), end_s)  # the rank's end, clipped to the span
+        split = account.split(until_s).since(account.split(begin_s))  # its seconds in the span, by activity
         splits.append(split)
         whole_bytes = simulation.machine.fabric.sent_bytes[place.rank]
-        # Each of `proxy.steps` is (its end, the bytes sent until then). Rounding can make a split's times negative.
-        sent_bytes = proxy.steps[-1][1] - proxy.steps[0][1] if len(proxy.steps) > 1 else whole_bytes
-        seconds = until_s - begin_s, split.compute_s, max(0.0, split.exposed_s), max(0.0, split.idle_s)
-        peaks = proxy.told.get("peak_bytes"), proxy.told.get("device_peak_bytes")
-        attempt.workers.append(WorkerReport(place.rank, *seconds, sent_bytes, *peaks))
-    hidden_s = sum(split.hidden_s for split in splits)
-    if (communication_s := hidden_s + sum(split.exposed_s for split in splits)) > 1e-9 * end_s:
+        bytes_by_step = [sent_so_far for _, sent_so_far in proxy.steps]  # the span is from the first step to the last
+        sent_bytes = bytes_by_step[-1] - bytes_by_step[0] if len(bytes_by_step) > 1 else whole_bytes
+        comm_s = max(0.0, split.exposed_s)  # rounding can make these two negative
+        idle_s = max(0.0, split.idle_s)
+        peaks = {name: proxy.told.get(name) for name in ("peak_bytes", "device_peak_bytes")}
+        report = WorkerReport(place.rank, until_s - begin_s, split.compute_s, comm_s, idle_s, sent_bytes, **peaks)
+        attempt.workers.append(report)
+    hidden_s = sum(split.hidden_s for split in splits)  # communication during computing; the rest is exposed
+    communication_s = hidden_s + sum(split.exposed_s for split in splits)
+    if communication_s > 1e-9 * end_s:  # more than a rounding error
         attempt.metrics["perf/overlap_frac"] = min(1.0, max(0.0, hidden_s / communication_s))
 
 
@@ -89,6 +92,7 @@ def _compute_metrics(simulation: Simulation, end_s: float, host_s: float) -> dic
         metrics["run/deaths"] = [{"rank": rank, "time_s": time_s} for rank, time_s in died]
     if end_s > 0:
         metrics["sim/slowdown"] = host_s / end_s
-        for name, carried in list(simulation.traffic().items())[:1]:  # the first link, if any, is the busiest
-            metrics |= {"sim/busiest_link": name, "sim/busiest_link_frac": carried.busy_s / end_s}
+        if traffic := simulation.traffic():
+            name = next(iter(traffic))  # the busiest link comes first
+            metrics |= {"sim/busiest_link": name, "sim/busiest_link_frac": traffic[name].busy_s / end_s}
     return metrics

@@ -55,9 +55,8 @@ def check(hardware: Simulated, options: Options) -> list[str]:
     if hardware.compute_from_rank:
         raise UserError("hardware.compute_from_rank must be empty: the launcher gives all ranks one kind of GPU")
     if options.fake and isinstance(hardware.compute, Measured):
-        raise UserError(
-            "--fake computes nothing that hardware/compute=measured could time: choose another, such as h100"
-        )
+        fix = "choose another, such as h100"
+        raise UserError(f"--fake computes nothing that hardware/compute=measured could time: {fix}")
     torch_private.require("the launcher")
     if options.fake:
         torch_private.require("a script with --fake")

@@ -18,8 +18,7 @@ class ScriptCosts:
     """The costs of a script in the process of one rank.
 
     Args:
-        device: the device of the rank.
-        compute: what computing costs on it.
+        compute: what computing costs on the rank's device.
         names_gpus: whether the text of the script names GPUs, so that it gets them before it asks.
     """
 

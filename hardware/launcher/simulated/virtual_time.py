@@ -49,10 +49,10 @@ def has_virtual_time(path: str) -> bool:
     >>> has_virtual_time("/home/me/train.py"), has_virtual_time(os.__file__), has_virtual_time(logging.__file__)
     (True, False, True)
     """
-    matches = [(len(beginning), virtual) for beginning, virtual in _CLOCKS if path.startswith(beginning)]
-    # Among prefixes of equal length, real time wins.
-    _, is_virtual = max(matches, key=lambda match: (match[0], not match[1]), default=(0, True))
-    return is_virtual
+    matches = [prefix for prefix, _ in _CLOCKS if path.startswith(prefix)]
+    longest = max(matches, key=len, default=None)
+    # A path without a match is the user's, and has virtual time. A prefix listed with both clocks keeps the host's.
+    return all(is_virtual for prefix, is_virtual in _CLOCKS if prefix == longest)
 
 
 def _caller_has_virtual_time(depth: int) -> bool:
@@ -78,7 +78,6 @@ class RankClock:
     """The clock of a rank.
 
     Args:
-        engine: the engine of the rank.
         began_s: what `time.time` says at virtual time 0.
         before_sleep: is called with the seconds when the main thread is about to sleep.
     """
@@ -144,7 +143,8 @@ def virtual_time(clock_of_process: Callable[[], Clock | None]) -> Iterator[None]
 
     imported = _find_imported({name: getattr(time, name) for name in replacements})
     with (
-        replaced(time, replacements, lambda: has_clock() and _caller_has_virtual_time(3)),  # 3 skips the wrappers
+        # Depth 3 is the code that called `time`: 1 is this lambda, and 2 is the wrapper that `replaced` installs.
+        replaced(time, replacements, lambda: has_clock() and _caller_has_virtual_time(depth=3)),
         replaced(timeit, {"default_timer": now_s}, has_clock),
         replaced(timeit.Timer, {"__init__": init}, has_clock),
         ExitStack() as patches,
@@ -162,8 +162,8 @@ def _find_imported(functions: Mapping[str, Callable]) -> list[tuple[ModuleType, 
     """
     names_by_id = {id(function): name for name, function in functions.items()}
     loaded = [module for module in list(sys.modules.values()) if hasattr(module, "__dict__")]  # None blocks an import
-    modules = [module for module in loaded if has_virtual_time(getattr(module, "__file__", None) or "<")]
-    kinds = set(map(type, functions.values()))  # `id` calls the audit hooks, which is slow for all values
+    modules = [module for module in loaded if has_virtual_time(getattr(module, "__file__", None) or "<no file>")]
+    kinds = set(map(type, functions.values()))  # types are compared first, since `id` calls audit hooks and is slow
     imported = []
     for module in modules:
         if module is time or kinds.isdisjoint(map(type, vars(module).values())):

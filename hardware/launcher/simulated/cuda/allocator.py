@@ -20,11 +20,12 @@ from harness.errors import UserError
 
 _POOLS = ("all", "small_pool", "large_pool")
 _SMALL_BYTES = 2**20  # the largest allocation of the small pool
-_HOST_LACKS = re.compile(r"can't allocate memory: you tried to allocate (\d+) bytes")
+_HOST_OUT_OF_MEMORY = re.compile(r"can't allocate memory: you tried to allocate (\d+) bytes")  # torch's CPU allocator
+_POOL_FIELDS = [name for name, *_ in Pool._fields_]
 _COUNTED_AS = {  # a statistic of torch.cuda.memory_stats -> the field of `Pool` that it reports
-    **{kind: kind for kind, *_ in Pool._fields_},
+    **{name: name for name in _POOL_FIELDS},
     **{"active": "allocation", "segment": "allocation", "active_bytes": "allocated_bytes"},
-    "reserved_bytes": "allocated_bytes",  # for the small and the large pool; that of `all` includes cached memory
+    "reserved_bytes": "allocated_bytes",  # `_build_memory_stats` corrects the pool `all`, which includes cached memory
 }
 _ACCELERATOR = {  # functions of torch.accelerator -> those of torch.cuda
     **{name: name for name in ("empty_cache", "memory_stats", "memory_allocated", "max_memory_allocated")},
@@ -56,7 +57,7 @@ class Runtime:
 
 
 class FusedMemory:
-    """Lets the results of compiled functions take the GPU's memory only when a kernel writes them."""
+    """Models `torch.compile`, whose fused kernels keep intermediate results out of the GPU's memory."""
 
     def __init__(self, native: ctypes.CDLL) -> None:
         self._native = native
@@ -70,7 +71,8 @@ class FusedMemory:
         try:
             yield
         except RuntimeError as error:
-            if match := _HOST_LACKS.search(str(error)):  # a GPU may never hold this result
+            # The GPU might never store this result, so the error must blame this machine's memory, and not the GPU's.
+            if match := _HOST_OUT_OF_MEMORY.search(str(error)):
                 raise _make_host_memory_error(int(match[1])) from None
             raise
         finally:
@@ -94,9 +96,10 @@ class FusedMemory:
 def shortage(native: ctypes.CDLL, words: str) -> Exception | None:
     """Return the error to raise if the message `words` says that this machine cannot allocate a tensor, or else None.
 
-    It is a `RuntimeError` only if the GPU has no room either: a script may catch that, and go on with a smaller batch.
+    If the simulated GPU has no room either, that is `torch.OutOfMemoryError`, which a script may catch to go on with a
+    smaller batch. Otherwise a real GPU would have succeeded, and it is a `UserError`.
     """
-    if not (match := _HOST_LACKS.search(words)):
+    if not (match := _HOST_OUT_OF_MEMORY.search(words)):
         return None
     size_bytes = int(match[1])
     device = native.twinclock_device()
@@ -141,6 +144,7 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
     def limit(fraction: float, device: int) -> None:
         _get_usage(driver, device).limit_bytes = min(int(fraction * driver.memory_bytes), driver.memory_bytes)
 
+    refuse_uncached = refused("allocating without the caching allocator", instead="leave it enabled")
     shared_functions = {name: getattr(torch.cuda, cuda_name) for name, cuda_name in _ACCELERATOR.items()}
     shared_functions["empty_host_cache"] = lambda: None  # pinned memory is not cached
     accelerator: dict[str, Any] = {}
@@ -156,15 +160,12 @@ def memory(driver: Driver, synchronize: Callable[[], None]) -> dict[str, Any]:
         "_C._cuda_memorySnapshot": lambda pool: {"segments": _list_segments(driver), "device_traces": []},
         "_C._cuda_getAllocatorBackend": lambda: "native",
         "_C._cuda_cudaCachingAllocator_is_enabled": lambda: True,
-        "_C._cuda_cudaCachingAllocator_enable": lambda value: value or refused(*_UNCACHED)(),
+        "_C._cuda_cudaCachingAllocator_enable": lambda value: value or refuse_uncached(),
         "_C._cuda_ipc_collect": lambda: None,
         "cuda._cudart": Runtime(driver),
         "cuda.device_memory_used": lambda device=None: driver.memory_bytes - torch.cuda.mem_get_info(device)[0],
         **accelerator,
     }
-
-
-_UNCACHED = "allocating without the caching allocator", "leave it enabled"  # what is refused, and what to do instead
 
 
 def _get_usage(driver: Driver, device: int) -> Usage:
@@ -177,7 +178,7 @@ def _get_usage(driver: Driver, device: int) -> Usage:
 def _list_stats(usage: Usage) -> list[Stat]:
     stats = [usage.reserved_bytes]
     for pool in _POOLS:
-        stats += [getattr(getattr(usage, pool), kind) for kind, *_ in Pool._fields_]
+        stats += [getattr(getattr(usage, pool), field) for field in _POOL_FIELDS]
     return stats
 
 
@@ -201,8 +202,8 @@ def _build_memory_stats(usage: Usage) -> dict[str, Any]:
 def _list_segments(driver: Driver) -> list[dict[str, Any]]:
     """Return a segment with one block for each allocation, in the format of `torch.cuda.memory_snapshot`."""
     count = sum(usage.all.allocation.current for usage in driver.used())
-    rows = (ctypes.c_int64 * 4 * count)()
-    num_written = driver.native.twinclock_pieces(rows, count) if count else 0  # one row for each allocation
+    rows = (ctypes.c_int64 * 4 * count)()  # the C++ library fills in a row of four numbers for each allocation
+    num_written = driver.native.twinclock_pieces(rows, count) if count else 0
     segments = []
     for device, address, size, requested in sorted(map(tuple, rows[:num_written])):
         common = {"address": address, "requested_size": requested, "frames": []}

@@ -20,7 +20,7 @@ from harness.environment.patching import patch
 __all__ = ["Functions", "Refused", "devices", "install", "memory", "random_numbers", "refused", "streams"]
 
 Functions = dict[str, Any]  # by their path in torch, such as "_C._cuda_init"
-_TORCHS = {name: getattr(torch.cuda, name) for name in ("is_available", "device_count", "set_device", "_lazy_init")}
+_ORIGINALS = {name: getattr(torch.cuda, name) for name in ("is_available", "device_count", "set_device", "_lazy_init")}
 
 
 def install(functions: Functions) -> None:
@@ -65,15 +65,15 @@ def devices(driver: Driver, load: Callable[[], None]) -> Functions:  # noqa: C90
     def set_device(device: int) -> None:
         torch.cuda.init()
         if device >= (num_devices := len(driver.visible())):
-            raise torch.AcceleratorError(
-                f"CUDA error: invalid device ordinal (cuda:{device}, and this rank sees {num_devices})"
-            )
+            reason = f"cuda:{device}, and this rank sees {num_devices}"
+            raise torch.AcceleratorError(f"CUDA error: invalid device ordinal ({reason})")
         driver.native.twinclock_set_device(device)
 
     def exchange_device(device: int) -> int:
+        """Switch to a device, and return the previous one. A negative number, as in torch, switches nothing."""
         if device < 0:
             return -1
-        if (before := torch.cuda.current_device()) != device:  # only a choice of a GPU counts as using it
+        if (before := torch.cuda.current_device()) != device:  # `set_device` would count as the script's use of a GPU
             set_device(device)
         return before
 
@@ -92,7 +92,7 @@ def devices(driver: Driver, load: Callable[[], None]) -> Functions:  # noqa: C90
         )
 
     return {
-        **{f"cuda.{name}": function for name, function in _TORCHS.items()},  # restores those that the launcher replaced
+        **{f"cuda.{name}": function for name, function in _ORIGINALS.items()},  # ../patches.py has replaced these
         "cuda._initialized": False,
         "cuda._cached_device_count": None,
         "cuda._is_in_bad_fork": lambda: driver.is_loaded and driver.flag("is_forked").value,

@@ -40,11 +40,7 @@ _STAGED_BYTES = 2**16  # copies to the GPU up to this size do not block, even fr
 
 
 class Use(Protocol):
-    """Tells whether the script has used a GPU.
-
-    Attributes:
-        value: whether it has.
-    """
+    """A flag whose `value` tells whether the script has used a GPU."""
 
     value: bool
 
@@ -55,13 +51,11 @@ class Costs(DispatchMode):
     Until a rank uses a GPU, tensors of the CPU are timed as if they were on the accelerator, for CPU-only scripts.
 
     Args:
-        device: the device of the rank.
         roofline: the costs of the GPU.
         gpu: the rates of the host, and of the link between host and GPU.
         use: whether the rank has used a GPU, read at each operator.
 
     Attributes:
-        roofline: the costs of the GPU.
         meter: charges the operators of the GPU.
         regions: the functions that the script has compiled.
         memory: counts the memory that compiled functions write; None until the rank has GPUs.

@@ -12,16 +12,16 @@ import torch
 from harness.environment.patching import patch
 from harness.errors import UserError
 
-_kept = list[torch.library.Library]()  # kernels stay registered while this object lives
-_NO_ADDRESSES = "let torch allocate tensors in its usual way"
-_NO_SENSORS = "the summary of the run has the share of time in which the GPU computes"
-_REFUSED = {  # advice -> {module of torch: the names that are refused}; "" refuses its `__all__`, or else its classes
+_libraries = list[torch.library.Library]()  # torch unregisters a library's kernels once nothing refers to it
+_INSTEAD_OF_SENSORS = "the summary of the run has the share of time in which the GPU computes"
+# What to do instead -> {module of torch: its refused names, separated by spaces}. "" refuses the whole module.
+_REFUSED = {
     "run without CUDA graphs": {
         "cuda": "CUDAGraph graph graph_pool_handle make_graphed_callables export_dot export_graph_data",
         "cuda.graph_annotations": "dump_kernel_py_stacks",
         "accelerator": "Graph",
     },
-    _NO_ADDRESSES: {
+    "let torch allocate tensors in its usual way": {
         "cuda": "caching_allocator_alloc caching_allocator_delete CUDAPluggableAllocator change_current_allocator "
         "MemPool use_mem_pool",
     },
@@ -30,7 +30,7 @@ _REFUSED = {  # advice -> {module of torch: the names that are refused}; "" refu
         "reset_peak_host_memory_stats list_gpu_processes",
         "cuda.memory": "_record_memory_history",
     },
-    _NO_SENSORS: {"cuda": "utilization memory_usage temperature power_draw clock_rate"},
+    _INSTEAD_OF_SENSORS: {"cuda": "utilization memory_usage temperature power_draw clock_rate"},
     "use torch.cuda.Stream()": {
         "cuda": "ExternalStream get_stream_from_external GreenContext",
         "cuda.green_contexts": "get_num_locality_domains is_localization_supported",
@@ -65,14 +65,14 @@ def refused(what: str, instead: str) -> Callable[..., NoReturn]:
 
 
 def refuse_all() -> None:
-    """Refuse all of `_REFUSED` for good. Classes only refuse instances, since annotations and `isinstance` use them."""
+    """Refuse all of `_REFUSED` for good. A class is kept for annotations and `isinstance`, but refuses to be called."""
     refusals_by_id = {}
     for instead, modules in _REFUSED.items():
         for path, names in modules.items():
             if find_spec(f"torch.{path}") is None:  # some modules are not in all versions
                 continue
             module = import_module(f"torch.{path}")
-            for name in names.split() or getattr(module, "__all__", None) or _list_classes(module):
+            for name in names.split() or _list_public_names(module):
                 original = getattr(module, name, None)
                 refusal = refused(f"torch.{path}.{name}", instead)
                 if type(original) is type or type(original).__module__.startswith("pybind11"):  # a class
@@ -80,7 +80,7 @@ def refuse_all() -> None:
                 elif original is not None:  # some names are not in all versions
                     refusals_by_id[id(original)] = refusal
                     patch(module, name, refusal)
-    # These modules have some of the same functions, and refuse them too.
+    # A function such as `torch.cuda.graph_pool_handle` is also in the submodule that defines it. Refuse it there too.
     for module in filter(None, (torch.cuda.memory, torch.cuda.graphs, sys.modules.get("torch.cuda.comm"))):
         for name, original in vars(module).items():
             if id(original) in refusals_by_id:
@@ -97,8 +97,9 @@ def refuse_sparse_tensors() -> None:
     with warnings.catch_warnings(action="ignore"):  # about kernels that are replaced
         for name in ("_sparse_coo_tensor_with_dims", "_sparse_coo_tensor_with_dims_and_tensors"):
             aten.impl(name, refuse, "SparseCUDA")
-    _kept.append(aten)
+    _libraries.append(aten)
 
 
-def _list_classes(module: Any) -> list[str]:
-    return [name for name, value in vars(module).items() if isinstance(value, type)]
+def _list_public_names(module: Any) -> list[str]:
+    """Return a module's `__all__`, or else the names of its classes."""
+    return getattr(module, "__all__", None) or [name for name, value in vars(module).items() if isinstance(value, type)]

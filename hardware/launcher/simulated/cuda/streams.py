@@ -132,18 +132,14 @@ class Stream:
 
 
 class Event:
-    """A stand-in for `torch.Event`, which documents it.
-
-    Attributes:
-        signal: the signal of the last record, or None.
-    """
+    """A stand-in for `torch.Event`, which documents it."""
 
     ipc_handle = from_ipc_handle = refused("an event that processes share", "use a collective")
 
     def __init__(
         self, device: Any = None, *, enable_timing: bool = False, blocking: bool = False, interprocess: bool = False
     ) -> None:
-        self.signal: KnownSignal | None = None
+        self.signal: KnownSignal | None = None  # happens when the work before the last `record` has ended
         self.device: torch.device | None = None
         self.cuda_event = self.event_id = 0
         self._has_timing = enable_timing or str(device) == "cpu"  # the CPU stands for the accelerator

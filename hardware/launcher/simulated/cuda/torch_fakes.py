@@ -18,7 +18,9 @@ from harness.environment.torch_private import FakeTensor, FakeTensorMode, _disab
 
 _TOOL_FOLDERS = Path(torch.__file__).parent, Path(__file__).parents[3]  # torch and hardware/
 _NOT_THE_SCRIPTS = tuple(os.path.join(folder, "") for folder in _TOOL_FOLDERS)
-_BALLAST = "_twinclock_ballast"  # a fake storage's attribute: a GPU storage of the same size, which is never written
+# A fake tensor allocates nothing. So each fake storage on a GPU gets a ballast: a storage of the same size on the
+# simulated GPU, which the allocator counts. It is never written, and so takes none of this machine's memory.
+_BALLAST = "_twinclock_ballast"  # the attribute of a fake storage that holds its ballast
 _for_good = ExitStack()  # contexts that are never left
 
 
@@ -50,9 +52,11 @@ def _adapt_torch() -> None:
 
 
 def _wrap_dispatch(mode: Any, dispatch: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a fake mode's `dispatch`, so that collectives reach the process group and results on GPUs get a ballast."""
+
     def call(func: Any, types: Any, args: tuple = (), kwargs: dict | None = None) -> Any:
         if getattr(func, "namespace", "") == "_c10d_functional" and all(kind is FakeTensor for kind in types):
-            with mode:  # the kernel calls the process group; the meta kernel would only make a result
+            with mode:  # `dispatch` would only make up a result, whereas the CPU's kernel calls the process group
                 return func.redispatch(backend_of(torch.device("cpu")), *args, **(kwargs or {}))
         result = dispatch(func, types, args, kwargs or {})
         for leaf in (result,) if isinstance(result, torch.Tensor) else tree_leaves(result):

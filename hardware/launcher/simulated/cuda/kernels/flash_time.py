@@ -48,6 +48,7 @@ def _read_values(tensor: Tensor | None) -> list[int] | None:
 
 
 def _list_lengths(tensor: Tensor, starts: Tensor | None) -> list[int]:
+    """Return each sequence's length. `starts` has the offsets of packed sequences, or is None for a plain batch."""
     if starts is None:
         return [tensor.size(1)] * len(tensor)
     count = len(starts) - 1
@@ -58,19 +59,20 @@ def _list_lengths(tensor: Tensor, starts: Tensor | None) -> list[int]:
 def _time_computing_s(
     roofline: Roofline, query: Tensor, value: Tensor, sizes: Iterable[tuple[int, int]], args: tuple, is_backward: bool
 ) -> float:
-    """Return the seconds in which a pass computes, given the number of queries and of keys in each sequence."""
-    options = flash.Options(*args[-len(flash.Options._fields) :])
+    """Return the seconds in which a pass computes; `sizes` has the (queries, keys) of each sequence."""
+    options = flash.Options(*args[-len(flash.Options._fields) :])  # they are the last arguments of each operator
     kernels = roofline.kernels
-    counts = Counter(size for size in sizes if min(size) > 0)
+    counts = Counter(size for size in sizes if min(size) > 0)  # the number of sequences of each size, if not empty
     if not counts:
         return 0.0
     if options.version == 2 and kernels is not None and _SECOND_VERSION in kernels.attention_forward:
         roofline = replace(roofline, kernels=replace(kernels, attention=_SECOND_VERSION))
     pairs = sum(count * visible_pairs(*size, options.before, options.after) for size, count in counts.items())
-    num_queries = sum(count * size[0] for size, count in counts.items())
-    longest = max(size[1] for size in counts)
-    lengths = num_queries / counts.total(), longest, pairs / num_queries  # queries, keys, and visible keys per query
-    attention = Attention(counts.total() * query.size(-2), *lengths, query.size(-1), value.size(-1), is_backward)
+    num_queries = sum(count * queries for (queries, _), count in counts.items())
+    longest_keys = max(keys for _, keys in counts)
+    lengths = num_queries / counts.total(), longest_keys, pairs / num_queries  # queries, keys, visible keys per query
+    heads = counts.total() * query.size(-2)  # all sequences are priced as one batch of sequences with these lengths
+    attention = Attention(heads, *lengths, key_size=query.size(-1), value_size=value.size(-1), is_backward=is_backward)
     return roofline.attention_s(attention, roofline.reached(query.dtype, torch.ops.aten.mm))
 
 
@@ -79,6 +81,7 @@ def _time_moving_s(roofline: Roofline, *operands: Any) -> float:
 
 
 def _time_attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
+    """Return the seconds of a forward or backward pass: those of computing or of memory traffic, whichever are more."""
     query, key, value, starts, key_starts, key_lengths = args[:6]
     sizes = zip(_list_lengths(query, starts), _read_values(key_lengths) or _list_lengths(key, key_starts), strict=True)
     is_backward = isinstance(args[6], Tensor)  # the gradient; a forward pass has its first option there
@@ -88,15 +91,15 @@ def _time_attention_s(roofline: Roofline, args: tuple, results: tuple) -> float:
 
 def _time_cached_s(roofline: Roofline, args: tuple, results: tuple) -> float:
     """Return the seconds of attention over a cache, of which it reads only the keys in the window."""
-    query, keys, cached_values, key, value, lengths, pages, _, _, before = args[:10]
-    capacity = keys.size(1) * (1 if pages is None else pages.size(1))
-    num_new = 0 if key is None else key.size(1)
+    query, cached_keys, cached_values, new_key, new_value, lengths, pages, _version, _scale, before = args[:10]
+    capacity = cached_keys.size(1) * (1 if pages is None else pages.size(1))  # keys a page, times pages a sequence
+    num_new = 0 if new_key is None else new_key.size(1)
     filled = [min(capacity, length + num_new) for length in _read_values(lengths) or [capacity] * len(query)]
     num_read = sum(length if before < 0 else min(length, before + query.size(1)) for length in filled)
-    read_bytes = num_read * sum(prod(cache.shape[2:]) * cache.itemsize for cache in (keys, cached_values))
-    moving_s = _time_moving_s(roofline, query, key, value, *results) + read_bytes / roofline.memory_bytes_per_s
+    read_bytes = num_read * sum(prod(cache.shape[2:]) * cache.itemsize for cache in (cached_keys, cached_values))
+    moving_s = _time_moving_s(roofline, query, new_key, new_value, *results) + read_bytes / roofline.memory_bytes_per_s
     sizes = ((query.size(1), length) for length in filled)
-    return max(_time_computing_s(roofline, query, cached_values, sizes, args, False), moving_s)
+    return max(_time_computing_s(roofline, query, cached_values, sizes, args, is_backward=False), moving_s)
 
 
 SECONDS: dict[Any, Callable[[Roofline, tuple, Any], float]] = {
